@@ -1,12 +1,12 @@
-//! A model as a plain stateright `ActorModel`, to test the engine. It shares only the parties, the
+//! A model as a plain stateright `ActorModel`, to test the engine. It shares only the nodes, the
 //! properties and the models with the engine, and has no reductions.
 //!
 //! Some actions go beyond stateright's own: requests to any replica, crashes, and a network in which only
 //! some messages can repeat.
 
-mod player;
+mod actor;
 
-pub use player::{Msg, Player};
+pub use actor::{Msg, NodeActor};
 
 use crate::{
     model::{Model, NetworkModel},
@@ -18,7 +18,7 @@ use chinwag::{
     ReplicaId,
     protocol::{Membership, Message, Rules, Timer},
 };
-use player::{ANY_REPLICA, ANY_WRITABLE};
+use actor::{ANY_REPLICA, ANY_WRITABLE};
 use stateright::Model as _;
 use stateright::actor::{
     ActorModel, ActorModelAction, ActorModelState, Envelope, Id, LossyNetwork, Network,
@@ -26,17 +26,17 @@ use stateright::actor::{
 use std::{borrow::Cow, sync::Arc};
 
 /// A state.
-pub type PlainState = ActorModelState<Player, ()>;
+pub type UnreducedState = ActorModelState<NodeActor, ()>;
 
 /// An action.
-pub type PlainAction = ActorModelAction<Msg, Timer, ()>;
+pub type UnreducedAction = ActorModelAction<Msg, Timer, ()>;
 
 type Envelopes = Network<Msg>;
 
 /// A model, unreduced.
 #[derive(Clone)]
-pub struct Plain {
-    inner: ActorModel<Player>,
+pub struct UnreducedModel {
+    inner: ActorModel<NodeActor>,
     net: NetworkModel,
     membership: Membership,
     setting: Constants,
@@ -44,7 +44,7 @@ pub struct Plain {
     asks_on: bool,
 }
 
-impl Plain {
+impl UnreducedModel {
     /// The model under these rules and with such disks.
     pub fn new(model: &Model, rules: &'static Rules, disk: DriverMutation) -> Self {
         let lossy = match model.network {
@@ -65,7 +65,7 @@ impl Plain {
             | NetworkModel::DuplicatesRequests => Network::new_unordered_nonduplicating([]),
         };
         let inner = ActorModel::new((), ())
-            .actors(model.nodes(rules, disk).into_iter().map(Player))
+            .actors(model.nodes(rules, disk).into_iter().map(NodeActor))
             .init_network(network)
             .lossy_network(lossy)
             .max_crashes(1); // At one time: `actions` and the replicas' budgets say how often.
@@ -75,8 +75,8 @@ impl Plain {
         Self { inner, net, membership, setting, asks_on: model.retries_forever() }
     }
 
-    /// The state of each party.
-    pub fn locals<'a>(&self, state: &'a PlainState) -> Vec<&'a NodeState> {
+    /// The state of each node.
+    pub fn locals<'a>(&self, state: &'a UnreducedState) -> Vec<&'a NodeState> {
         state.actor_states.iter().map(|local| &**local).collect()
     }
 
@@ -88,7 +88,7 @@ impl Plain {
     /// network remembers although no behaviour depends on it. The second is the number of equal messages in
     /// the other network, unless the model counts copies: one copy stays, as if the others were lost. This is
     /// the engine's `Network::Once`. `NetworkModel::DuplicatesAll` covers repeated deliveries.
-    fn tidy(&self, network: &mut Envelopes) {
+    fn normalise(&self, network: &mut Envelopes) {
         match network {
             Network::UnorderedDuplicating(_, last) => *last = None,
             Network::UnorderedNonDuplicating(_) if self.net == NetworkModel::CountsCopies => {}
@@ -101,8 +101,8 @@ impl Plain {
         }
     }
 
-    /// The replicas that an envelope may go to, if it is not addressed to one party.
-    fn takers(&self, dst: Id) -> Option<std::ops::Range<usize>> {
+    /// The replicas that an envelope may go to, if it is not addressed to one node.
+    fn possible_receivers(&self, dst: Id) -> Option<std::ops::Range<usize>> {
         match usize::from(dst) {
             ANY_REPLICA => Some(0..self.replicas()),
             ANY_WRITABLE => Some(0..self.membership.writable.into()),
@@ -113,7 +113,7 @@ impl Plain {
     /// Hides gossip timers without a reason or with already sent gossip (`ReplicaNodeState::gossiped_to`), because
     /// they change nothing. Where messages can be lost permanently, repetition matters and stays. Also
     /// hides repetitions and crashes beyond the bounds of the model.
-    fn happens(&self, state: &PlainState, action: &PlainAction) -> bool {
+    fn is_enabled(&self, state: &UnreducedState, action: &UnreducedAction) -> bool {
         match action {
             ActorModelAction::Timeout(id, Timer::Gossip { to }) => {
                 let NodeState::Replica(local) = &*state.actor_states[usize::from(*id)] else {
@@ -132,10 +132,10 @@ impl Plain {
         }
     }
 
-    fn has_reason(&self, state: &PlainState, manager: usize, to: ReplicaId) -> bool {
+    fn has_reason(&self, state: &UnreducedState, manager: usize, to: ReplicaId) -> bool {
         match (&self.inner.actors[manager].0, &*state.actor_states[manager]) {
-            (Node::Replica(party), NodeState::Replica(local)) => {
-                party.node.has_reason(&local.state, to)
+            (Node::Replica(node), NodeState::Replica(local)) => {
+                node.node.has_reason(&local.state, to)
             }
             _ => false,
         }
@@ -143,7 +143,7 @@ impl Plain {
 
     /// Delivers a message. One that was addressed to any replica is first addressed to this one. One that
     /// repeats is put back.
-    fn deliver(&self, last: &PlainState, src: Id, dst: Id, msg: Msg) -> Option<PlainState> {
+    fn deliver(&self, last: &UnreducedState, src: Id, dst: Id, msg: Msg) -> Option<UnreducedState> {
         let direct = Envelope { src, dst, msg };
         let anywhere =
             [ANY_REPLICA, ANY_WRITABLE].map(|any| Envelope { dst: any.into(), ..direct.clone() });
@@ -179,12 +179,12 @@ impl Plain {
     /// A crash and the start after it at one moment: how long a replica is down does not matter, since
     /// messages wait or never come. Hides that stateright lets a crashed actor keep its volatile state until
     /// it recovers, which would multiply states without adding behaviour.
-    fn crash(&self, last: &PlainState, id: Id) -> PlainState {
+    fn crash(&self, last: &UnreducedState, id: Id) -> UnreducedState {
         let mut next = last.clone();
         match (&self.inner.actors[usize::from(id)].0, &*last.actor_states[usize::from(id)]) {
-            (Node::Replica(party), NodeState::Replica(local)) => {
+            (Node::Replica(node), NodeState::Replica(local)) => {
                 next.actor_states[usize::from(id)] =
-                    Arc::new(NodeState::Replica(party.crash(local)));
+                    Arc::new(NodeState::Replica(node.crash(local)));
             }
             _ => unreachable!("only replicas crash"),
         }
@@ -193,7 +193,7 @@ impl Plain {
 
     /// Returns whether the system is idle: no delivery changes anything, and no node has a reason to send a
     /// message.
-    pub fn is_idle(&self, state: &PlainState) -> bool {
+    pub fn is_idle(&self, state: &UnreducedState) -> bool {
         let speaks = |node: usize| match &*state.actor_states[node] {
             NodeState::Replica(_) => {
                 self.membership.members().any(|to| self.has_reason(state, node, to))
@@ -205,13 +205,13 @@ impl Plain {
         }
         let mut actions = Vec::new();
         self.actions(state, &mut actions);
-        let deliveries = actions.into_iter().filter(|a| matches!(a, PlainAction::Deliver { .. }));
+        let deliveries = actions.into_iter().filter(|a| matches!(a, UnreducedAction::Deliver { .. }));
         let nexts = deliveries.filter_map(|a| self.next_state(state, a));
         nexts.into_iter().all(|next| next == *state)
     }
 
     /// Returns whether the property holds in this state, or the witness occurs in it.
-    pub fn judge(&self, property: &Property, state: &PlainState) -> bool {
+    pub fn check(&self, property: &Property, state: &UnreducedState) -> bool {
         let all = || state.actor_states.iter().map(|local| &**local).enumerate();
         let holds = || (property.holds)(&View::of(&self.setting, all()));
         match (property.scope, property.kind) {
@@ -223,24 +223,24 @@ impl Plain {
     }
 }
 
-impl stateright::Model for Plain {
-    type State = PlainState;
-    type Action = PlainAction;
+impl stateright::Model for UnreducedModel {
+    type State = UnreducedState;
+    type Action = UnreducedAction;
 
-    fn init_states(&self) -> Vec<PlainState> {
+    fn init_states(&self) -> Vec<UnreducedState> {
         let mut states = self.inner.init_states();
         for state in states.iter_mut() {
-            self.tidy(&mut state.network);
+            self.normalise(&mut state.network);
         }
         states
     }
 
-    fn actions(&self, state: &PlainState, actions: &mut Vec<PlainAction>) {
+    fn actions(&self, state: &UnreducedState, actions: &mut Vec<UnreducedAction>) {
         self.inner.actions(state, actions);
-        actions.retain(|action| self.happens(state, action));
+        actions.retain(|action| self.is_enabled(state, action));
         let mut anywhere = Vec::new();
         for envelope in state.network.iter_deliverable() {
-            for taker in self.takers(envelope.dst).into_iter().flatten() {
+            for taker in self.possible_receivers(envelope.dst).into_iter().flatten() {
                 anywhere.push((envelope.src, Id::from(taker), envelope.msg.clone()));
             }
         }
@@ -250,13 +250,13 @@ impl stateright::Model for Plain {
         actions.extend(anywhere.into_iter().map(deliver));
     }
 
-    fn next_state(&self, last: &PlainState, action: PlainAction) -> Option<PlainState> {
+    fn next_state(&self, last: &UnreducedState, action: UnreducedAction) -> Option<UnreducedState> {
         let mut next = match action {
             ActorModelAction::Deliver { src, dst, msg } => self.deliver(last, src, dst, msg)?,
             ActorModelAction::Crash(id) => self.crash(last, id),
             other => self.inner.next_state(last, other)?,
         };
-        self.tidy(&mut next.network);
+        self.normalise(&mut next.network);
         Some(next)
     }
 
@@ -300,11 +300,11 @@ fn take(network: &mut Envelopes, envelope: &Envelope<Msg>) {
     }
 }
 
-type Condition = fn(&Plain, &PlainState) -> bool;
+type Condition = fn(&UnreducedModel, &UnreducedState) -> bool;
 
 /// Stateright's conditions capture nothing: the place of the property has to be part of the function.
-fn condition<const N: usize>(model: &Plain, state: &PlainState) -> bool {
-    model.judge(&PROPERTIES[N], state)
+fn condition<const N: usize>(model: &UnreducedModel, state: &UnreducedState) -> bool {
+    model.check(&PROPERTIES[N], state)
 }
 
 macro_rules! conditions { ($($n:literal)*) => { [$(condition::<$n>),*] }; }

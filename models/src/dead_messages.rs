@@ -9,13 +9,13 @@ use chinwag::{
     protocol::{Message, Phase, Sequencing},
 };
 
-pub(crate) fn hears(node: &chinwag::protocol::ReplicaManager, said: u16) -> bool {
+pub(crate) fn accepts_epoch(node: &chinwag::protocol::ReplicaManager, said: u16) -> bool {
     node.rules().accepts_epoch(said, node.membership.epoch)
 }
 
 /// Returns whether the message can never affect this replica again.
-pub(crate) fn is_spent(
-    party: &ReplicaNode,
+pub(crate) fn is_dead_at_replica(
+    node: &ReplicaNode,
     local: &ReplicaNodeState,
     src: usize,
     message: &Message<Application>,
@@ -25,13 +25,13 @@ pub(crate) fn is_spent(
         (MemberState::Lost, _) | (MemberState::Restored, Message::Update(_)) => return true,
         (MemberState::Joining { .. }, _) | (_, Message::Tell { .. }) => return false,
         // The replica ignores gossip of an earlier or a later epoch.
-        (_, Message::Gossip(gossip)) if !hears(party.node_of(local), gossip.epoch) => {
-            return gossip.epoch < party.node_of(local).membership.epoch;
+        (_, Message::Gossip(gossip)) if !accepts_epoch(node.protocol_node(local), gossip.epoch) => {
+            return gossip.epoch < node.protocol_node(local).membership.epoch;
         }
         _ => {}
     }
     match message {
-        Message::Update(update) => is_finished(party, local, update.id),
+        Message::Update(update) => is_finished(node, local, update.id),
         Message::Gossip(gossip) => {
             // After a crash, the table contains only discarded records.
             let floor = |row: usize| match local.crashes {
@@ -46,13 +46,13 @@ pub(crate) fn is_spent(
                 && (!gossip.asks || beyond(floor(src)))
         }
         Message::Pull { .. } | Message::Query { .. } => false,
-        Message::Sequencing(vote) => is_old(local, vote),
+        Message::Sequencing(vote) => is_dead_vote(local, vote),
         _ => true,
     }
 }
 
 /// Returns whether the replica ignores this step of the vote forever.
-fn is_old(local: &ReplicaNodeState, vote: &Sequencing<Application>) -> bool {
+fn is_dead_vote(local: &ReplicaNodeState, vote: &Sequencing<Application>) -> bool {
     let votes = local.state.replica.votes();
     let phase = &local.state.sequencer.phase;
     match vote {
@@ -82,12 +82,12 @@ fn is_old(local: &ReplicaNodeState, vote: &Sequencing<Application>) -> bool {
 }
 
 /// Returns whether the replica ignores the request forever.
-fn is_finished(party: &ReplicaNode, local: &ReplicaNodeState, id: RequestId) -> bool {
-    local.state.replica.known(id).finished && (local.late || !party.tracks_late_duplicates)
+fn is_finished(node: &ReplicaNode, local: &ReplicaNodeState, id: RequestId) -> bool {
+    local.state.replica.known(id).finished && (local.late || !node.tracks_late_duplicates)
 }
 
 /// Has the request been answered?
-pub(crate) fn is_settled(client: &ClientNodeState, id: &RequestId) -> bool {
+pub(crate) fn is_answered(client: &ClientNodeState, id: &RequestId) -> bool {
     let state = &client.state;
     let number = id.serial.number;
     id.serial.incarnation < client.restarts.into()
@@ -96,13 +96,13 @@ pub(crate) fn is_settled(client: &ClientNodeState, id: &RequestId) -> bool {
 
 /// Returns whether the message can never affect this client again. `from` is the sender of a message between
 /// clients.
-pub(crate) fn is_stale(
+pub(crate) fn is_dead_at_client(
     client: &ClientNodeState,
     from: usize,
     message: &Message<Application>,
 ) -> bool {
     let state = &client.state;
-    let settled = |id| is_settled(client, id);
+    let settled = |id| is_answered(client, id);
     match message {
         Message::UpdateReply { id, ts, .. } => settled(id) && state.ts.covers(ts),
         Message::QueryReply { id, .. } | Message::Refused { id, .. } => settled(id),

@@ -112,7 +112,7 @@ pub struct Model {
     pub service: ServiceKind,
     /// Does the last client claim, from the start, to have seen the first update of `rm0`?
     pub forges_dependencies: bool,
-    /// Whether each single step is judged, too. With a seeded bug that violates another property, the search
+    /// Whether each single step is checked, too. With a seeded bug that violates another property, the search
     /// continues to the more serious violation.
     pub step_properties: bool,
     /// Do clients keep their histories, for the testers that look at nothing else?
@@ -222,7 +222,7 @@ impl Model {
             || may_be_refused
     }
 
-    /// The parties: replicas first, then clients.
+    /// The nodes: replicas first, then clients.
     pub fn nodes(&self, rules: &'static Rules, disk: DriverMutation) -> Vec<Node> {
         let replicas = self.membership().places().map(|id| Node::Replica(self.manager(id, disk)));
         let lines = self.client_scripts();
@@ -230,7 +230,7 @@ impl Model {
             .into_iter()
             .enumerate()
             .map(|(i, script)| Node::Client(self.client(i, script, disk)));
-        replicas.chain(clients).map(|party| party.with_rules(rules)).collect()
+        replicas.chain(clients).map(|node| node.with_rules(rules)).collect()
     }
 
     /// Returns the members before and after the replacement. Timestamps have the entry of the new replica

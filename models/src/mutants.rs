@@ -52,9 +52,9 @@ pub enum Expected {
 }
 
 impl Mutant {
-    /// Returns the model in which this bug is studied. Single steps are judged only for bugs that no other
+    /// Returns the model in which this bug is studied. Single steps are checked only for bugs that no other
     /// property finds, because they would otherwise end the search before the consequences of a bug show.
-    pub fn studied_in(&self, model: &Model) -> Model {
+    pub fn adapt_model(&self, model: &Model) -> Model {
         let step_properties = matches!(self.expected, Expected::Killed { by, .. } if properties::is_step_property(by));
         Model { step_properties, ..model.clone() }
     }
@@ -400,7 +400,7 @@ pub static MUTANTS: LazyLock<Vec<Mutant>> = LazyLock::new(|| {
 /// Returns the seeded bugs outside the protocol, with their names.
 pub fn simulated() -> impl Iterator<Item = (&'static str, Mutation)> {
     BUGS.iter().filter_map(|bug| match *bug {
-        Bug::Simulator(name, slip) => Some((name, slip)),
+        Bug::Simulator(name, assumption) => Some((name, assumption)),
         Bug::Model(_) | Bug::Test(..) => None,
     })
 }

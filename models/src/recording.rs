@@ -14,29 +14,29 @@ use std::{collections::HashMap, hash::Hash};
 pub const STEPS_MAX: usize = 5_000;
 
 /// Maximum number of steps in a diagram, so that it stays readable.
-pub const DRAWN_MAX: usize = 99;
+pub const DIAGRAM_STEPS_MAX: usize = 99;
 
-/// A run, with the state of every party after each step.
+/// A run, with the state of every node after each step.
 #[derive(Clone, Debug, Default)]
 pub struct Recording {
-    /// The parties, the steps and the violations.
+    /// The nodes, the steps and the violations.
     pub run: Run,
-    /// The initial state of each party, as from [`portrait`](crate::explain::portrait).
+    /// The initial state of each node, as from [`state_view`](crate::explain::state_view).
     pub starts: Vec<Value>,
     /// The effect of each step.
-    pub moments: Vec<Moment>,
+    pub frames: Vec<Frame>,
     /// The violated properties at the end.
     pub violated: Vec<String>,
     /// The verdict for the whole run.
     pub verdict: Verdict,
-    /// A one-line summary; nothing if it is not judged.
+    /// A one-line summary; nothing if it is not checked.
     pub headline: String,
     /// The reasons for the verdict, one sentence each.
-    pub why: Vec<String>,
+    pub reasons: Vec<String>,
     /// The differences between the expected and the actual output.
-    pub beside: Beside,
+    pub comparison: Comparison,
     /// The text of the run.
-    pub tale: Vec<String>,
+    pub description: Vec<String>,
     /// Reasons why the run cannot continue, and omitted parts. One sentence each.
     pub notes: Vec<String>,
     /// The text that is played, if it is a scenario.
@@ -46,7 +46,7 @@ pub struct Recording {
 /// The verdict for a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Verdict {
-    /// The run was not judged, or not to its end.
+    /// The run was not checked, or not to its end.
     #[default]
     Unchecked,
     /// The result is as expected.
@@ -57,16 +57,16 @@ pub enum Verdict {
 
 /// Two columns of differences.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Beside {
+pub struct Comparison {
     /// The headings.
     pub columns: [&'static str; 2],
     /// The place of each difference, and its content in both columns.
     pub rows: Vec<(String, [String; 2])>,
 }
 
-impl Beside {
+impl Comparison {
     /// A sentence for each row.
-    pub fn sentences(&self) -> Vec<String> {
+    pub fn describe_rows(&self) -> Vec<String> {
         let [one, other] = self.columns;
         let row = |(what, [a, b]): &(String, [String; 2])| {
             let [a, b] = [a, b].map(|text| if text.is_empty() { "nothing" } else { text.trim() });
@@ -78,18 +78,18 @@ impl Beside {
 
 /// The effect of a step.
 #[derive(Clone, Debug, Default)]
-pub struct Moment {
+pub struct Frame {
     /// Where the step stands: the line of a scenario, or of a file.
-    pub said: String,
-    /// The new state of the party that acted, or null if it did not change.
-    pub portrait: Value,
+    pub source: String,
+    /// The new state of the node that acted, or null if it did not change.
+    pub state_view: Value,
     /// The messages in flight; none where that is not known.
-    pub flight: Option<Vec<Flying>>,
+    pub in_flight: Option<Vec<InFlightMessage>>,
 }
 
 /// A message in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Flying {
+pub struct InFlightMessage {
     /// The identifier of the message in the run.
     pub id: u64,
     /// The kind of the message.
@@ -100,44 +100,44 @@ pub struct Flying {
 
 impl Recording {
     /// Returns whether steps were left out.
-    pub fn is_cut(&self) -> bool {
+    pub fn is_truncated(&self) -> bool {
         self.notes.contains(&cut())
     }
 
     /// Records that the last step violated these properties, and why: a sentence each.
-    pub fn broken(&mut self, promises: Vec<String>, why: Vec<String>) {
-        if self.is_cut() {
+    pub fn mark_violated(&mut self, invariants: Vec<String>, why: Vec<String>) {
+        if self.is_truncated() {
             // The violating step is not among the kept ones.
-            self.notes.extend(promises.iter().map(|promise| format!("Violated later: {promise}")));
-            self.why = why;
+            self.notes.extend(invariants.iter().map(|invariant| format!("Violated later: {invariant}")));
+            self.reasons = why;
             return;
         }
-        let first = promises.first().cloned().unwrap_or_default();
+        let first = invariants.first().cloned().unwrap_or_default();
         self.run.outcome = Ending::Violated;
         self.run.claim = explain::capitalised(&first);
-        self.run.verdict = format!("violated at step {}", self.moments.len());
+        self.run.verdict = format!("violated at step {}", self.frames.len());
         if let Some(step) = self.run.steps.last_mut() {
             step.violates = Some(why.first().unwrap_or(&first).clone());
         }
-        self.violated = promises;
-        self.why = why;
+        self.violated = invariants;
+        self.reasons = why;
     }
 
-    /// Returns the state of every party after this number of steps.
-    pub fn parties(&self, at: usize) -> Vec<&Value> {
+    /// Returns the state of every node after this number of steps.
+    pub fn nodes(&self, at: usize) -> Vec<&Value> {
         let mut all: Vec<_> = self.starts.iter().collect();
-        for (step, moment) in self.run.steps.iter().zip(&self.moments).take(at) {
-            if let (false, Some(party)) = (moment.portrait.is_null(), all.get_mut(step.lane)) {
-                *party = &moment.portrait;
+        for (step, moment) in self.run.steps.iter().zip(&self.frames).take(at) {
+            if let (false, Some(node)) = (moment.state_view.is_null(), all.get_mut(step.lane)) {
+                *node = &moment.state_view;
             }
         }
         all
     }
 
-    /// The run up to there: its last [`DRAWN_MAX`] steps.
-    pub fn part(&self, at: usize) -> Run {
+    /// The run up to there: its last [`DIAGRAM_STEPS_MAX`] steps.
+    pub fn excerpt(&self, at: usize) -> Run {
         let at = at.min(self.run.steps.len());
-        let steps = self.run.steps[at.saturating_sub(DRAWN_MAX)..at].to_vec();
+        let steps = self.run.steps[at.saturating_sub(DIAGRAM_STEPS_MAX)..at].to_vec();
         let whole = at == self.run.steps.len();
         let outcome = if whole { self.run.outcome } else { Ending::Recorded };
         Run { steps, outcome, ..self.run.without_steps() }
@@ -168,9 +168,9 @@ impl<K: Eq + Hash> RunBuilder<K> {
     }
 
     /// Adds a node with its initial state. Its lane begins with the run, even if the node starts later.
-    pub fn add_lane(&mut self, lane: Lane, portrait: Value) {
+    pub fn add_lane(&mut self, lane: Lane, state_view: Value) {
         self.recording.run.lanes.push(lane);
-        self.recording.starts.push(portrait);
+        self.recording.starts.push(state_view);
     }
 
     /// Describes a message for the step that sends it. `to` is the receiver's lane, if only one is possible.
@@ -198,11 +198,11 @@ impl<K: Eq + Hash> RunBuilder<K> {
     }
 
     /// Adds a step.
-    pub fn push(&mut self, step: RunStep, moment: Moment) {
-        if !self.truncates || self.recording.moments.len() < STEPS_MAX {
+    pub fn push(&mut self, step: RunStep, moment: Frame) {
+        if !self.truncates || self.recording.frames.len() < STEPS_MAX {
             self.recording.run.steps.push(step);
-            self.recording.moments.push(moment);
-        } else if !self.recording.is_cut() {
+            self.recording.frames.push(moment);
+        } else if !self.recording.is_truncated() {
             self.recording.notes.push(cut());
         }
     }
@@ -227,7 +227,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// One of two parties counts its steps.
+    /// One of two nodes counts its steps.
     fn counting(steps: usize) -> RunBuilder<&'static str> {
         let mut builder = RunBuilder::truncating();
         for name in ["a", "b"] {
@@ -237,7 +237,7 @@ mod tests {
         }
         for count in 1..=steps {
             let step = RunStep { lane: 1, ..RunStep::default() };
-            builder.push(step, Moment { portrait: json!(count), ..Moment::default() });
+            builder.push(step, Frame { state_view: json!(count), ..Frame::default() });
         }
         builder
     }
@@ -245,13 +245,13 @@ mod tests {
     #[test]
     fn lanes_show_the_state_after_their_last_step() {
         let mut builder = counting(3);
-        builder.push(RunStep::default(), Moment::default());
+        builder.push(RunStep::default(), Frame::default());
         let mut recording = builder.finish();
-        assert_eq!(recording.parties(0), [&json!(0), &json!(0)]);
-        assert_eq!(recording.parties(2), [&json!(0), &json!(2)]);
-        assert_eq!(recording.parties(usize::MAX), [&json!(0), &json!(3)]);
-        recording.broken(vec!["it counts".to_owned()], Vec::new());
-        assert_eq!((recording.part(3).outcome, recording.part(4).outcome), {
+        assert_eq!(recording.nodes(0), [&json!(0), &json!(0)]);
+        assert_eq!(recording.nodes(2), [&json!(0), &json!(2)]);
+        assert_eq!(recording.nodes(usize::MAX), [&json!(0), &json!(3)]);
+        recording.mark_violated(vec!["it counts".to_owned()], Vec::new());
+        assert_eq!((recording.excerpt(3).outcome, recording.excerpt(4).outcome), {
             (Ending::Recorded, Ending::Violated)
         });
     }
@@ -259,10 +259,10 @@ mod tests {
     #[test]
     fn long_run_is_truncated_with_a_notice() {
         let mut recording = counting(STEPS_MAX + 2).finish();
-        assert_eq!(recording.moments.len(), STEPS_MAX);
+        assert_eq!(recording.frames.len(), STEPS_MAX);
         assert_eq!(recording.notes, ["It has more steps than the 5000 that are shown."]);
-        assert_eq!(recording.part(STEPS_MAX).steps.len(), DRAWN_MAX);
-        recording.broken(vec!["it counts".to_owned()], Vec::new());
+        assert_eq!(recording.excerpt(STEPS_MAX).steps.len(), DIAGRAM_STEPS_MAX);
+        recording.mark_violated(vec!["it counts".to_owned()], Vec::new());
         assert_eq!(recording.notes[1], "Violated later: it counts");
         assert_eq!((recording.violated, recording.run.outcome), (vec![], Ending::Recorded));
     }

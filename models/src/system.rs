@@ -1,8 +1,8 @@
-//! A model as a system for the engine: nodes with messages and internal steps, and their judgement.
+//! A model as a system for the engine: nodes with messages and internal steps, and their evaluation.
 
 use crate::{
     application::Application,
-    dead_messages::{is_settled, is_spent, is_stale},
+    dead_messages::{is_answered, is_dead_at_replica, is_dead_at_client},
     engine::{
         self, End, Evaluation, Expectation, Options, Progress, PropertyInfo, Receivers, Report,
         Tables, Target, Trace, Transition,
@@ -45,9 +45,9 @@ pub enum NodeEvent {
 /// The bit of each property in a verdict. Properties and reachability checks are numbered apart, because a
 /// verdict has a word for each.
 fn bits() -> impl Iterator<Item = u32> {
-    PROPERTIES.iter().scan((0, 0), |(promises, witnesses), property| {
+    PROPERTIES.iter().scan((0, 0), |(invariants, witnesses), property| {
         let next = match property.kind {
-            Kind::Always => promises,
+            Kind::Always => invariants,
             Kind::Sometimes => witnesses,
         };
         *next += 1;
@@ -58,7 +58,7 @@ fn bits() -> impl Iterator<Item = u32> {
 impl System {
     /// The system of a model, under these rules and with such disks.
     pub fn new(model: &Model, rules: &'static Rules, disk: DriverMutation) -> Self {
-        let parties = model.nodes(rules, disk);
+        let nodes = model.nodes(rules, disk);
         let infos = PROPERTIES.iter().zip(bits()).map(|(p, bit)| PropertyInfo {
             name: p.name,
             expectation: match (p.kind, p.scope) {
@@ -69,7 +69,7 @@ impl System {
             bit,
         });
         let infos = infos.collect();
-        Self { model: model.clone(), nodes: parties, setting: model.constants(), infos }
+        Self { model: model.clone(), nodes, setting: model.constants(), infos }
     }
 
     /// How the network and the reductions are set for this model.
@@ -121,7 +121,7 @@ impl System {
         Transition { local, sends: sends.into_iter().map(|(d, m)| (to(d), m)).collect() }
     }
 
-    fn judge(&self, scope: &[Scope], nodes: &[(usize, &NodeState)]) -> Evaluation {
+    fn check(&self, scope: &[Scope], nodes: &[(usize, &NodeState)]) -> Evaluation {
         let view = View::of(&self.setting, nodes.iter().copied());
         let mut verdict = Evaluation::NOTHING;
         if !self.setting.connected && scope.iter().any(|s| matches!(s, Scope::Idle | Scope::End)) {
@@ -139,10 +139,10 @@ impl System {
         verdict
     }
 
-    /// Judges a whole state in one view. The memoised judgement must give the same result.
-    pub fn judge_whole(&self, locals: &[&NodeState]) -> Evaluation {
+    /// Checks a whole state in one view. The memoised evaluation must give the same result.
+    pub fn check_whole(&self, locals: &[&NodeState]) -> Evaluation {
         let nodes: Vec<_> = locals.iter().copied().enumerate().collect();
-        self.judge(&[Scope::Node, Scope::Pair], &nodes)
+        self.check(&[Scope::Node, Scope::Pair], &nodes)
     }
 }
 
@@ -181,7 +181,7 @@ impl engine::System for System {
         match local {
             NodeState::Replica(manager) => {
                 let repeats = self.model.network == NetworkModel::Lossy;
-                let mut events = self.gossip_with_reason(node, manager);
+                let mut events = self.due_gossip_timers(node, manager);
                 let said = |to: ReplicaId| !repeats && manager.gossiped_to >> to.0 & 1 == 1;
                 events
                     .retain(|e| !matches!(e, NodeEvent::Timer(Timer::Gossip { to }) if said(*to)));
@@ -189,12 +189,12 @@ impl engine::System for System {
                     events.push(NodeEvent::Crash);
                 }
                 events
-                    .extend(self.vote_timer(node, manager).filter(|_| self.is_impatient(manager)));
-                events.extend(self.turns(node, manager, ReplicaNode::turns));
+                    .extend(self.vote_timer(node, manager).filter(|_| self.may_time_out(manager)));
+                events.extend(self.membership_events(node, manager, ReplicaNode::membership_events));
                 events
             }
             NodeState::Client(client) => {
-                let mut events = if client.retries > 0 { overdue(client) } else { Vec::new() };
+                let mut events = if client.retries > 0 { retry_timers(client) } else { Vec::new() };
                 let restarts = client.restarts < self.model.restarts;
                 events.extend(restarts.then_some(NodeEvent::Crash));
                 events
@@ -204,19 +204,19 @@ impl engine::System for System {
 
     fn fire(&self, node: usize, local: &NodeState, event: &NodeEvent) -> Transition<Self> {
         match (event, &self.nodes[node], local) {
-            (NodeEvent::Crash, Node::Replica(party), NodeState::Replica(local)) => {
-                Transition::quiet(NodeState::Replica(party.crash(local)))
+            (NodeEvent::Crash, Node::Replica(actor), NodeState::Replica(local)) => {
+                Transition::quiet(NodeState::Replica(actor.crash(local)))
             }
-            (NodeEvent::Crash, Node::Client(party), NodeState::Client(local)) => {
-                let (next, sends) = party.restart(local);
+            (NodeEvent::Crash, Node::Client(actor), NodeState::Client(local)) => {
+                let (next, sends) = actor.restart(local);
                 self.outcome(node, (NodeState::Client(next), sends))
             }
-            (NodeEvent::Membership(turn), Node::Replica(party), NodeState::Replica(local)) => {
-                let (next, sends) = party.turn(local, *turn);
+            (NodeEvent::Membership(change), Node::Replica(actor), NodeState::Replica(local)) => {
+                let (next, sends) = actor.apply_event(local, *change);
                 self.outcome(node, (NodeState::Replica(next), sends))
             }
-            (NodeEvent::Timer(timer), party, local) => {
-                self.outcome(node, party.step(local, Input::Timer(*timer)))
+            (NodeEvent::Timer(timer), actor, local) => {
+                self.outcome(node, actor.step(local, Input::Timer(*timer)))
             }
             (NodeEvent::Crash | NodeEvent::Membership(_), ..) => {
                 unreachable!("clients are not replaced")
@@ -228,11 +228,11 @@ impl engine::System for System {
     /// crash can take is checked when it leaves a replica. `check_dead` tests this for every step.
     fn is_dead(&self, node: usize, local: &NodeState, src: usize, message: &Self::Message) -> bool {
         let spent = match (&self.nodes[node], local) {
-            (Node::Replica(party), NodeState::Replica(local)) => {
-                is_spent(party, local, src, message)
+            (Node::Replica(actor), NodeState::Replica(local)) => {
+                is_dead_at_replica(actor, local, src, message)
             }
             (_, NodeState::Client(local)) => {
-                is_stale(local, src - src.min(self.replicas()), message)
+                is_dead_at_client(local, src - src.min(self.replicas()), message)
             }
             _ => unreachable!("a party's state has the party's kind"),
         };
@@ -252,18 +252,18 @@ impl engine::System for System {
     fn fair(&self, node: usize, local: &NodeState) -> Vec<NodeEvent> {
         match local {
             NodeState::Replica(manager) => {
-                let mut events = self.gossip_with_reason(node, manager);
+                let mut events = self.due_gossip_timers(node, manager);
                 let round = manager.state.replica.votes().view.round;
                 let acts = |timer: &NodeEvent| !self.fire(node, local, timer).sends.is_empty();
                 let may_go_on = round < u64::from(self.model.views) + FAIR_VIEWS_MAX;
                 events.extend(
                     self.vote_timer(node, manager).filter(|timer| may_go_on && acts(timer)),
                 );
-                events.extend(self.turns(node, manager, ReplicaNode::fair_turns));
+                events.extend(self.membership_events(node, manager, ReplicaNode::fair_membership_events));
                 events
             }
-            NodeState::Client(client) if client.unanswered_retries >= TRIES_IN_VAIN => Vec::new(),
-            NodeState::Client(client) if self.model.retries_forever() => overdue(client),
+            NodeState::Client(client) if client.unanswered_retries >= UNANSWERED_RETRIES_MAX => Vec::new(),
+            NodeState::Client(client) if self.model.retries_forever() => retry_timers(client),
             NodeState::Client(_) => Vec::new(),
         }
     }
@@ -278,7 +278,7 @@ impl engine::System for System {
         }
     }
 
-    fn sticks(&self, _: &Self::Message) -> bool {
+    fn keeps_receiver(&self, _: &Self::Message) -> bool {
         self.model.network == NetworkModel::DuplicatesToSameReplica
     }
 
@@ -286,33 +286,33 @@ impl engine::System for System {
         self.model.network != NetworkModel::Reorders
     }
 
-    fn may_be_moot(&self, message: &Self::Message) -> bool {
+    fn may_be_obsolete(&self, message: &Self::Message) -> bool {
         matches!(message, Message::Query { .. })
     }
 
-    fn is_moot(&self, _: usize, local: &NodeState, message: &Self::Message) -> bool {
+    fn is_obsolete(&self, _: usize, local: &NodeState, message: &Self::Message) -> bool {
         match (local, message) {
-            (NodeState::Client(client), Message::Query { id, .. }) => is_settled(client, id),
+            (NodeState::Client(client), Message::Query { id, .. }) => is_answered(client, id),
             _ => false,
         }
     }
 
-    fn judge_node(&self, node: usize, local: &NodeState) -> Evaluation {
-        self.judge(&[Scope::Node], &[(node, local)])
+    fn check_node(&self, node: usize, local: &NodeState) -> Evaluation {
+        self.check(&[Scope::Node], &[(node, local)])
     }
 
-    fn judge_pair(&self, a: usize, la: &NodeState, b: usize, lb: &NodeState) -> Evaluation {
-        self.judge(&[Scope::Pair], &[(a, la), (b, lb)])
+    fn check_pair(&self, a: usize, la: &NodeState, b: usize, lb: &NodeState) -> Evaluation {
+        self.check(&[Scope::Pair], &[(a, la), (b, lb)])
     }
 
-    fn judge_idle(&self, locals: &[&NodeState]) -> Evaluation {
+    fn check_idle(&self, locals: &[&NodeState]) -> Evaluation {
         let nodes: Vec<_> = locals.iter().copied().enumerate().collect();
-        self.judge(&[Scope::Idle], &nodes)
+        self.check(&[Scope::Idle], &nodes)
     }
 
-    fn judge_end(&self, locals: &[&NodeState]) -> Evaluation {
+    fn check_final(&self, locals: &[&NodeState]) -> Evaluation {
         let nodes: Vec<_> = locals.iter().copied().enumerate().collect();
-        self.judge(&[Scope::End], &nodes)
+        self.check(&[Scope::End], &nodes)
     }
 
     fn properties(&self) -> &[PropertyInfo] {
@@ -349,23 +349,23 @@ impl engine::System for System {
 }
 
 impl System {
-    fn turns(
+    fn membership_events(
         &self,
         node: usize,
         local: &ReplicaNodeState,
         which: fn(&ReplicaNode, &ReplicaNodeState) -> Vec<MembershipEvent>,
     ) -> Vec<NodeEvent> {
-        let Node::Replica(party) = &self.nodes[node] else { return Vec::new() };
-        which(party, local).into_iter().map(NodeEvent::Membership).collect()
+        let Node::Replica(actor) = &self.nodes[node] else { return Vec::new() };
+        which(actor, local).into_iter().map(NodeEvent::Membership).collect()
     }
 
     fn vote_timer(&self, node: usize, local: &ReplicaNodeState) -> Option<NodeEvent> {
-        let Node::Replica(party) = &self.nodes[node] else { return None };
-        party.node_of(local).awaits_order(&local.state).then_some(NodeEvent::Timer(Timer::Order))
+        let Node::Replica(actor) = &self.nodes[node] else { return None };
+        actor.protocol_node(local).awaits_order(&local.state).then_some(NodeEvent::Timer(Timer::Order))
     }
 
     /// Returns whether the timer of the vote may fire before the faults end.
-    fn is_impatient(&self, local: &ReplicaNodeState) -> bool {
+    fn may_time_out(&self, local: &ReplicaNodeState) -> bool {
         let sequencer = &local.state.sequencer;
         let view = local.state.replica.votes().view;
         let has_reason = self.model.takeovers || !sequencer.requests.is_empty();
@@ -378,9 +378,9 @@ impl System {
         }
     }
 
-    fn gossip_with_reason(&self, node: usize, local: &ReplicaNodeState) -> Vec<NodeEvent> {
-        let Node::Replica(party) = &self.nodes[node] else { return Vec::new() };
-        let speaker = party.node_of(local);
+    fn due_gossip_timers(&self, node: usize, local: &ReplicaNodeState) -> Vec<NodeEvent> {
+        let Node::Replica(actor) = &self.nodes[node] else { return Vec::new() };
+        let speaker = actor.protocol_node(local);
         let peers =
             speaker.membership.members().filter(|to| to.index() != node && local.is_active());
         peers
@@ -416,9 +416,9 @@ pub fn shortest(
 const FAIR_VIEWS_MAX: u64 = 8;
 
 /// Number of unanswered repetitions after which a client gives up, if its dependencies may be lost.
-pub(crate) const TRIES_IN_VAIN: u8 = 4;
+pub(crate) const UNANSWERED_RETRIES_MAX: u8 = 4;
 
-fn overdue(client: &ClientNodeState) -> Vec<NodeEvent> {
+fn retry_timers(client: &ClientNodeState) -> Vec<NodeEvent> {
     let numbers = client.state.in_flight.keys();
     numbers.map(|number| NodeEvent::Timer(Timer::Retry { number: *number })).collect()
 }

@@ -245,7 +245,7 @@ pub fn model<S: Service>(described: chinwag::Model<S>) -> Result<Model, String> 
         network: if losses { NetworkModel::Lossy } else { NetworkModel::Reorders },
         service,
         views,
-        // The steps of the protocol are judged by the models of this crate.
+        // The steps of the protocol are checked by the models of this crate.
         step_properties: false,
         ..DEFAULTS
     };

@@ -28,7 +28,7 @@ pub struct Constants {
 }
 
 /// Some or all nodes at one moment. A property over nodes or pairs holds of a view if it holds of each node
-/// or pair in it, so that the checker may judge small views and remember the verdicts.
+/// or pair in it, so that the checker may check small views and remember the verdicts.
 #[derive(Clone, Debug)]
 pub struct View<'a> {
     /// The constants.
@@ -70,19 +70,19 @@ impl<'a> View<'a> {
     }
 
     /// Every ordered pair of different replicas, without those that are parted.
-    pub fn manager_pairs(
+    pub fn replica_pairs(
         &self,
     ) -> impl Iterator<Item = ((ReplicaId, &'a ReplicaNodeState), (ReplicaId, &'a ReplicaNodeState))> + '_
     {
         let all = || self.replicas.iter().copied();
         all().flat_map(move |a| {
-            all().filter(move |b| a.0 != b.0 && !self.are_parted(a, *b)).map(move |b| (a, b))
+            all().filter(move |b| a.0 != b.0 && !self.are_in_different_epochs(a, *b)).map(move |b| (a, b))
         })
     }
 
     /// Returns whether one replica is replaced and the other has recorded this, so that they ignore each
     /// other.
-    fn are_parted(
+    fn are_in_different_epochs(
         &self,
         a: (ReplicaId, &ReplicaNodeState),
         b: (ReplicaId, &ReplicaNodeState),
@@ -122,7 +122,7 @@ impl<'a> View<'a> {
     }
 
     /// Every client with every replica.
-    pub fn meetings(
+    pub fn client_replica_pairs(
         &self,
     ) -> impl Iterator<Item = (&'a ClientNodeState, ReplicaId, &'a ReplicaNodeState)> + '_ {
         let clients = self.clients.iter().copied();

@@ -1,6 +1,6 @@
 //! The command line.
 
-use crate::numbers::{parse_number, parse_seconds, parse_size, parse_some, parse_threads};
+use crate::numbers::{parse_number, parse_seconds, parse_size, parse_positive, parse_threads};
 use chinwag_history::formats::Format;
 use chinwag_models::shard::Shard;
 use clap::{
@@ -46,7 +46,7 @@ pub struct Cli {
     pub list: bool,
     /// Verify this model only; may be repeated
     #[arg(long = "model", value_name = "MODEL")]
-    pub only: Vec<String>,
+    pub models: Vec<String>,
     /// Verify the large models too: minutes and gigabytes
     #[arg(long)]
     pub deep: bool,
@@ -58,7 +58,7 @@ pub struct Cli {
     pub shard: Option<Shard>,
     /// Print the numbers of states for the catalogue
     #[arg(long = "print-expected")]
-    pub pin: bool,
+    pub print_expected: bool,
     /// Options of several commands.
     #[command(flatten)]
     pub common: Common,
@@ -96,7 +96,7 @@ pub struct Common {
     #[arg(long, global = true)]
     pub ascii: bool,
     /// Columns of diagrams; otherwise those of the terminal
-    #[arg(long, global = true, value_name = "N", value_parser = parse_some::<usize>)]
+    #[arg(long, global = true, value_name = "N", value_parser = parse_positive::<usize>)]
     pub width: Option<usize>,
 }
 
@@ -109,7 +109,7 @@ pub enum Command {
         /// Show how this one is found; a part of its name is enough
         name: Option<String>,
         /// Stop the search for a bug after this number of states
-        #[arg(long, default_value_t = 5_000_000, value_name = "N", value_parser = parse_some::<u64>,
+        #[arg(long, default_value_t = 5_000_000, value_name = "N", value_parser = parse_positive::<u64>,
             conflicts_with = "name")]
         states_max: u64,
         /// List every property that finds a bug, not only the first
@@ -147,7 +147,7 @@ pub enum Command {
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
     },
-    /// Walk through a model at random and judge each state
+    /// Walk through a model at random and check each state
     #[command(allow_negative_numbers = true)]
     Random(WalkArgs),
     /// Click through the states of a model or a run in a browser
@@ -213,12 +213,12 @@ pub struct HistoryArgs {
     /// Judge only this; may be repeated: cc (causal consistency), cm (causal memory), ccv (causal
     /// convergence), sessions (the four session guarantees)
     #[arg(long, value_name = "QUESTION", hide_possible_values = true)]
-    pub ask: Vec<Asked>,
+    pub ask: Vec<ConsistencyArg>,
 }
 
 /// A question about a history.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum Asked {
+pub enum ConsistencyArg {
     /// Causal consistency.
     Cc,
     /// Causal memory.
@@ -241,10 +241,10 @@ pub struct WalkArgs {
     #[arg(long, value_parser = parse_number::<u64>)]
     pub seed: Option<u64>,
     /// Steps of each walk
-    #[arg(long, default_value_t = 200, value_parser = parse_some::<usize>)]
+    #[arg(long, default_value_t = 200, value_parser = parse_positive::<usize>)]
     pub steps: usize,
     /// Number of walks
-    #[arg(long, default_value_t = 1000, value_parser = parse_some::<u64>)]
+    #[arg(long, default_value_t = 1000, value_parser = parse_positive::<u64>)]
     pub walks: u64,
     /// Show the last walk even if it violates nothing
     #[arg(long)]
@@ -314,13 +314,13 @@ impl Cli {
     }
 
     /// A combination of options that has no effect, or a file that cannot be written in the end.
-    pub fn mistake(&self) -> Option<String> {
+    pub fn usage_error(&self) -> Option<String> {
         let options = [
             ("--list", self.list),
-            ("--model", !self.only.is_empty()),
+            ("--model", !self.models.is_empty()),
             ("--deep", self.deep),
             ("--shard", self.shard.is_some()),
-            ("--print-expected", self.pin),
+            ("--print-expected", self.print_expected),
             ("--mutant before a command", self.mutant.is_some()),
         ];
         if self.command.is_some()

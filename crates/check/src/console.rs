@@ -10,10 +10,10 @@ use std::{
 
 /// Markers for the beginning and the end of a colour, until the line is written. All other control characters
 /// are escaped then, because names may come from a foreign file.
-const INK: [char; 2] = ['\u{f0000}', '\u{f0001}'];
+const STYLE_MARKERS: [char; 2] = ['\u{f0000}', '\u{f0001}'];
 
 /// The first error of stdout: nothing is written there after it.
-static LOST: Mutex<Option<Error>> = Mutex::new(None);
+static WRITE_ERROR: Mutex<Option<Error>> = Mutex::new(None);
 
 /// Where text goes, and whether in colours.
 #[derive(Debug)]
@@ -24,12 +24,12 @@ pub struct Console {
     ascii: bool,
     width: usize,
     /// Standard output is for JSON, and text goes to standard error.
-    is_aside: bool,
+    uses_stderr: bool,
 }
 
 /// Emphasis.
 #[derive(Clone, Copy, Debug)]
-pub enum Ink {
+pub enum Style {
     /// As expected.
     Good,
     /// Not as expected.
@@ -50,11 +50,11 @@ impl Console {
     pub fn of(common: &Common) -> Self {
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let columns = || terminal_size::terminal_size().map(|(width, _)| usize::from(width.0));
-        let is_aside = common.json.as_deref().is_some_and(is_standard_output);
-        let is_terminal = if is_aside { stderr().is_terminal() } else { stdout().is_terminal() };
+        let uses_stderr = common.json.as_deref().is_some_and(is_standard_output);
+        let is_terminal = if uses_stderr { stderr().is_terminal() } else { stdout().is_terminal() };
         Console {
             quiet: common.quiet,
-            is_aside,
+            uses_stderr,
             colour: is_terminal && !no_color && !common.no_color,
             ascii: common.ascii,
             width: common.width.or_else(columns).unwrap_or(WIDTH).clamp(60, 200),
@@ -62,14 +62,14 @@ impl Console {
     }
 
     /// Writes a line for the user.
-    pub fn say(&self, line: &str) {
-        self.write(&visible(line).replace(INK[0], "\x1b[").replace(INK[1], "\x1b[0m"));
+    pub fn print_line(&self, line: &str) {
+        self.write(&visible(line).replace(STYLE_MARKERS[0], "\x1b[").replace(STYLE_MARKERS[1], "\x1b[0m"));
     }
 
     /// If the reader has closed standard output, further lines are dropped. The exit code still reports the
     /// result.
     fn write(&self, line: &str) {
-        if self.is_aside {
+        if self.uses_stderr {
             let _ = writeln!(stderr(), "{line}"); // Without a stderr there is nobody to tell.
             return;
         }
@@ -77,8 +77,8 @@ impl Console {
     }
 
     /// Returns the reason why output was lost, unless the reader closed the pipe.
-    pub fn lost(&self) -> Option<String> {
-        let lost = LOST.lock().unwrap_or_else(PoisonError::into_inner);
+    pub fn write_error(&self) -> Option<String> {
+        let lost = WRITE_ERROR.lock().unwrap_or_else(PoisonError::into_inner);
         let lost = lost.as_ref().filter(|error| error.kind() != ErrorKind::BrokenPipe);
         lost.map(|error| format!("the output is incomplete: {error}"))
     }
@@ -88,12 +88,12 @@ impl Console {
         let mut line = String::new();
         for word in words.split_whitespace() {
             if !line.is_empty() && line.chars().count() + 1 + word.chars().count() > self.width {
-                self.say(&std::mem::take(&mut line));
+                self.print_line(&std::mem::take(&mut line));
             }
             line += if line.is_empty() { "" } else { " " };
             line += word;
         }
-        self.say(&line);
+        self.print_line(&line);
     }
 
     /// A warning on stderr.
@@ -107,15 +107,15 @@ impl Console {
     }
 
     /// Returns the text in colour, if colours are enabled.
-    pub fn ink(&self, ink: Ink, text: &str) -> String {
-        let code = match ink {
-            Ink::Good => "32",
-            Ink::Bad => "1;31",
-            Ink::Warn => "33",
-            Ink::Bold => "1",
-            Ink::Dim => "2",
+    pub fn style(&self, style: Style, text: &str) -> String {
+        let code = match style {
+            Style::Good => "32",
+            Style::Bad => "1;31",
+            Style::Warn => "33",
+            Style::Bold => "1",
+            Style::Dim => "2",
         };
-        if self.colour { format!("{}{code}m{text}{}", INK[0], INK[1]) } else { text.to_owned() }
+        if self.colour { format!("{}{code}m{text}{}", STYLE_MARKERS[0], STYLE_MARKERS[1]) } else { text.to_owned() }
     }
 
     /// The run as a diagram.
@@ -127,15 +127,15 @@ impl Console {
 
 /// Writes a line to standard output, unless an earlier one could not be written.
 pub fn print(line: &str) {
-    let mut lost = LOST.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut lost = WRITE_ERROR.lock().unwrap_or_else(PoisonError::into_inner);
     if lost.is_none() {
         *lost = writeln!(stdout(), "{line}").err();
     }
 }
 
 /// Notes that a result could not be written, so that the exit code says so.
-pub fn is_lost(why: String) {
-    let mut lost = LOST.lock().unwrap_or_else(PoisonError::into_inner);
+pub fn note_write_error(why: String) {
+    let mut lost = WRITE_ERROR.lock().unwrap_or_else(PoisonError::into_inner);
     lost.get_or_insert_with(|| Error::other(why));
 }
 

@@ -1,10 +1,10 @@
-//! Judges histories of any store, from files.
+//! Checks histories of any store, from files.
 
 use crate::{
-    Complaint, Ended, Exit,
-    cli::{Asked, Common, HistoryArgs},
-    console::{Console, Ink, count, plural, seconds},
-    input::{Wanted, stem},
+    CliError, CommandResult, Exit,
+    cli::{ConsistencyArg, Common, HistoryArgs},
+    console::{Console, Style, count, plural, seconds},
+    input::{InputKind, stem},
     json,
 };
 use chinwag_history::{
@@ -18,9 +18,9 @@ use std::{
     time::Instant,
 };
 
-/// Judges each file: exit 0 if all that was asked holds, 1 if something is violated, 2 if a file cannot be
+/// Checks each file: exit 0 if all that was asked holds, 1 if something is violated, 2 if a file cannot be
 /// read, 3 if a limit prevented an answer.
-pub fn history(args: &HistoryArgs, common: &Common, console: &Console) -> Ended {
+pub fn history(args: &HistoryArgs, common: &Common, console: &Console) -> CommandResult {
     let mut all = Vec::new();
     let mut exits = Vec::new();
     let mut stems: Vec<String> = Vec::new();
@@ -30,15 +30,15 @@ pub fn history(args: &HistoryArgs, common: &Common, console: &Console) -> Ended 
             name.push('+'); // Another input file has the same name.
         }
         if args.files.len() > 1 {
-            console.say(&format!("{}{}:", if all.is_empty() { "" } else { "\n" }, file.display()));
+            console.print_line(&format!("{}{}:", if all.is_empty() { "" } else { "\n" }, file.display()));
         }
-        match judged(file, &name, args, common, console) {
+        match check_file(file, &name, args, common, console) {
             Ok((exit, told)) => {
                 exits.push(exit);
                 all.push(told);
             }
-            Err(complaint) if args.files.len() == 1 => return Err(complaint),
-            Err(Complaint(why)) => {
+            Err(cli_error) if args.files.len() == 1 => return Err(cli_error),
+            Err(CliError(why)) => {
                 console.error(&why);
                 exits.push(Exit::Usage);
             }
@@ -51,15 +51,15 @@ pub fn history(args: &HistoryArgs, common: &Common, console: &Console) -> Ended 
     Ok(worst.unwrap_or(Exit::AsExpected))
 }
 
-fn judged(
+fn check_file(
     path: &Path,
     stem: &str,
     args: &HistoryArgs,
     common: &Common,
     console: &Console,
-) -> Result<(Exit, Value), Complaint> {
+) -> Result<(Exit, Value), CliError> {
     let file = path.display().to_string();
-    let complain = |what: String| Complaint(format!("{file}: {what}"));
+    let complain = |what: String| CliError(format!("{file}: {what}"));
     let started = Instant::now();
     let text = HISTORY.read(path).map_err(complain)?;
     let format = args.format.or_else(|| Format::guess(&text)).ok_or_else(|| {
@@ -76,43 +76,43 @@ fn judged(
     let started = Instant::now();
     let judgement = check(&history, &questions(&args.ask));
     let judged = started.elapsed().as_secs_f64();
-    say_size(&history, format, read, judged, console);
-    say_answers(&judgement, console);
+    print_size(&history, format, read, judged, console);
+    print_answers(&judgement, console);
     let written = write(&judgement, stem, common)?;
     for path in written.iter() {
-        console.say(&format!("wrote {}", path.display()));
+        console.print_line(&format!("wrote {}", path.display()));
     }
     let exit = match (judgement.is_violated(), judgement.is_decided()) {
         (true, _) => Exit::Violation,
         (false, false) => Exit::CutOff,
         (false, true) => Exit::AsExpected,
     };
-    Ok((exit, told(&file, &history, &judgement, format, judged, exit)))
+    Ok((exit, to_json(&file, &history, &judgement, format, judged, exit)))
 }
 
-const HISTORY: Wanted = Wanted {
+const HISTORY: InputKind = InputKind {
     what: "a history",
     remedy: "models/history/tests/histories has some, and its README.md the formats",
     bytes_max: FILE_BYTES_MAX,
 };
 
-fn questions(asked: &[Asked]) -> Vec<ConsistencyModel> {
+fn questions(asked: &[ConsistencyArg]) -> Vec<ConsistencyModel> {
     if asked.is_empty() {
         return ConsistencyModel::ALL.to_vec();
     }
-    let of = |asked: &Asked| match asked {
-        Asked::Cc => &ConsistencyModel::ALL[..1],
-        Asked::Cm => &ConsistencyModel::ALL[1..2],
-        Asked::Ccv => &ConsistencyModel::ALL[2..3],
-        Asked::Sessions => &ConsistencyModel::ALL[3..],
+    let of = |asked: &ConsistencyArg| match asked {
+        ConsistencyArg::Cc => &ConsistencyModel::ALL[..1],
+        ConsistencyArg::Cm => &ConsistencyModel::ALL[1..2],
+        ConsistencyArg::Ccv => &ConsistencyModel::ALL[2..3],
+        ConsistencyArg::Sessions => &ConsistencyModel::ALL[3..],
     };
     let is_asked =
         |question: &ConsistencyModel| asked.iter().any(|asked| of(asked).contains(question));
     ConsistencyModel::ALL.into_iter().filter(is_asked).collect()
 }
 
-fn say_size(history: &History, format: Format, read: f64, judged: f64, console: &Console) {
-    console.say(&format!(
+fn print_size(history: &History, format: Format, read: f64, judged: f64, console: &Console) {
+    console.print_line(&format!(
         "{} in {}, {}, {}; read as {} in {}, judged in {}",
         plural(history.operations(), "operation"),
         plural(history.transactions(), "transaction"),
@@ -123,17 +123,17 @@ fn say_size(history: &History, format: Format, read: f64, judged: f64, console: 
         seconds(judged),
     ));
     for note in history.notes().iter() {
-        console.say(&format!("not judged: {note}"));
+        console.print_line(&format!("not judged: {note}"));
     }
-    console.say("");
+    console.print_line("");
 }
 
-fn say_answers(judgement: &Report, console: &Console) {
+fn print_answers(judgement: &Report, console: &Console) {
     let mut shown: Vec<&Violation> = Vec::new();
     for (question, verdict) in &judgement.answers {
         let text = match verdict {
-            Verdict::Holds => console.ink(Ink::Good, "holds"),
-            Verdict::Undecided(why) => console.ink(Ink::Warn, &format!("NOT DECIDED: {why}")),
+            Verdict::Holds => console.style(Style::Good, "holds"),
+            Verdict::Undecided(why) => console.style(Style::Warn, &format!("NOT DECIDED: {why}")),
             Verdict::Violated(violation) => {
                 let known = shown.iter().position(|known| known.shows_the_same(violation));
                 let number = known.unwrap_or_else(|| {
@@ -141,23 +141,23 @@ fn say_answers(judgement: &Report, console: &Console) {
                     shown.len() - 1
                 });
                 let text = format!("VIOLATED, see {}: {:?}", number + 1, violation.pattern);
-                console.ink(Ink::Bad, &text)
+                console.style(Style::Bad, &text)
             }
         };
-        console.say(&format!("{:26} {text}", question.name()));
+        console.print_line(&format!("{:26} {text}", question.name()));
     }
     if console.quiet {
         return;
     }
     for (number, violation) in (1..).zip(shown) {
-        console.say(&format!("\n{}. {}", count(number), violation.to_string().trim_end()));
+        console.print_line(&format!("\n{}. {}", count(number), violation.to_string().trim_end()));
     }
 }
 
 /// Each different violation as text and as SVG.
-fn write(judgement: &Report, stem: &str, common: &Common) -> Result<Vec<PathBuf>, Complaint> {
+fn write(judgement: &Report, stem: &str, common: &Common) -> Result<Vec<PathBuf>, CliError> {
     let Some(dir) = &common.trace_dir else { return Ok(Vec::new()) };
-    fs::create_dir_all(dir).map_err(|error| Complaint(format!("{}: {error}", dir.display())))?;
+    fs::create_dir_all(dir).map_err(|error| CliError(format!("{}: {error}", dir.display())))?;
     let mut seen: Vec<&Violation> = Vec::new();
     let mut paths: Vec<PathBuf> = Vec::new();
     for (question, verdict) in &judgement.answers {
@@ -171,14 +171,14 @@ fn write(judgement: &Report, stem: &str, common: &Common) -> Result<Vec<PathBuf>
         for (extension, text) in texts {
             let path = dir.join(format!("{stem}.{}.{extension}", seen.len()));
             fs::write(&path, text)
-                .map_err(|error| Complaint(format!("{}: {error}", path.display())))?;
+                .map_err(|error| CliError(format!("{}: {error}", path.display())))?;
             paths.push(path);
         }
     }
     Ok(paths)
 }
 
-fn told(
+fn to_json(
     file: &str,
     history: &History,
     judgement: &Report,

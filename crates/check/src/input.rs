@@ -19,7 +19,7 @@ pub fn stem(path: &Path) -> String {
 
 /// An expected text file: its description, and the maximum size.
 #[derive(Clone, Copy, Debug)]
-pub struct Wanted {
+pub struct InputKind {
     /// The kind of file, such as "a history".
     pub what: &'static str,
     /// Advice on where to find such a file, or how to create one.
@@ -28,7 +28,7 @@ pub struct Wanted {
     pub bytes_max: u64,
 }
 
-impl Wanted {
+impl InputKind {
     /// Reads the text, without the byte order mark that some editors put before it. Errors do not name the
     /// file.
     pub fn read(self, path: &Path) -> Result<String, String> {

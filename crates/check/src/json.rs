@@ -1,13 +1,13 @@
 //! Results for other programs. docs/models.md has the schema.
 
 use crate::{
-    Complaint, Exit,
+    CliError, Exit,
     cli::Common,
     console::{self, is_standard_output},
-    lab::Lab,
-    mutants::Studied,
+    runner::SearchRunner,
+    mutants::MutantResult,
     summary, vacuity,
-    verify::Verified,
+    verify::ModelResult,
 };
 use chinwag_models::{
     engine::{End, Expectation, Finding, Report},
@@ -24,7 +24,7 @@ pub const FORMAT: &str = "chinwag-check/1";
 static IS_WRITTEN: AtomicBool = AtomicBool::new(false);
 
 /// Writes the file, if one was asked for.
-pub fn write(common: &Common, content: impl FnOnce() -> Value) -> Result<(), Complaint> {
+pub fn write(common: &Common, content: impl FnOnce() -> Value) -> Result<(), CliError> {
     let Some(path) = &common.json else { return Ok(()) };
     IS_WRITTEN.store(true, Ordering::Relaxed);
     let text = format!("{:#}", content());
@@ -33,13 +33,13 @@ pub fn write(common: &Common, content: impl FnOnce() -> Value) -> Result<(), Com
         return Ok(());
     }
     if let Err(error) = std::fs::write(path, text + "\n") {
-        console::is_lost(format!("{}: {error}", path.display()));
+        console::note_write_error(format!("{}: {error}", path.display()));
     }
     Ok(())
 }
 
 /// Writes how a command ended that had nothing else to tell, such as a search that was cut off.
-pub fn write_end(common: &Common, command: &str, exit: Exit) -> Result<(), Complaint> {
+pub fn write_end(common: &Common, command: &str, exit: Exit) -> Result<(), CliError> {
     if IS_WRITTEN.load(Ordering::Relaxed) {
         Ok(())
     } else {
@@ -48,7 +48,7 @@ pub fn write_end(common: &Common, command: &str, exit: Exit) -> Result<(), Compl
 }
 
 /// A verification.
-pub fn verified(lab: &Lab, all: &[Verified], exit: Exit) -> Value {
+pub fn verified(runner: &SearchRunner, all: &[ModelResult], exit: Exit) -> Value {
     let reports = || all.iter().filter_map(|one| one.report.as_ref());
     let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes).map(|p| {
         let seen = summary::first_seen(all, p.name);
@@ -63,7 +63,7 @@ pub fn verified(lab: &Lab, all: &[Verified], exit: Exit) -> Value {
         "command": "verify",
         "exit": exit as u8,
         "exhaustive": all.iter().all(|one| one.report.as_ref().is_some_and(Report::is_exhaustive)),
-        "seconds": lab.seconds(),
+        "seconds": runner.seconds(),
         "peak_bytes": reports().map(|r| r.peak_rss).max(),
         "collision_probability": reports().map(|r| r.collision_probability).sum::<f64>(),
         "models": all.iter().map(model).collect::<Vec<_>>(),
@@ -71,10 +71,10 @@ pub fn verified(lab: &Lab, all: &[Verified], exit: Exit) -> Value {
     })
 }
 
-fn model(one: &Verified) -> Value {
+fn model(one: &ModelResult) -> Value {
     let (expected, refutes) = match one.model.expected {
         ExpectedVerdict::Holds => ("holds", None),
-        ExpectedVerdict::Violated(sentence) => ("refuted", Some(sentence)),
+        ExpectedVerdict::Violated(property_name) => ("refuted", Some(property_name)),
     };
     let pinned = (one.model.expected_size != (0, 0)).then(
         || json!({ "unique": one.model.expected_size.0, "depth": one.model.expected_size.1 }),
@@ -87,7 +87,7 @@ fn model(one: &Verified) -> Value {
         "refutes": refutes,
         "pinned": pinned,
         "problems": one.problems,
-        "never_happened": vacuity::never_happened(one),
+        "never_happened": vacuity::unused_actions(one),
         "exhaustive": false,
         "end": if one.panicked { "panic" } else { "not begun" },
     });
@@ -138,7 +138,7 @@ fn finding(found: &Finding) -> Value {
 }
 
 /// A kill matrix.
-pub fn studied(lab: &Lab, all: &[Studied], kills: &[(&str, Vec<&str>)], exit: Exit) -> Value {
+pub fn studied(runner: &SearchRunner, all: &[MutantResult], kills: &[(&str, Vec<&str>)], exit: Exit) -> Value {
     let mutants = all.iter().map(|one| {
         let killers = one.killers.iter();
         let killers = killers.map(|(p, depth)| json!({ "property": p, "depth": depth }));
@@ -146,7 +146,7 @@ pub fn studied(lab: &Lab, all: &[Studied], kills: &[(&str, Vec<&str>)], exit: Ex
             "name": one.mutant.name,
             "assumption": one.mutant.assumption,
             "model": one.model,
-            "expected": one.named.unwrap_or("survives"),
+            "expected": one.expected_property.unwrap_or("survives"),
             "problem": one.problem,
             "killed_by": killers.collect::<Vec<_>>(),
             "states": one.states,
@@ -158,7 +158,7 @@ pub fn studied(lab: &Lab, all: &[Studied], kills: &[(&str, Vec<&str>)], exit: Ex
         "format": FORMAT,
         "command": "mutants",
         "exit": exit as u8,
-        "seconds": lab.seconds(),
+        "seconds": runner.seconds(),
         "mutants": mutants.collect::<Vec<_>>(),
         "properties": properties.collect::<Vec<_>>(),
     })

@@ -9,7 +9,7 @@ mod explore;
 mod history;
 mod input;
 mod json;
-mod lab;
+mod runner;
 mod list;
 mod matrix;
 mod merge;
@@ -20,7 +20,7 @@ mod progress;
 mod report;
 mod scenario;
 mod show;
-mod steps;
+mod actions;
 mod subject;
 mod summary;
 mod table;
@@ -32,7 +32,7 @@ mod walk;
 use chinwag::encoding::erased::ServiceTable;
 use cli::{Cli, Command};
 use console::Console;
-use lab::Wanted;
+use runner::SearchLimits;
 use std::{env, ffi::OsString, panic, process::ExitCode};
 use subject::Subject;
 
@@ -54,10 +54,10 @@ pub enum Exit {
 /// Why a command could not begin: said on stderr, exit code 2.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Complaint(pub String);
+pub struct CliError(pub String);
 
 /// How a command ended, or why it could not begin.
-pub type Ended = Result<Exit, Complaint>;
+pub type CommandResult = Result<Exit, CliError>;
 
 /// Runs the program `check`, and returns the exit code of the process.
 pub fn main() -> ExitCode {
@@ -74,7 +74,7 @@ pub fn check(
     let cli = Cli::read(&format!("{program} check"), words);
     match Subject::of(program, services, cli.command.as_ref()) {
         Ok(subject) => subject.install(),
-        Err(Complaint(why)) => {
+        Err(CliError(why)) => {
             Console::of(&cli.common).error(&why);
             return ExitCode::from(Exit::Usage as u8);
         }
@@ -84,24 +84,24 @@ pub fn check(
 
 fn execute(cli: &Cli) -> ExitCode {
     let console = Console::of(&cli.common);
-    progress::mind_interrupts();
+    progress::handle_interrupts();
     if cfg!(debug_assertions) {
         console.warn("built without --release: searches take about five times as long");
     }
-    lab::remember_panics();
+    runner::capture_panics();
     let ended = panic::catch_unwind(|| run(cli, &console));
     let exit = match ended {
         Ok(Ok(exit)) => exit,
-        Ok(Err(Complaint(text))) => {
+        Ok(Err(CliError(text))) => {
             console.error(&text);
             Exit::Usage
         }
         Err(_) => {
-            console.error(&format!("internal: {}", lab::last_panic()));
+            console.error(&format!("internal: {}", runner::last_panic()));
             Exit::Internal
         }
     };
-    match (exit, console.lost()) {
+    match (exit, console.write_error()) {
         (Exit::AsExpected, Some(why)) => {
             console.error(&why);
             ExitCode::from(Exit::Internal as u8)
@@ -110,14 +110,14 @@ fn execute(cli: &Cli) -> ExitCode {
     }
 }
 
-fn run(cli: &Cli, console: &Console) -> Ended {
+fn run(cli: &Cli, console: &Console) -> CommandResult {
     let common = &cli.common;
-    if let Some(mistake) = cli.mistake() {
-        return Err(Complaint(mistake));
+    if let Some(mistake) = cli.usage_error() {
+        return Err(CliError(mistake));
     }
     if let Some(dir) = &common.trace_dir {
         // Report this error before the search, which can take minutes.
-        let cannot = |error| Complaint(format!("--trace-dir {}: {error}", dir.display()));
+        let cannot = |error| CliError(format!("--trace-dir {}: {error}", dir.display()));
         std::fs::create_dir_all(dir).map_err(cannot)?;
     }
     report::prepare(common)?;
@@ -126,14 +126,14 @@ fn run(cli: &Cli, console: &Console) -> Ended {
     Ok(exit)
 }
 
-fn command(cli: &Cli, console: &Console) -> Ended {
+fn command(cli: &Cli, console: &Console) -> CommandResult {
     let common = &cli.common;
     match &cli.command {
         None if cli.list => list::list(console, common),
         None => verify::verify(cli, console),
         Some(Command::Mutants { name: None, states_max, keep_going }) => {
-            let wanted = Wanted { keep_going: *keep_going, states_max: Some(*states_max) };
-            mutants::all(wanted, common, console)
+            let limits = SearchLimits { keep_going: *keep_going, states_max: Some(*states_max) };
+            mutants::all(limits, common, console)
         }
         Some(Command::Mutants { name: Some(name), .. }) => mutants::one(name, common, console),
         Some(Command::Show { model, property, mutant }) => {

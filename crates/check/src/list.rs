@@ -1,64 +1,64 @@
 //! Lists the models, properties and seeded bugs.
 
 use crate::{
-    Ended, Exit,
+    CommandResult, Exit,
     cli::Common,
-    console::{Console, Ink, count},
+    console::{Console, Style, count},
     subject::subject,
 };
 use chinwag_models::{
     explain,
     model::ExpectedVerdict,
     mutants::{BUGS, Bug, Expected, Mutant},
-    properties::{Kind, PROPERTIES, promises},
-    reachability::shown_by,
+    properties::{Kind, PROPERTIES, invariants},
+    reachability::required_witnesses,
 };
 
 /// Models with their bounds, properties with their sources, mutants with their expected results.
-pub fn list(console: &Console, _: &Common) -> Ended {
-    console.say(&console.ink(Ink::Bold, "Models"));
+pub fn list(console: &Console, _: &Common) -> CommandResult {
+    console.print_line(&console.style(Style::Bold, "Models"));
     for model in subject().models {
         let deep = if model.deep { " (deep)" } else { "" };
-        console.say(&format!("  {}{deep}: {}", model.name, model.purpose));
-        console.say(&format!("      {}", explain::describe_bounds(model, None)));
-        if let ExpectedVerdict::Violated(sentence) = model.expected {
-            console.say(&format!("      refutes: {sentence}"));
+        console.print_line(&format!("  {}{deep}: {}", model.name, model.purpose));
+        console.print_line(&format!("      {}", explain::describe_bounds(model, None)));
+        if let ExpectedVerdict::Violated(property_name) = model.expected {
+            console.print_line(&format!("      refutes: {property_name}"));
         }
-        let reaches = shown_by(model.name);
+        let reaches = required_witnesses(model.name);
         if !reaches.is_empty() {
-            console.say(&format!("      reaches: {}", reaches.join("; ")));
+            console.print_line(&format!("      reaches: {}", reaches.join("; ")));
         }
         if model.expected_size != (0, 0) {
             let (unique, depth) = model.expected_size;
-            console.say(&format!("      expected: {} states, depth {depth}", count(unique)));
+            console.print_line(&format!("      expected: {} states, depth {depth}", count(unique)));
         }
     }
     let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes);
     let witnesses = witnesses.map(|p| p.name).collect();
-    let promised: Vec<_> = promises().map(|p| p.name).collect();
-    for (heading, sentences) in [("Properties", promised), ("Reachability checks", witnesses)] {
-        console.say("");
-        console.say(&console.ink(Ink::Bold, heading));
-        for sentence in sentences {
-            console.say(&format!("  {sentence}"));
+    let promised: Vec<_> = invariants().map(|p| p.name).collect();
+    for (heading, property_names) in [("Properties", promised), ("Reachability checks", witnesses)] {
+        console.print_line("");
+        console.print_line(&console.style(Style::Bold, heading));
+        for property_name in property_names {
+            console.print_line(&format!("  {property_name}"));
         }
     }
-    console.say("");
-    console.say(&console.ink(Ink::Bold, "Seeded bugs"));
+    console.print_line("");
+    console.print_line(&console.style(Style::Bold, "Seeded bugs"));
     for bug in BUGS {
         let (title, expected) = match *bug {
-            Bug::Model(Mutant { name, assumption: slip, expected, .. }) => {
+            Bug::Model(Mutant { name, assumption, expected, .. }) => {
                 let expected = match expected {
                     Expected::Killed { model, by } => format!("found in {model} by: {by}"),
                     Expected::Equivalent(argument) => format!("harmless: {argument}"),
                 };
-                (format!("{name}: {slip}"), expected)
+                (format!("{name}: {assumption}"), expected)
             }
             Bug::Test(name, _) => (name.into(), "found by `cargo test`, not by `check`".into()),
             Bug::Simulator(name, _) => (name.into(), "found by `simulate`, not by `check`".into()),
         };
-        console.say(&format!("  {title}"));
-        console.say(&console.ink(Ink::Dim, &format!("      {expected}")));
+        console.print_line(&format!("  {title}"));
+        console.print_line(&console.style(Style::Dim, &format!("      {expected}")));
     }
     Ok(Exit::AsExpected)
 }

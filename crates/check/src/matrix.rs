@@ -2,41 +2,41 @@
 
 use crate::{
     Exit,
-    console::{Console, Ink, count, plural, seconds},
-    lab::Lab,
-    mutants::Studied,
+    console::{Console, Style, count, plural, seconds},
+    runner::SearchRunner,
+    mutants::MutantResult,
     summary::Conclusion,
 };
 use chinwag_models::properties;
 
 /// Prints the names of the columns.
 pub fn heading(console: &Console) {
-    console.say("Each seeded bug must be found by the property that its row names.");
-    console.say("");
+    console.print_line("Each seeded bug must be found by the property that its row names.");
+    console.print_line("");
     let names = row("mutant", "model", "depth", "states", "time", "found by");
-    console.say(&console.ink(Ink::Bold, &names));
+    console.print_line(&console.style(Style::Bold, &names));
 }
 
 /// Prints the line of one seeded bug, and differences from the expected result.
-pub fn line(console: &Console, one: &Studied) {
-    let killer = one.killers.iter().find(|(sentence, _)| Some(*sentence) == one.named);
+pub fn line(console: &Console, one: &MutantResult) {
+    let killer = one.killers.iter().find(|(property_name, _)| Some(*property_name) == one.expected_property);
     let depth = killer.map_or_else(String::new, |(_, depth)| depth.to_string());
-    let by = match (killer, one.named) {
-        _ if one.cut => console.ink(Ink::Warn, "CUT OFF"),
-        (Some((sentence, _)), _) => console.ink(Ink::Good, sentence),
-        (None, None) if one.problem.is_none() => console.ink(Ink::Good, "nothing: equivalent"),
-        (None, _) => console.ink(Ink::Bad, "NOT AS EXPECTED"),
+    let by = match (killer, one.expected_property) {
+        _ if one.is_cut_off => console.style(Style::Warn, "CUT OFF"),
+        (Some((property_name, _)), _) => console.style(Style::Good, property_name),
+        (None, None) if one.problem.is_none() => console.style(Style::Good, "nothing: equivalent"),
+        (None, _) => console.style(Style::Bad, "NOT AS EXPECTED"),
     };
     let states = count(one.states);
     let time = seconds(one.seconds);
-    console.say(&row(one.mutant.name, one.model, &depth, &states, &time, &by));
+    console.print_line(&row(one.mutant.name, one.model, &depth, &states, &time, &by));
     if let Some(problem) = &one.problem {
-        console.say(&format!("    {}", console.ink(Ink::Bad, problem)));
+        console.print_line(&format!("    {}", console.style(Style::Bad, problem)));
     }
-    let others = one.killers.iter().filter(|(sentence, _)| Some(*sentence) != one.named);
-    let others: Vec<_> = others.map(|(sentence, depth)| format!("{sentence} ({depth})")).collect();
+    let others = one.killers.iter().filter(|(property_name, _)| Some(*property_name) != one.expected_property);
+    let others: Vec<_> = others.map(|(property_name, depth)| format!("{property_name} ({depth})")).collect();
     if !others.is_empty() {
-        console.say(&console.ink(Ink::Dim, &format!("    also by: {}", others.join(", "))));
+        console.print_line(&console.style(Style::Dim, &format!("    also by: {}", others.join(", "))));
     }
 }
 
@@ -45,32 +45,32 @@ fn row(name: &str, model: &str, depth: &str, states: &str, time: &str, by: &str)
 }
 
 /// Returns the seeded bugs that each property finds.
-pub fn kills(all: &[Studied]) -> Vec<(&'static str, Vec<&'static str>)> {
-    let of = |sentence: &'static str| {
-        let killed = all.iter().filter(|one| one.killers.iter().any(|(by, _)| *by == sentence));
-        (sentence, killed.map(|one| one.mutant.name).collect())
+pub fn kills(all: &[MutantResult]) -> Vec<(&'static str, Vec<&'static str>)> {
+    let of = |property_name: &'static str| {
+        let killed = all.iter().filter(|one| one.killers.iter().any(|(by, _)| *by == property_name));
+        (property_name, killed.map(|one| one.mutant.name).collect())
     };
-    // One property judges only the properties that users write. A service of `models/src/tests/user.rs` violates
+    // One property checks only the properties that users write. A service of `models/src/tests/user.rs` violates
     // it.
-    let is_of_a_bug = |promise: &properties::Invariant| promise.name != properties::OF_THE_SERVICE;
-    properties::promises().filter(is_of_a_bug).map(|promise| of(promise.name)).collect()
+    let is_of_a_bug = |invariant: &properties::Invariant| invariant.name != properties::SERVICE_INVARIANTS;
+    properties::invariants().filter(is_of_a_bug).map(|invariant| of(invariant.name)).collect()
 }
 
 /// Prints the seeded bugs that each property finds.
-pub fn promises(console: &Console, all: &[Studied], kills: &[(&'static str, Vec<&'static str>)]) {
-    console.say("");
-    console.say(&console.ink(Ink::Bold, "Properties, and the seeded bugs that each one finds"));
-    let cut = all.iter().any(|one| one.cut);
-    for (sentence, killed) in kills {
+pub fn invariants(console: &Console, all: &[MutantResult], kills: &[(&'static str, Vec<&'static str>)]) {
+    console.print_line("");
+    console.print_line(&console.style(Style::Bold, "Properties, and the seeded bugs that each one finds"));
+    let cut = all.iter().any(|one| one.is_cut_off);
+    for (property_name, killed) in kills {
         let number = killed.len();
         let names = match (number, cut) {
-            (0, true) => console.ink(Ink::Dim, CUT),
-            (0, false) => console.ink(Ink::Bad, NONE),
-            _ => console.ink(Ink::Dim, &some(killed)),
+            (0, true) => console.style(Style::Dim, CUT),
+            (0, false) => console.style(Style::Bad, NONE),
+            _ => console.style(Style::Dim, &some(killed)),
         };
-        console.say(&format!("  {number:>3}  {sentence:<66} {names}"));
+        console.print_line(&format!("  {number:>3}  {property_name:<66} {names}"));
     }
-    console.say("");
+    console.print_line("");
 }
 
 /// The text for a property that finds no bug.
@@ -80,34 +80,34 @@ pub const CUT: &str = "none before the limit";
 
 /// Returns the exit code and the verdict, for the terminal and for the page.
 pub fn verdict(
-    lab: &Lab,
-    all: &[Studied],
+    runner: &SearchRunner,
+    all: &[MutantResult],
     kills: &[(&'static str, Vec<&'static str>)],
 ) -> (Exit, Conclusion) {
     let bad = all.iter().filter(|one| one.problem.is_some()).count();
-    let cut = all.iter().filter(|one| one.cut).count();
+    let cut = all.iter().filter(|one| one.is_cut_off).count();
     let idle = kills.iter().filter(|(_, killed)| killed.is_empty()).count();
-    let spent = seconds(lab.seconds());
-    let (exit, ink, head, words) = if bad == 0 && cut > 0 {
+    let spent = seconds(runner.seconds());
+    let (exit, style, head, words) = if bad == 0 && cut > 0 {
         let words = format!("{} not searched completely.", plural(cut, "seeded bug"));
-        (Exit::CutOff, Ink::Warn, "CUT OFF.", words)
+        (Exit::CutOff, Style::Warn, "CUT OFF.", words)
     } else if bad > 0 || idle > 0 {
         let bad = plural(bad, "seeded bug");
         let words = format!(
             "{bad} not found as expected; properties without a seeded bug: {idle} ({spent})."
         );
-        (Exit::Violation, Ink::Bad, "NOT AS EXPECTED.", words)
+        (Exit::Violation, Style::Bad, "NOT AS EXPECTED.", words)
     } else {
-        let dead = all.iter().filter(|one| one.named.is_some()).count();
+        let dead = all.iter().filter(|one| one.expected_property.is_some()).count();
         let words = format!(
             "{} found by the expected property, and {} that are harmless. Every property finds at least one \
              bug ({spent}). `check mutants NAME` shows the counterexample.",
             plural(dead, "seeded bug"),
             all.len() - dead
         );
-        (Exit::AsExpected, Ink::Good, "AS EXPECTED.", words)
+        (Exit::AsExpected, Style::Good, "AS EXPECTED.", words)
     };
-    (exit, Conclusion { ink, head, paragraphs: vec![words] })
+    (exit, Conclusion { style, head, paragraphs: vec![words] })
 }
 
 fn some(names: &[&str]) -> String {

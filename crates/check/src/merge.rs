@@ -1,10 +1,10 @@
 //! `check merge`: one verdict for work that was split by `--shard`.
 
 use crate::{
-    Complaint, Ended, Exit,
+    CliError, CommandResult, Exit,
     cli::Common,
-    console::{Console, Ink, count, plural},
-    input::Wanted,
+    console::{Console, Style, count, plural},
+    input::InputKind,
     json,
 };
 use chinwag_models::shard::Shard;
@@ -14,7 +14,7 @@ use std::{
     path::PathBuf,
 };
 
-const REPORT: Wanted = Wanted {
+const REPORT: InputKind = InputKind {
     what: "a report",
     remedy: "`--shard I/N --json FILE` writes one",
     bytes_max: 64 << 20,
@@ -35,10 +35,10 @@ struct Work {
 }
 
 /// Reads the reports of all shards, and prints their common verdict.
-pub fn merge(files: &[PathBuf], common: &Common, console: &Console) -> Ended {
+pub fn merge(files: &[PathBuf], common: &Common, console: &Console) -> CommandResult {
     let mut all = BTreeMap::<String, Work>::new();
     for file in files {
-        let complain = |why: String| Complaint(format!("{}: {why}", file.display()));
+        let complain = |why: String| CliError(format!("{}: {why}", file.display()));
         let text = REPORT.read(file).map_err(complain)?;
         let report: Value = serde_json::from_str(&text)
             .map_err(|error| complain(format!("{error}: it is not a report")))?;
@@ -47,21 +47,21 @@ pub fn merge(files: &[PathBuf], common: &Common, console: &Console) -> Ended {
     let mut worst = Exit::AsExpected;
     let mut told = Vec::new();
     for (name, work) in &mut all {
-        work.judge();
+        work.check();
         let exit = work.exit();
-        console.say(&format!("{name}: {}", work.in_short()));
+        console.print_line(&format!("{name}: {}", work.summary()));
         for problem in &work.problems {
-            console.say(&format!("    {}", console.ink(Ink::Bad, problem)));
+            console.print_line(&format!("    {}", console.style(Style::Bad, problem)));
         }
         told.push(json!({ "work": name, "exit": exit as u8, "problems": work.problems }));
         worst = worse(worst, exit);
     }
-    let (ink, head) = match worst {
-        Exit::AsExpected => (Ink::Good, "AS EXPECTED."),
-        Exit::CutOff => (Ink::Warn, "INCOMPLETE."),
-        _ => (Ink::Bad, "NOT AS EXPECTED."),
+    let (style, head) = match worst {
+        Exit::AsExpected => (Style::Good, "AS EXPECTED."),
+        Exit::CutOff => (Style::Warn, "INCOMPLETE."),
+        _ => (Style::Bad, "NOT AS EXPECTED."),
     };
-    console.say(&console.ink(ink, head));
+    console.print_line(&console.style(style, head));
     json::write(
         common,
         || json!({ "format": json::FORMAT, "command": "merge", "exit": worst as u8, "work": told }),
@@ -113,7 +113,7 @@ fn add(all: &mut BTreeMap<String, Work>, report: &Value) -> Result<(), String> {
 
 impl Work {
     /// Situations and properties that must occur in at least one shard.
-    fn judge(&mut self) {
+    fn check(&mut self) {
         let missing = (1..=self.of).map(|number| Shard { number, total: self.of });
         let missing: Vec<_> = missing.filter(|shard| !self.shards.contains(shard)).collect();
         if !missing.is_empty() {
@@ -145,7 +145,7 @@ impl Work {
         self.exits.iter().map(exit).fold(Exit::AsExpected, worse)
     }
 
-    fn in_short(&self) -> String {
+    fn summary(&self) -> String {
         let shards = format!("{} of {} shards", self.shards.len(), self.of);
         match self.models {
             0 => format!("{shards}, {} runs", count(self.runs)),

@@ -1,11 +1,11 @@
 //! Studies the seeded bugs: each must be found by the property that its row names.
 
 use crate::{
-    Complaint, Ended, Exit,
+    CliError, CommandResult, Exit,
     cli::Common,
-    console::{Console, Ink, count, plural, seconds},
+    console::{Console, Style, count, plural, seconds},
     json,
-    lab::{self, Lab, Panicked, Wanted, Way},
+    runner::{self, SearchRunner, Panicked, SearchLimits, PathResult},
     matrix, names, report, show,
 };
 use chinwag_models::{
@@ -18,39 +18,39 @@ use std::time::Instant;
 
 /// The result for one seeded bug.
 #[derive(Debug)]
-pub struct Studied {
+pub struct MutantResult {
     /// The mutant.
     pub mutant: &'static Mutant,
     /// The model in which the bug was studied, or all models if it should survive.
     pub model: &'static str,
     /// The property that should find the bug, or `None` if it should survive.
-    pub named: Option<&'static str>,
+    pub expected_property: Option<&'static str>,
     /// The properties that found the bug, each with the length of its shortest counterexample.
     pub killers: Vec<(&'static str, usize)>,
     /// The difference from the expected result.
     pub problem: Option<String>,
     /// A bound on time or memory was met.
-    pub cut: bool,
+    pub is_cut_off: bool,
     /// States visited.
     pub states: u64,
     /// Time taken.
     pub seconds: f64,
 }
 
-impl Studied {
+impl MutantResult {
     /// Returns the exit code for this result.
     pub fn exit(&self) -> Exit {
-        match (&self.problem, self.cut) {
+        match (&self.problem, self.is_cut_off) {
             (Some(_), _) => Exit::Violation,
             (None, true) => Exit::CutOff,
             (None, false) => Exit::AsExpected,
         }
     }
 
-    pub fn note(&mut self, report: &Report) {
+    pub fn add_report(&mut self, report: &Report) {
         self.states += report.unique;
         let bounded = !report.is_exhaustive() && report.violations().next().is_none();
-        self.cut |= bounded && report.end != End::States;
+        self.is_cut_off |= bounded && report.end != End::States;
         let killers = report.violations();
         self.killers.extend(killers.map(|f: &Finding| (f.property.name, f.depth.unwrap_or(0))));
     }
@@ -60,48 +60,48 @@ impl Studied {
 const SURVIVAL_STATES_MAX: u64 = 300_000;
 
 /// Studies all seeded bugs and prints the kill matrix.
-pub fn all(wanted: Wanted, common: &Common, console: &Console) -> Ended {
-    let lab = Lab::open(common);
+pub fn all(limits: SearchLimits, common: &Common, console: &Console) -> CommandResult {
+    let runner = SearchRunner::new(common);
     matrix::heading(console);
     let mut all = Vec::new();
     let mut written = 0;
     for mutant in MUTANTS.iter() {
-        let one = study(&lab, mutant, wanted);
+        let one = run_mutant(&runner, mutant, limits);
         matrix::line(console, &one);
         if common.trace_dir.is_some() {
-            written += trace(&lab, &one, common)?;
+            written += trace(&runner, &one, common)?;
         }
         all.push(one);
     }
     if let Some(dir) = &common.trace_dir {
-        console.say(&format!("\nwrote {} to {}", plural(written, "file"), dir.display()));
+        console.print_line(&format!("\nwrote {} to {}", plural(written, "file"), dir.display()));
     }
     let kills = matrix::kills(&all);
-    matrix::promises(console, &all, &kills);
-    let (exit, verdict) = matrix::verdict(&lab, &all, &kills);
+    matrix::invariants(console, &all, &kills);
+    let (exit, verdict) = matrix::verdict(&runner, &all, &kills);
     verdict.print(console);
     report::write(common, report::MUTANTS, || report::studied(&all, &kills, &verdict))?;
-    json::write(common, || json::studied(&lab, &all, &kills, exit))?;
+    json::write(common, || json::studied(&runner, &all, &kills, exit))?;
     Ok(exit)
 }
 
 /// Writes the counterexample for the property that finds a seeded bug. Returns the number of files.
-fn trace(lab: &Lab, one: &Studied, common: &Common) -> Result<usize, Complaint> {
-    let killer = one.killers.iter().find(|(sentence, _)| Some(*sentence) == one.named);
+fn trace(runner: &SearchRunner, one: &MutantResult, common: &Common) -> Result<usize, CliError> {
+    let killer = one.killers.iter().find(|(property_name, _)| Some(*property_name) == one.expected_property);
     let killer = killer.or(one.killers.first());
-    let (Some((sentence, _)), Some(model)) = (killer, catalogue::find(one.model)) else {
+    let (Some((property_name, _)), Some(model)) = (killer, catalogue::find(one.model)) else {
         return Ok(0);
     };
-    let tables = lab::tables(model, Some(one.mutant));
-    let property = names::property(tables.system(), sentence)?;
-    match show::counterexample(lab, &tables, Some(one.mutant), &property)? {
-        Way::Found(shown) => Ok(shown.write(common)?.1.len()),
-        Way::None | Way::Cut(_) => Ok(0),
+    let tables = runner::tables(model, Some(one.mutant));
+    let property = names::property(tables.system(), property_name)?;
+    match show::counterexample(runner, &tables, Some(one.mutant), &property)? {
+        PathResult::Found(shown) => Ok(shown.write(common)?.1.len()),
+        PathResult::None | PathResult::CutOff(_) => Ok(0),
     }
 }
 
 /// Shows how one seeded bug is found, or that it survives.
-pub fn one(name: &str, common: &Common, console: &Console) -> Ended {
+pub fn one(name: &str, common: &Common, console: &Console) -> CommandResult {
     let mutant = names::mutant(name)?;
     match mutant.expected {
         Expected::Killed { model, by } => {
@@ -113,96 +113,96 @@ pub fn one(name: &str, common: &Common, console: &Console) -> Ended {
             })
         }
         Expected::Equivalent(argument) => {
-            let lab = Lab::open(common);
-            let one = study(&lab, mutant, Wanted::default());
+            let runner = SearchRunner::new(common);
+            let one = run_mutant(&runner, mutant, SearchLimits::default());
             console.paragraph(&format!("\"{}\" ({})", mutant.name, mutant.assumption));
             console.paragraph(&format!("This change is harmless: {argument}"));
             let found = format!("{} states in {}", count(one.states), seconds(one.seconds));
-            let (ink, words) = match (&one.problem, one.cut) {
-                (Some(problem), _) => (Ink::Bad, problem.as_str()),
-                (None, true) => (Ink::Warn, "CUT OFF before it was studied in every model"),
-                (None, false) => (Ink::Good, "survives, as expected"),
+            let (style, words) = match (&one.problem, one.is_cut_off) {
+                (Some(problem), _) => (Style::Bad, problem.as_str()),
+                (None, true) => (Style::Warn, "CUT OFF before it was studied in every model"),
+                (None, false) => (Style::Good, "survives, as expected"),
             };
-            console.say(&format!("{}: {found} ({})", console.ink(ink, words), one.model));
+            console.print_line(&format!("{}: {found} ({})", console.style(style, words), one.model));
             Ok(one.exit())
         }
     }
 }
 
-fn study(lab: &Lab, mutant: &'static Mutant, wanted: Wanted) -> Studied {
+fn run_mutant(runner: &SearchRunner, mutant: &'static Mutant, limits: SearchLimits) -> MutantResult {
     let started = Instant::now();
-    let blank = Studied {
+    let blank = MutantResult {
         mutant,
         model: "every model",
-        named: None,
+        expected_property: None,
         killers: Vec::new(),
         problem: None,
-        cut: lab.is_over(),
+        is_cut_off: runner.is_out_of_time(),
         states: 0,
         seconds: 0.0,
     };
     let mut one = match mutant.expected {
-        _ if blank.cut => blank,
+        _ if blank.is_cut_off => blank,
         Expected::Killed { model, by } => {
-            let one = Studied { model, named: Some(by), ..blank };
+            let one = MutantResult { model, expected_property: Some(by), ..blank };
             match catalogue::find(model) {
-                Some(model) => dies(lab, one, model, by, wanted),
-                None => Studied { problem: Some(format!("there is no model \"{model}\"")), ..one },
+                Some(model) => expect_killed(runner, one, model, by, limits),
+                None => MutantResult { problem: Some(format!("there is no model \"{model}\"")), ..one },
             }
         }
-        Expected::Equivalent(_) => survives(lab, blank),
+        Expected::Equivalent(_) => expect_survival(runner, blank),
     };
     one.seconds = started.elapsed().as_secs_f64();
     one
 }
 
-fn dies(lab: &Lab, mut one: Studied, model: &Model, by: &str, wanted: Wanted) -> Studied {
-    let tables = lab::tables(model, Some(one.mutant));
-    match lab.search(&tables, one.mutant.name, wanted) {
+fn expect_killed(runner: &SearchRunner, mut one: MutantResult, model: &Model, by: &str, limits: SearchLimits) -> MutantResult {
+    let tables = runner::tables(model, Some(one.mutant));
+    match runner.search(&tables, one.mutant.name, limits) {
         Ok(report) => {
-            one.note(&report);
-            if one.cut || one.killers.iter().any(|(sentence, _)| *sentence == by) {
+            one.add_report(&report);
+            if one.is_cut_off || one.killers.iter().any(|(property_name, _)| *property_name == by) {
                 return one;
             }
         }
-        Err(Panicked(text)) => return Studied { problem: Some(text), ..one },
+        Err(Panicked(text)) => return MutantResult { problem: Some(text), ..one },
     }
     // Another property was violated first. The expected one may be violated at a greater depth.
     let Ok(property) = names::property(tables.system(), by) else {
-        return Studied { problem: Some(format!("there is no property \"{by}\"")), ..one };
+        return MutantResult { problem: Some(format!("there is no property \"{by}\"")), ..one };
     };
-    match lab.shortest(&tables, &property, wanted.states_max) {
-        Ok(Way::Found(trace)) => one.killers.push((property.name, trace.depth())),
-        Ok(Way::None) => one.problem = Some(format!("SURVIVES \"{by}\"")),
-        Ok(Way::Cut(End::States)) => {
-            let states = count(wanted.states_max.unwrap_or_default());
+    match runner.shortest(&tables, &property, limits.states_max) {
+        Ok(PathResult::Found(trace)) => one.killers.push((property.name, trace.depth())),
+        Ok(PathResult::None) => one.problem = Some(format!("SURVIVES \"{by}\"")),
+        Ok(PathResult::CutOff(End::States)) => {
+            let states = count(limits.states_max.unwrap_or_default());
             one.problem = Some(format!("SURVIVES \"{by}\" in the first {states} states"));
         }
-        Ok(Way::Cut(_)) => one.cut = true,
+        Ok(PathResult::CutOff(_)) => one.is_cut_off = true,
         Err(Panicked(text)) => one.problem = Some(text),
     }
     one
 }
 
 /// Checks that no property finds the bug in any small model that is expected to hold.
-fn survives(lab: &Lab, mut one: Studied) -> Studied {
+fn expect_survival(runner: &SearchRunner, mut one: MutantResult) -> MutantResult {
     let small = |m: &&Model| !m.deep && m.expected_size.0 <= SURVIVAL_STATES_MAX;
     for model in CATALOGUE.iter().filter(small).filter(|m| m.expected == ExpectedVerdict::Holds) {
-        let tables = lab::tables(model, Some(one.mutant));
-        let wanted = Wanted { keep_going: false, states_max: Some(2 * SURVIVAL_STATES_MAX) };
-        match lab.search(&tables, one.mutant.name, wanted) {
+        let tables = runner::tables(model, Some(one.mutant));
+        let limits = SearchLimits { keep_going: false, states_max: Some(2 * SURVIVAL_STATES_MAX) };
+        match runner.search(&tables, one.mutant.name, limits) {
             Ok(report) => {
-                one.note(&report);
-                if let Some((sentence, depth)) = one.killers.first() {
+                one.add_report(&report);
+                if let Some((property_name, depth)) = one.killers.first() {
                     let problem =
-                        format!("DIES by \"{sentence}\" in {}, {depth} steps", model.name);
-                    return Studied { problem: Some(problem), ..one };
+                        format!("DIES by \"{property_name}\" in {}, {depth} steps", model.name);
+                    return MutantResult { problem: Some(problem), ..one };
                 }
-                if one.cut {
+                if one.is_cut_off {
                     return one;
                 }
             }
-            Err(Panicked(text)) => return Studied { problem: Some(text), ..one },
+            Err(Panicked(text)) => return MutantResult { problem: Some(text), ..one },
         }
     }
     one

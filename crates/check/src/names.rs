@@ -1,9 +1,9 @@
 //! Finds models, mutants and properties by name, and has suggestions when there is none.
 
-use crate::{Complaint, subject::subject};
+use crate::{CliError, subject::subject};
 use chinwag_models::{
     catalogue,
-    engine::{Expectation, PropertyInfo, SILENCE, System as _},
+    engine::{Expectation, PropertyInfo, TERMINATION, System as _},
     model::Model,
     mutants::{self, MUTANTS, Mutant},
     properties,
@@ -11,35 +11,35 @@ use chinwag_models::{
 };
 
 /// The model of this name.
-pub fn model(name: &str) -> Result<&'static Model, Complaint> {
+pub fn model(name: &str) -> Result<&'static Model, CliError> {
     let models = subject().models;
     let found = models.iter().find(|model| model.name == name).or_else(|| catalogue::find(name));
     found.ok_or_else(|| unknown("model", name, models.iter().map(|m| m.name).collect()))
 }
 
 /// Finds a seeded bug by its name or by a part of it.
-pub fn mutant(name: &str) -> Result<&'static Mutant, Complaint> {
+pub fn mutant(name: &str) -> Result<&'static Mutant, CliError> {
     mutants::find(name)
         .ok_or_else(|| unknown("mutant", name, MUTANTS.iter().map(|m| m.name).collect()))
 }
 
 /// The mutant of this name, if there is a name.
-pub fn mutant_if(name: Option<&str>) -> Result<Option<&'static Mutant>, Complaint> {
+pub fn optional_mutant(name: Option<&str>) -> Result<Option<&'static Mutant>, CliError> {
     name.map(mutant).transpose()
 }
 
 /// Every property of a system, the engine's own included.
 pub fn properties(system: &System) -> Vec<PropertyInfo> {
     let silence = PropertyInfo {
-        name: properties::SILENCE.name,
+        name: properties::TERMINATION.name,
         expectation: Expectation::Finally,
-        bit: SILENCE,
+        bit: TERMINATION,
     };
     system.properties().iter().copied().chain([silence]).collect()
 }
 
 /// Finds a property by its sentence or by a part of it.
-pub fn property(system: &System, words: &str) -> Result<PropertyInfo, Complaint> {
+pub fn property(system: &System, words: &str) -> Result<PropertyInfo, CliError> {
     let all = properties(system);
     let exact = all.iter().find(|p| p.name == words);
     let mut parts = all.iter().filter(|p| p.name.contains(words));
@@ -53,7 +53,7 @@ pub fn property(system: &System, words: &str) -> Result<PropertyInfo, Complaint>
         .ok_or_else(|| unknown("property", words, all.iter().map(|p| p.name).collect()))
 }
 
-fn unknown(kind: &str, name: &str, mut known: Vec<&'static str>) -> Complaint {
+fn unknown(kind: &str, name: &str, mut known: Vec<&'static str>) -> CliError {
     let lower = name.to_lowercase();
     known.sort_by_key(|candidate| {
         (!candidate.to_lowercase().contains(&lower), distance(&lower, &candidate.to_lowercase()))
@@ -63,7 +63,7 @@ fn unknown(kind: &str, name: &str, mut known: Vec<&'static str>) -> Complaint {
     let near: Vec<_> = known.iter().take(shown).map(|k| format!("\"{k}\"")).collect();
     let what = if contains > 1 { "more than one" } else { "no" };
     let listed = "check --list shows all";
-    Complaint(format!("{what} {kind} \"{name}\"; did you mean {}? ({listed})", near.join(", ")))
+    CliError(format!("{what} {kind} \"{name}\"; did you mean {}? ({listed})", near.join(", ")))
 }
 
 /// How many letters have to be replaced, added or removed to turn one into the other.

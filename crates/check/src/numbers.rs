@@ -1,32 +1,32 @@
 //! Numbers on the command line: their limits and error messages.
 
 /// Parses an integer of at least 1.
-pub fn parse_some<N: Whole>(text: &str) -> Result<N, String> {
+pub fn parse_positive<N: Unsigned>(text: &str) -> Result<N, String> {
     let number = text.trim().parse().ok().filter(|number| *number != N::default());
-    number.ok_or_else(|| format!("`{text}` is not a number from 1 to {}", N::MOST))
+    number.ok_or_else(|| format!("`{text}` is not a number from 1 to {}", N::VALUE_MAX))
 }
 
 /// Parses an integer of at least 0.
-pub fn parse_number<N: Whole>(text: &str) -> Result<N, String> {
-    text.trim().parse().map_err(|_| format!("`{text}` is not a number from 0 to {}", N::MOST))
+pub fn parse_number<N: Unsigned>(text: &str) -> Result<N, String> {
+    text.trim().parse().map_err(|_| format!("`{text}` is not a number from 0 to {}", N::VALUE_MAX))
 }
 
 /// An unsigned integer type.
-pub trait Whole: std::str::FromStr + Default + PartialEq + std::fmt::Display {
+pub trait Unsigned: std::str::FromStr + Default + PartialEq + std::fmt::Display {
     /// The maximum value.
-    const MOST: Self;
+    const VALUE_MAX: Self;
 }
 
-impl Whole for u16 {
-    const MOST: Self = Self::MAX;
+impl Unsigned for u16 {
+    const VALUE_MAX: Self = Self::MAX;
 }
 
-impl Whole for u64 {
-    const MOST: Self = Self::MAX;
+impl Unsigned for u64 {
+    const VALUE_MAX: Self = Self::MAX;
 }
 
-impl Whole for usize {
-    const MOST: Self = Self::MAX;
+impl Unsigned for usize {
+    const VALUE_MAX: Self = Self::MAX;
 }
 
 /// Parses a number of seconds, which may have a fraction.

@@ -15,7 +15,7 @@ const INTERRUPTED: i32 = 130;
 
 /// Two interrupts within this time count as one, because some programs send the same interrupt to the process
 /// and to its group.
-const ECHO_MAX: Duration = Duration::from_millis(300);
+const REPEATED_INTERRUPT_MAX: Duration = Duration::from_millis(300);
 
 /// Set on an interrupt. Searches stop soon afterwards.
 pub static STOP: AtomicBool = AtomicBool::new(false);
@@ -27,12 +27,12 @@ pub fn is_interrupted() -> bool {
 
 /// A progress line, shown only if standard error is a terminal.
 #[derive(Debug)]
-pub struct Line {
+pub struct ProgressLine {
     bar: ProgressBar,
     name: String,
 }
 
-impl Line {
+impl ProgressLine {
     /// Starts the progress line.
     pub fn begin(name: &str, quiet: bool) -> Self {
         let bar = if quiet { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
@@ -40,11 +40,11 @@ impl Line {
         bar.set_style(style.expect("the template is a constant"));
         bar.enable_steady_tick(Duration::from_millis(200));
         bar.set_message(name.to_owned());
-        Line { bar, name: name.to_owned() }
+        ProgressLine { bar, name: name.to_owned() }
     }
 
     /// Shows the progress.
-    pub fn tell(&self, p: &Progress) {
+    pub fn update(&self, p: &Progress) {
         self.bar.set_message(format!(
             "{}  {} states, {}/s, queue {}, depth {}, {}, {:.0} s",
             self.name,
@@ -58,14 +58,14 @@ impl Line {
     }
 }
 
-impl Drop for Line {
+impl Drop for ProgressLine {
     fn drop(&mut self) {
         self.bar.finish_and_clear();
     }
 }
 
 /// The first interrupt stops the search and prints its results. The second one exits at once.
-pub fn mind_interrupts() {
+pub fn handle_interrupts() {
     // Without the handler, an interrupt ends the process at once.
     let Ok(mut signals) = Signals::new([SIGINT]) else { return };
     thread::spawn(move || {
@@ -76,7 +76,7 @@ pub fn mind_interrupts() {
                 eprintln!(
                     "\ninterrupted: stopping, partial results follow (Ctrl-C again ends at once)"
                 );
-            } else if first.is_none_or(|first| first.elapsed() >= ECHO_MAX) {
+            } else if first.is_none_or(|first| first.elapsed() >= REPEATED_INTERRUPT_MAX) {
                 std::process::exit(INTERRUPTED);
             }
         }

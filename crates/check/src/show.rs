@@ -1,18 +1,18 @@
 //! Shows the shortest way to a violation or to a witness.
 
 use crate::{
-    Complaint, Ended, Exit,
+    CliError, CommandResult, Exit,
     cli::Common,
-    console::{Console, Ink},
+    console::{Console, Style},
     json,
-    lab::{self, Lab, Panicked, Wanted, Way},
+    runner::{self, SearchRunner, Panicked, SearchLimits, PathResult},
     names,
     subject::subject,
     table,
 };
 use chinwag_models::{
     engine::{End, Expectation, PropertyInfo, Tables, Trace},
-    explain::{self, About},
+    explain::{self, Context},
     model::{ExpectedVerdict, Model},
     mutants::Mutant,
     render::{self, Run},
@@ -26,7 +26,7 @@ pub const SCENARIO: &str = "scenario.txt";
 
 /// A run, and the scenario that repeats it.
 #[derive(Debug)]
-pub struct Shown {
+pub struct Counterexample {
     /// The run.
     pub run: Run,
     stem: String,
@@ -34,7 +34,7 @@ pub struct Shown {
     scenario: Result<String, String>,
 }
 
-impl Shown {
+impl Counterexample {
     /// Describes a trace. `command` finds the same trace again.
     pub fn of(
         system: &System,
@@ -44,11 +44,11 @@ impl Shown {
         command: &str,
     ) -> Self {
         let model = &system.model;
-        let run = explain::tell(system, trace, &About { mutant, property, replay: command });
+        let run = explain::build_run(system, trace, &Context { mutant, property, replay: command });
         let parts = [Some(model.name), mutant.map(|m| m.name), property.map(|p| p.name)];
         let stem = slug(&parts.into_iter().flatten().collect::<Vec<_>>().join(" "));
         let scenario = scenario::export(system, trace, mutant, property);
-        Shown { run, stem, scenario }
+        Counterexample { run, stem, scenario }
     }
 
     /// Names the scenario's file in `dir` as the way to repeat the run, if there is a scenario.
@@ -62,25 +62,25 @@ impl Shown {
     }
 
     /// Returns the name and the text of the run's file in a format.
-    pub fn exported(&self, format: &str) -> Result<(String, String), Complaint> {
+    pub fn exported(&self, format: &str) -> Result<(String, String), CliError> {
         let text = match format {
             SCENARIO => {
-                let complain = |why| Complaint(format!("not as a scenario: {why}"));
+                let complain = |why| CliError(format!("not as a scenario: {why}"));
                 self.scenario.clone().map_err(complain)?
             }
             _ => render::file(&self.run, format).ok_or_else(|| {
                 let all = render::FORMATS.join(", ");
-                Complaint(format!("no format \"{format}\"; there are {all}, {SCENARIO}"))
+                CliError(format!("no format \"{format}\"; there are {all}, {SCENARIO}"))
             })?,
         };
         Ok((format!("{}.{format}", self.stem), text))
     }
 
     /// Writes the run in every format, if `--trace-dir` asks for it. Returns the run and its files.
-    pub fn write(self, common: &Common) -> Result<(Run, Vec<PathBuf>), Complaint> {
+    pub fn write(self, common: &Common) -> Result<(Run, Vec<PathBuf>), CliError> {
         let Some(dir) = &common.trace_dir else { return Ok((self.run, Vec::new())) };
         let shown = self.repeated_by(dir);
-        let in_dir = |error| Complaint(format!("--trace-dir {}: {error}", dir.display()));
+        let in_dir = |error| CliError(format!("--trace-dir {}: {error}", dir.display()));
         let mut written = render::write_all(dir, &shown.stem, &shown.run).map_err(in_dir)?;
         if let Ok(text) = &shown.scenario {
             let file = dir.join(format!("{}.{SCENARIO}", shown.stem));
@@ -120,15 +120,15 @@ pub fn slug(text: &str) -> String {
 
 /// The shortest counterexample to a property, or witness, as a run.
 pub fn counterexample(
-    lab: &Lab,
+    runner: &SearchRunner,
     tables: &Tables<System>,
     mutant: Option<&'static Mutant>,
     property: &PropertyInfo,
-) -> Result<Way<Shown>, Complaint> {
-    let found = lab.shortest(tables, property, None);
+) -> Result<PathResult<Counterexample>, CliError> {
+    let found = runner.shortest(tables, property, None);
     let trace = found.unwrap_or_else(|Panicked(text)| panic!("{text}"));
     let command = recompute(&tables.system().model, mutant, property);
-    Ok(trace.map(|trace| Shown::of(tables.system(), &trace, mutant, Some(property), &command)))
+    Ok(trace.map(|trace| Counterexample::of(tables.system(), &trace, mutant, Some(property), &command)))
 }
 
 /// Shows a run.
@@ -138,38 +138,38 @@ pub fn show(
     mutant: Option<&str>,
     common: &Common,
     console: &Console,
-) -> Ended {
+) -> CommandResult {
     let model = names::model(model)?;
-    let mutant = names::mutant_if(mutant)?;
-    let lab = Lab::open(common);
-    let tables = lab::tables(model, mutant);
+    let mutant = names::optional_mutant(mutant)?;
+    let runner = SearchRunner::new(common);
+    let tables = runner::tables(model, mutant);
     let property = match (words, model.expected) {
-        (Some(words), _) => Way::Found(names::property(tables.system(), words)?),
+        (Some(words), _) => PathResult::Found(names::property(tables.system(), words)?),
         (None, ExpectedVerdict::Violated(words)) => {
-            Way::Found(names::property(tables.system(), words)?)
+            PathResult::Found(names::property(tables.system(), words)?)
         }
-        (None, ExpectedVerdict::Holds) => first_violated(&lab, model, mutant)?,
+        (None, ExpectedVerdict::Holds) => first_violated(&runner, model, mutant)?,
     };
     let property = match property {
-        Way::Found(property) => property,
-        Way::None => {
-            console.say(&format!("Nothing is violated in model {}.", model.name));
+        PathResult::Found(property) => property,
+        PathResult::None => {
+            console.print_line(&format!("Nothing is violated in model {}.", model.name));
             return Ok(Exit::AsExpected);
         }
-        Way::Cut(end) => return Ok(cut_off(console, "nothing was violated", end)),
+        PathResult::CutOff(end) => return Ok(cut_off(console, "nothing was violated", end)),
     };
     let words = match property.expectation {
         Expectation::Sometimes => "seen",
         Expectation::Always | Expectation::Finally => "violated",
     };
-    let shown = match counterexample(&lab, &tables, mutant, &property)? {
-        Way::Found(shown) => shown,
-        Way::None => {
+    let shown = match counterexample(&runner, &tables, mutant, &property)? {
+        PathResult::Found(shown) => shown,
+        PathResult::None => {
             console
-                .say(&format!("\"{}\" is never {words} in model {}.", property.name, model.name));
+                .print_line(&format!("\"{}\" is never {words} in model {}.", property.name, model.name));
             return Ok(Exit::AsExpected);
         }
-        Way::Cut(end) => {
+        PathResult::CutOff(end) => {
             let so_far = format!("\"{}\" was not {words}", property.name);
             return Ok(cut_off(console, &so_far, end));
         }
@@ -183,20 +183,20 @@ pub fn show(
 
 /// Reports that the search reached a bound before it had a result.
 fn cut_off(console: &Console, so_far: &str, end: End) -> Exit {
-    let cut = console.ink(Ink::Warn, "CUT OFF:");
-    console.say(&format!("{cut} {so_far} before that ({}).", table::bound(end)));
+    let cut = console.style(Style::Warn, "CUT OFF:");
+    console.print_line(&format!("{cut} {so_far} before that ({}).", table::bound(end)));
     Exit::CutOff
 }
 
 /// Draws a run, and lists the written files.
 pub fn present(console: &Console, run: &Run, written: &[PathBuf]) {
     if console.quiet {
-        console.say(&format!("{}: {}", run.title, run.verdict));
+        console.print_line(&format!("{}: {}", run.title, run.verdict));
     } else {
         console.draw(run);
     }
     for path in written {
-        console.say(&console.ink(Ink::Dim, &format!("wrote {}", path.display())));
+        console.print_line(&console.style(Style::Dim, &format!("wrote {}", path.display())));
     }
 }
 
@@ -207,17 +207,17 @@ fn exit_of(run: &Run, model: &Model, property: &PropertyInfo) -> Exit {
 }
 
 fn first_violated(
-    lab: &Lab,
+    runner: &SearchRunner,
     model: &Model,
     mutant: Option<&Mutant>,
-) -> Result<Way<PropertyInfo>, Complaint> {
-    let tables = lab::tables(model, mutant);
-    let report = lab.search(&tables, model.name, Wanted::default());
+) -> Result<PathResult<PropertyInfo>, CliError> {
+    let tables = runner::tables(model, mutant);
+    let report = runner.search(&tables, model.name, SearchLimits::default());
     let report = report.unwrap_or_else(|Panicked(text)| panic!("{text}"));
     let first = report.violations().min_by_key(|found| found.depth);
     Ok(match first {
-        Some(found) => Way::Found(found.property),
-        None if report.is_exhaustive() => Way::None,
-        None => Way::Cut(report.end),
+        Some(found) => PathResult::Found(found.property),
+        None if report.is_exhaustive() => PathResult::None,
+        None => PathResult::CutOff(report.end),
     })
 }

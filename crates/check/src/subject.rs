@@ -1,6 +1,6 @@
 //! The subject of this process: the protocol with the models of its catalogue, or a user's service.
 
-use crate::{Complaint, cli::Command};
+use crate::{CliError, cli::Command};
 use chinwag::{encoding::erased::ServiceTable, services::READY_MADE};
 use chinwag_models::{catalogue::CATALOGUE, model::Model, user};
 use std::sync::OnceLock;
@@ -12,7 +12,7 @@ pub struct Subject {
     /// The models that are checked if none is named.
     pub models: &'static [Model],
     /// Whether the models belong to a user's service.
-    pub is_users: bool,
+    pub is_user_service: bool,
     /// The services whose traces this program can read.
     pub services: Vec<&'static ServiceTable>,
 }
@@ -24,7 +24,7 @@ pub fn subject() -> &'static Subject {
     SUBJECT.get_or_init(|| Subject {
         command: "cargo run --release --bin check --".into(),
         models: CATALOGUE,
-        is_users: false,
+        is_user_service: false,
         services: READY_MADE.to_vec(),
     })
 }
@@ -35,16 +35,16 @@ impl Subject {
         program: &str,
         services: &[&'static ServiceTable],
         command: Option<&Command>,
-    ) -> Result<Self, Complaint> {
-        let models = user::models_of(services).map_err(Complaint)?;
+    ) -> Result<Self, CliError> {
+        let models = user::models_of(services).map_err(CliError)?;
         // A recording is compared with the protocol itself, so it needs no model.
         if models.is_empty() && !matches!(command, Some(Command::Conformance { .. })) {
-            return Err(Complaint(user::no_models(services)));
+            return Err(CliError(user::no_models(services)));
         }
         Ok(Self {
             command: format!("{program} check"),
             models: models.leak(),
-            is_users: true,
+            is_user_service: true,
             services: services.to_vec(),
         })
     }

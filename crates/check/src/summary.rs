@@ -3,12 +3,12 @@
 use crate::{
     Exit,
     cli::Cli,
-    console::{Console, Ink, bytes, count, plural, seconds},
-    lab::Lab,
+    console::{Console, Style, bytes, count, plural, seconds},
+    runner::SearchRunner,
     progress,
     subject::subject,
     vacuity,
-    verify::Verified,
+    verify::ModelResult,
 };
 use chinwag_models::{
     engine::{Expectation, Report},
@@ -18,9 +18,9 @@ use chinwag_models::{
 };
 
 /// Returns the first model that reached a situation, and the depth at which that was.
-pub fn first_seen<'a>(all: &'a [Verified], sentence: &str) -> Option<(&'a Model, usize)> {
+pub fn first_seen<'a>(all: &'a [ModelResult], property_name: &str) -> Option<(&'a Model, usize)> {
     all.iter().find_map(|one| {
-        let found = one.report.as_ref()?.finding(sentence)?;
+        let found = one.report.as_ref()?.finding(property_name)?;
         Some((one.model, found.depth?))
     })
 }
@@ -44,7 +44,7 @@ pub struct Vacuous {
 
 impl Vacuous {
     /// Looks through a run of the whole catalogue.
-    pub fn find(all: &[Verified]) -> Self {
+    pub fn find(all: &[ModelResult]) -> Self {
         Self { unseen: unseen_anywhere(all), untested: untested_anywhere(all) }
     }
 
@@ -54,102 +54,102 @@ impl Vacuous {
     }
 }
 
-fn unseen_anywhere(all: &[Verified]) -> Vec<&'static str> {
+fn unseen_anywhere(all: &[ModelResult]) -> Vec<&'static str> {
     let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes).map(|p| p.name);
-    witnesses.filter(|sentence| first_seen(all, sentence).is_none()).collect()
+    witnesses.filter(|property_name| first_seen(all, property_name).is_none()).collect()
 }
 
-fn untested_anywhere(all: &[Verified]) -> Vec<&'static str> {
+fn untested_anywhere(all: &[ModelResult]) -> Vec<&'static str> {
     let reports = || all.iter().filter_map(|one| one.report.as_ref());
-    let tested = |promise: &str| {
-        let judged = |r: &&Report| r.finding(promise).is_some_and(|found| found.checked);
-        reports().filter(judged).any(|report| vacuity::is_put_to_the_test(report, promise))
+    let tested = |invariant: &str| {
+        let judged = |r: &&Report| r.finding(invariant).is_some_and(|found| found.checked);
+        reports().filter(judged).any(|report| vacuity::is_premise_met(report, invariant))
     };
-    let promises = PROPERTIES.iter().filter(|p| p.kind == Kind::Always).map(|p| p.name);
-    promises.filter(|promise| !tested(promise)).collect()
+    let invariants = PROPERTIES.iter().filter(|p| p.kind == Kind::Always).map(|p| p.name);
+    invariants.filter(|invariant| !tested(invariant)).collect()
 }
 
 /// Prints the summary.
 pub fn summary(
     console: &Console,
-    lab: &Lab,
-    all: &[Verified],
+    runner: &SearchRunner,
+    all: &[ModelResult],
     vacuous: &Vacuous,
     cli: &Cli,
     verdict: &Conclusion,
 ) {
-    console.say("");
+    console.print_line("");
     witnesses(console, all, &vacuous.unseen, cli);
-    numbers(console, lab, all);
-    console.say("");
-    never_happened(console, all);
+    numbers(console, runner, all);
+    console.print_line("");
+    unused_actions(console, all);
     verdict.print(console);
 }
 
-fn never_happened(console: &Console, all: &[Verified]) {
-    let idle = all.iter().map(|one| (one.model.name, vacuity::never_happened(one)));
+fn unused_actions(console: &Console, all: &[ModelResult]) {
+    let idle = all.iter().map(|one| (one.model.name, vacuity::unused_actions(one)));
     for (model, kinds) in idle.filter(|(_, kinds)| !kinds.is_empty()) {
         let words = format!(
             "WARNING: model {model} allows {}, and it never happened there: this case was not \
              checked.",
             kinds.join(", ")
         );
-        console.say(&console.ink(Ink::Bad, &words));
+        console.print_line(&console.style(Style::Bad, &words));
     }
 }
 
 /// Where a witness was first seen, or why it was not, in words.
-pub fn where_seen(all: &[Verified], sentence: &str, unseen: &[&str]) -> (Option<Ink>, String) {
-    match first_seen(all, sentence) {
+pub fn where_seen(all: &[ModelResult], property_name: &str, unseen: &[&str]) -> (Option<Style>, String) {
+    match first_seen(all, property_name) {
         Some((model, depth)) => {
             let after = length(model, depth).map_or_else(String::new, |n| format!(", after {n}"));
             (None, format!("{}{after}", model.name))
         }
-        None if all.iter().any(Verified::is_cut) => (Some(Ink::Dim), "not before the cut".into()),
-        None if all.iter().any(Verified::ended_early) => {
-            (Some(Ink::Dim), "not before the violation".into())
+        None if all.iter().any(ModelResult::is_cut_off) => (Some(Style::Dim), "not before the cut".into()),
+        None if all.iter().any(ModelResult::ended_early) => {
+            (Some(Style::Dim), "not before the violation".into())
         }
-        None if unseen.contains(&sentence) => (Some(Ink::Bad), "NOT REACHED".into()),
-        None => (Some(Ink::Dim), "not in these models".into()),
+        None if unseen.contains(&property_name) => (Some(Style::Bad), "NOT REACHED".into()),
+        None => (Some(Style::Dim), "not in these models".into()),
     }
 }
 
-fn witnesses(console: &Console, all: &[Verified], unseen: &[&str], cli: &Cli) {
-    if subject().is_users {
+fn witnesses(console: &Console, all: &[ModelResult], unseen: &[&str], cli: &Cli) {
+    if subject().is_user_service {
         return;
     }
-    console.say(&console.ink(
-        Ink::Bold,
+    console.print_line(&console.style(
+        Style::Bold,
         "Reachability checks: situations that must occur, and where each occurred first",
     ));
     for property in PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes) {
-        let sentence = property.name;
-        let seen = match where_seen(all, sentence, unseen) {
-            (Some(ink), words) => console.ink(ink, &words),
+        let property_name = property.name;
+        let seen = match where_seen(all, property_name, unseen) {
+            (Some(style), words) => console.style(style, &words),
             (None, words) => words,
         };
-        console.say(&format!("  {sentence:<66} {seen}"));
+        console.print_line(&format!("  {property_name:<66} {seen}"));
     }
-    if !cli.only.is_empty() {
+    if !cli.models.is_empty() {
         let all = "(with --model, a situation that does not occur is not a failure)";
-        console.say(&console.ink(Ink::Dim, &format!("  {all}")));
+        console.print_line(&console.style(Style::Dim, &format!("  {all}")));
     }
-    console.say("");
+    console.print_line("");
 }
 
-fn numbers(console: &Console, lab: &Lab, all: &[Verified]) {
+fn numbers(console: &Console, runner: &SearchRunner, all: &[ModelResult]) {
     let reports = || all.iter().filter_map(|one| one.report.as_ref());
-    let promises = |r: &Report| {
+    let invariants = |r: &Report| {
         let checked = r.findings.iter().filter(|f| f.checked);
         checked.filter(|f| f.property.expectation != Expectation::Sometimes).count()
     };
-    let most = reports().map(promises).max().unwrap_or(0);
+    let most = reports().map(invariants).max().unwrap_or(0);
     let states: u64 = reports().map(|r| r.unique).sum();
     let fair: u64 = reports().map(|r| r.fair_states).sum();
     let collision: f64 = reports().map(|r| r.collision_probability).fold(0.0, |a, b| a + b);
     let peak = reports().map(|r| r.peak_rss).max().unwrap_or(0);
     let field = |name: &str, text: String| {
-        console.say(&format!("{} {text}", console.ink(Ink::Dim, &format!("{name:<11}"))));
+        console.print_line(&format!("{} {text}", console.style(Style::Dim, &format!("{name:<11}"))));
     };
     if reports().next().is_none() {
         return;
@@ -164,14 +164,14 @@ fn numbers(console: &Console, lab: &Lab, all: &[Verified]) {
     field("Properties", tested);
     field("States", format!("{}, and {} more after the last fault", count(states), count(fair)));
     field("Collisions", format!("probability that two states were confused < {collision:.1e}"));
-    field("Time", format!("{}, peak memory {}", seconds(lab.seconds()), bytes(peak)));
+    field("Time", format!("{}, peak memory {}", seconds(runner.seconds()), bytes(peak)));
 }
 
 /// The verdict for a run.
 #[derive(Debug)]
 pub struct Conclusion {
     /// The colour of the heading.
-    pub ink: Ink,
+    pub style: Style,
     /// The heading, in two or three words.
     pub head: &'static str,
     /// The explanation, in paragraphs.
@@ -181,7 +181,7 @@ pub struct Conclusion {
 impl Conclusion {
     /// Prints the verdict.
     pub fn print(&self, console: &Console) {
-        console.say(&console.ink(self.ink, self.head));
+        console.print_line(&console.style(self.style, self.head));
         for words in &self.paragraphs {
             console.paragraph(words);
         }
@@ -190,49 +190,49 @@ impl Conclusion {
 
 /// Returns the verdict for the terminal and for the page.
 pub fn verdict(
-    all: &[Verified],
+    all: &[ModelResult],
     vacuous: &Vacuous,
     mutant: Option<&Mutant>,
     exit: Exit,
 ) -> Conclusion {
     let mut verdict = match exit {
         Exit::AsExpected => {
-            Conclusion { ink: Ink::Good, head: "AS EXPECTED.", paragraphs: vec![as_expected(all)] }
+            Conclusion { style: Style::Good, head: "AS EXPECTED.", paragraphs: vec![as_expected(all)] }
         }
         Exit::CutOff => {
-            Conclusion { ink: Ink::Warn, head: "CUT OFF.", paragraphs: vec![cut_off(all)] }
+            Conclusion { style: Style::Warn, head: "CUT OFF.", paragraphs: vec![cut_off(all)] }
         }
         Exit::Violation | Exit::Internal | Exit::Usage => Conclusion {
-            ink: Ink::Bad,
+            style: Style::Bad,
             head: "NOT AS EXPECTED.",
             paragraphs: not_as_expected(all, vacuous),
         },
     };
-    if let Some(Mutant { name, assumption: slip, .. }) = mutant {
+    if let Some(Mutant { name, assumption, .. }) = mutant {
         verdict.head = match exit {
             Exit::AsExpected => "NOT FOUND.",
             Exit::Violation => "FOUND.",
             _ => verdict.head,
         };
         let words =
-            format!("The protocol contains the seeded bug \"{name}\", which assumes: {slip}.");
+            format!("The protocol contains the seeded bug \"{name}\", which assumes: {assumption}.");
         verdict.paragraphs.insert(0, words);
     }
     verdict
 }
 
-fn names(all: &[Verified], which: impl Fn(&Verified) -> bool) -> String {
+fn names(all: &[ModelResult], which: impl Fn(&ModelResult) -> bool) -> String {
     let those = all.iter().filter(|one| which(one)).map(|one| one.model.name);
     those.collect::<Vec<_>>().join(", ")
 }
 
-fn cut_off(all: &[Verified]) -> String {
+fn cut_off(all: &[ModelResult]) -> String {
     let what = if progress::is_interrupted() {
         "The search was interrupted"
     } else {
         "The search met a limit"
     };
-    let cut = names(all, Verified::is_cut);
+    let cut = names(all, ModelResult::is_cut_off);
     format!(
         "{what} before it had visited every state of {cut}. The visited states are as expected. The \
          others are \
@@ -240,7 +240,7 @@ fn cut_off(all: &[Verified]) -> String {
     )
 }
 
-fn not_as_expected(all: &[Verified], vacuous: &Vacuous) -> Vec<String> {
+fn not_as_expected(all: &[ModelResult], vacuous: &Vacuous) -> Vec<String> {
     let bad = names(all, |one| !one.problems.is_empty());
     let bad = (!bad.is_empty()).then(|| format!("See the lines of {bad}."));
     let promised_of_nothing = [
@@ -259,7 +259,7 @@ fn not_as_expected(all: &[Verified], vacuous: &Vacuous) -> Vec<String> {
         .collect()
 }
 
-fn as_expected(all: &[Verified]) -> String {
+fn as_expected(all: &[ModelResult]) -> String {
     let refuted = all.iter().filter(|one| one.model.expected != ExpectedVerdict::Holds).count();
     let held = all.len() - refuted;
     let mut words = format!(

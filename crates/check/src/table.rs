@@ -2,10 +2,10 @@
 
 use crate::{
     cli::Cli,
-    console::{Console, Ink, count, plural, seconds},
+    console::{Console, Style, count, plural, seconds},
     progress,
     subject::subject,
-    verify::Verified,
+    verify::ModelResult,
 };
 use chinwag_models::{
     engine::{End, Report},
@@ -19,7 +19,7 @@ pub fn heading(console: &Console, models: &[&'static Model], mutant: Option<&Mut
         0 => std::thread::available_parallelism().map_or(1, |n| n.get()),
         n => n,
     };
-    console.say(&format!(
+    console.print_line(&format!(
         "chinwag {}: {}, {}{}{}",
         env!("CARGO_PKG_VERSION"),
         plural(models.len(), "model"),
@@ -27,9 +27,9 @@ pub fn heading(console: &Console, models: &[&'static Model], mutant: Option<&Mut
         if cfg!(debug_assertions) { ", debug build" } else { "" },
         mutant.map_or_else(String::new, |m| format!(", with the seeded bug \"{}\"", m.name)),
     ));
-    console.say("");
-    console.say(&console.ink(
-        Ink::Bold,
+    console.print_line("");
+    console.print_line(&console.style(
+        Style::Bold,
         &row([
             "model",
             "unique",
@@ -45,15 +45,15 @@ pub fn heading(console: &Console, models: &[&'static Model], mutant: Option<&Mut
 }
 
 /// Prints the line of one model, and differences from the expected result.
-pub fn line(console: &Console, one: &Verified) {
+pub fn line(console: &Console, one: &ModelResult) {
     let name = one.model.name;
     let Some(report) = &one.report else {
         let (end, verdict) = if one.panicked {
-            ("-", console.ink(Ink::Bad, "PANICKED"))
+            ("-", console.style(Style::Bad, "PANICKED"))
         } else {
-            ("CUT OFF", console.ink(Ink::Warn, &format!("not begun: {}", why_over())))
+            ("CUT OFF", console.style(Style::Warn, &format!("not begun: {}", stop_reason())))
         };
-        console.say(&row([name, "", "", "", "", "", "", end, &verdict]));
+        console.print_line(&row([name, "", "", "", "", "", "", end, &verdict]));
         return problems(console, one);
     };
     let numbers = [
@@ -65,9 +65,9 @@ pub fn line(console: &Console, one: &Verified) {
         format!("{:.0}", report.bytes_per_state),
     ];
     let [unique, generated, depth, time, rate, size] = numbers.each_ref().map(String::as_str);
-    let (ink, words) = outcome(one, report);
-    let verdict = console.ink(ink, &words);
-    console.say(&row([
+    let (style, words) = outcome(one, report);
+    let verdict = console.style(style, &words);
+    console.print_line(&row([
         name,
         unique,
         generated,
@@ -79,16 +79,16 @@ pub fn line(console: &Console, one: &Verified) {
         &verdict,
     ]));
     problems(console, one);
-    if let ExpectedVerdict::Violated(sentence) = one.model.expected
-        && let Some(depth) = report.finding(sentence).and_then(|found| found.depth)
+    if let ExpectedVerdict::Violated(property_name) = one.model.expected
+        && let Some(depth) = report.finding(property_name).and_then(|found| found.depth)
     {
-        let how = format!("    refutes \"{sentence}\" in {depth} steps: check show {name}");
-        console.say(&console.ink(Ink::Dim, &how));
+        let how = format!("    refutes \"{property_name}\" in {depth} steps: check show {name}");
+        console.print_line(&console.style(Style::Dim, &how));
     }
 }
 
 /// Returns the reason why no further search starts.
-pub fn why_over() -> &'static str {
+pub fn stop_reason() -> &'static str {
     bound(if progress::is_interrupted() { End::Stopped } else { End::Time })
 }
 
@@ -112,26 +112,26 @@ pub fn bound(end: End) -> &'static str {
 }
 
 /// Describes the result of a search.
-pub fn outcome(one: &Verified, report: &Report) -> (Ink, String) {
+pub fn outcome(one: &ModelResult, report: &Report) -> (Style, String) {
     if !one.problems.is_empty() {
-        return (Ink::Bad, "NOT AS EXPECTED".into());
+        return (Style::Bad, "NOT AS EXPECTED".into());
     }
-    if one.is_cut() {
-        return (Ink::Warn, format!("nothing found before: {}", bound(report.end)));
+    if one.is_cut_off() {
+        return (Style::Warn, format!("nothing found before: {}", bound(report.end)));
     }
     let words = match one.model.expected {
         ExpectedVerdict::Holds => "holds, as expected",
         ExpectedVerdict::Violated(_) => "refuted, as expected",
     };
     match one.model.expected_size {
-        (0, 0) if !subject().is_users => (Ink::Warn, format!("{words} (no expected count)")),
-        _ => (Ink::Good, words.into()),
+        (0, 0) if !subject().is_user_service => (Style::Warn, format!("{words} (no expected count)")),
+        _ => (Style::Good, words.into()),
     }
 }
 
-fn problems(console: &Console, one: &Verified) {
+fn problems(console: &Console, one: &ModelResult) {
     for problem in &one.problems {
-        console.say(&format!("    {}", console.ink(Ink::Bad, problem)));
+        console.print_line(&format!("    {}", console.style(Style::Bad, problem)));
     }
 }
 
@@ -142,16 +142,16 @@ fn row(cells: [&str; 9]) -> String {
 }
 
 /// The counts to paste into the catalogue.
-pub fn pins(console: &Console, all: &[Verified]) {
-    console.say("");
+pub fn print_expected_sizes(console: &Console, all: &[ModelResult]) {
+    console.print_line("");
     for one in all {
         match one.report.as_ref().filter(|report| report.is_exhaustive()) {
-            Some(r) => console.say(&format!(
+            Some(r) => console.print_line(&format!(
                 "        name: \"{}\",  pinned: ({}, {}),",
                 one.model.name, r.unique, r.depth
             )),
             None => {
-                console.say(&format!("        name: \"{}\",  // not exhaustive", one.model.name))
+                console.print_line(&format!("        name: \"{}\",  // not exhaustive", one.model.name))
             }
         }
     }

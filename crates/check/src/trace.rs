@@ -1,9 +1,9 @@
 //! Checks the traces of a cluster.
 
 use crate::{
-    Complaint, Ended, Exit,
+    CliError, CommandResult, Exit,
     cli::Common,
-    console::{Console, Ink, count, plural, seconds},
+    console::{Console, Style, count, plural, seconds},
     json,
     subject::subject,
 };
@@ -12,33 +12,33 @@ use serde_json::{Value, json};
 use std::{path::Path, time::Instant};
 
 /// Checks a directory: exit 0 if the run is one of the model's, 1 if not, 3 if the trace is incomplete.
-pub fn trace(directory: &Path, common: &Common, console: &Console) -> Ended {
+pub fn trace(directory: &Path, common: &Common, console: &Console) -> CommandResult {
     let started = Instant::now();
     let verdict = chinwag_models::trace::check_directory(directory, &subject().services);
-    let verdict = verdict.map_err(|error| Complaint(error.to_string()))?;
+    let verdict = verdict.map_err(|error| CliError(error.to_string()))?;
     let elapsed = started.elapsed().as_secs_f64();
     let exit = match &verdict {
         Conformance::Refused(refused) => {
-            say_refused(refused, console);
+            print_refused(refused, console);
             Exit::Violation
         }
         Conformance::Accepted(summary) => {
-            say_accepted(summary, elapsed, console);
+            print_accepted(summary, elapsed, console);
             if summary.missing.is_empty() { Exit::AsExpected } else { Exit::CutOff }
         }
     };
-    json::write(common, || told(&verdict, elapsed, exit))?;
+    json::write(common, || to_json(&verdict, elapsed, exit))?;
     Ok(exit)
 }
 
-fn say_accepted(summary: &Summary, elapsed: f64, console: &Console) {
-    let Summary { steps, lost, lies, .. } = summary;
-    console.say(&in_short(summary));
+fn print_accepted(summary: &Summary, elapsed: f64, console: &Console) {
+    let Summary { steps, lost, forged_requests: lies, .. } = summary;
+    console.print_line(&describe_summary(summary));
     if *lost > 0 {
-        console.say(&format!("{} lost in a crash before any effect", plural(*lost, "step")));
+        console.print_line(&format!("{} lost in a crash before any effect", plural(*lost, "step")));
     }
     if *lies > 0 {
-        console.say(&format!("{} about updates that do not exist", plural(*lies, "claim")));
+        console.print_line(&format!("{} about updates that do not exist", plural(*lies, "claim")));
     }
     let judged = if summary.all_properties {
         "each step was judged by every property of nodes and pairs"
@@ -46,27 +46,27 @@ fn say_accepted(summary: &Summary, elapsed: f64, console: &Console) {
         "too many updates for every property: only causal order, duplicates, timestamps and \
              tables were checked"
     };
-    console.say(judged);
-    console.say(if summary.quiescent {
+    console.print_line(judged);
+    console.print_line(if summary.quiescent {
         "all replicas end with the same updates, and are equal"
     } else {
         "the replicas end with different updates: convergence was not checked"
     });
     let rate = *steps as f64 / elapsed.max(1e-3);
-    console.say(&format!("checked in {}, {} steps/s\n", seconds(elapsed), count(rate as u64)));
+    console.print_line(&format!("checked in {}, {} steps/s\n", seconds(elapsed), count(rate as u64)));
     if summary.missing.is_empty() {
-        console.say(&console.ink(Ink::Good, "ACCEPTED: an execution of the model."));
+        console.print_line(&console.style(Style::Good, "ACCEPTED: an execution of the model."));
         return;
     }
     for missing in &summary.missing {
-        console.say(missing);
+        console.print_line(missing);
     }
     let text = "ACCEPTED AS FAR AS IT GOES: the trace is incomplete.";
-    console.say(&console.ink(Ink::Warn, text));
+    console.print_line(&console.style(Style::Warn, text));
 }
 
 /// A trace without a stop belongs to a process that was killed or is still running.
-fn in_short(summary: &Summary) -> String {
+fn describe_summary(summary: &Summary) -> String {
     let Summary { boots, killed, steps, received, repeated, updates, .. } = summary;
     format!(
         "{} in {}, {} of them without a stop (a crash, or it still runs); {} from peers, {} of them once \
@@ -80,13 +80,13 @@ fn in_short(summary: &Summary) -> String {
     )
 }
 
-fn say_refused(refused: &Refused, console: &Console) {
-    console.say(&refused.to_string());
-    console.say("");
-    console.say(&console.ink(Ink::Bad, "REFUSED: not an execution of the model."));
+fn print_refused(refused: &Refused, console: &Console) {
+    console.print_line(&refused.to_string());
+    console.print_line("");
+    console.print_line(&console.style(Style::Bad, "REFUSED: not an execution of the model."));
 }
 
-fn told(verdict: &Conformance, seconds: f64, exit: Exit) -> Value {
+fn to_json(verdict: &Conformance, seconds: f64, exit: Exit) -> Value {
     let mut told = json!({
         "format": json::FORMAT,
         "command": "conformance",
@@ -96,13 +96,13 @@ fn told(verdict: &Conformance, seconds: f64, exit: Exit) -> Value {
     told["trace"] = match verdict {
         Conformance::Accepted(s) => json!({
             "starts": s.boots, "killed": s.killed, "steps": s.steps, "lost": s.lost,
-            "received": s.received, "repeated": s.repeated, "updates": s.updates, "lies": s.lies,
+            "received": s.received, "repeated": s.repeated, "updates": s.updates, "lies": s.forged_requests,
             "all_properties": s.all_properties, "quiescent": s.quiescent, "missing": s.missing,
         }),
         Conformance::Refused(r) => json!({
             "refused": {
                 "file": r.file, "line": r.line, "step": r.step, "why": r.why,
-                "because": r.because,
+                "because": r.details,
                 "accepted": r.accepted,
                 "differences": r.differences.iter().map(|d| json!({
                     "what": d.what, "recorded": d.recorded, "computed": d.computed,
@@ -122,6 +122,6 @@ mod tests {
         let summary = Summary { boots: 3, killed: 3, steps: 7, ..Summary::default() };
         let said =
             "7 steps in 3 starts, 3 of them without a stop (a crash, or it still runs); 0 messages";
-        assert!(in_short(&summary).starts_with(said), "{}", in_short(&summary));
+        assert!(describe_summary(&summary).starts_with(said), "{}", describe_summary(&summary));
     }
 }

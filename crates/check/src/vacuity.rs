@@ -1,20 +1,20 @@
 //! Finds steps that a model allows and that never occurred. They were not checked.
 
-use crate::verify::Verified;
+use crate::verify::ModelResult;
 use chinwag_models::{
     engine::Report,
     model::{Model, NetworkModel},
     node::ClientAction,
-    properties::{Premise, SILENCE, premise_of},
+    properties::{Premise, TERMINATION, premise_of},
 };
 
 /// Returns whether the premise of a property occurred in this search.
-pub fn is_put_to_the_test(report: &Report, promise: &str) -> bool {
-    match premise_of(promise) {
-        Some(Premise::Seen(witness)) => report.finding(witness).is_some_and(|w| w.depth.is_some()),
-        Some(Premise::Happens(kind)) => happened(report, kind),
-        // Every search that judges it follows fair continuations.
-        None => promise == SILENCE.name,
+pub fn is_premise_met(report: &Report, invariant: &str) -> bool {
+    match premise_of(invariant) {
+        Some(Premise::Witness(witness)) => report.finding(witness).is_some_and(|w| w.depth.is_some()),
+        Some(Premise::Action(kind)) => happened(report, kind),
+        // Every search that checks it follows fair continuations.
+        None => invariant == TERMINATION.name,
     }
 }
 
@@ -23,7 +23,7 @@ fn happened(report: &Report, kind: &str) -> bool {
 }
 
 /// The kinds of actions that the model of a complete search allows, and that it never took.
-pub fn never_happened(one: &Verified) -> Vec<&'static str> {
+pub fn unused_actions(one: &ModelResult) -> Vec<&'static str> {
     match &one.report {
         Some(report) if report.is_exhaustive() => unused(one.model, report),
         _ => Vec::new(),
@@ -61,14 +61,14 @@ fn allowed(model: &Model) -> Vec<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab;
+    use crate::runner;
     use chinwag_models::{
         engine::{Options, search},
         model::DEFAULTS,
     };
 
     fn unused_in(model: &Model) -> Vec<&'static str> {
-        unused(model, &search(&lab::tables(model, None), &Options::default(), &mut |_| {}))
+        unused(model, &search(&runner::tables(model, None), &Options::default(), &mut |_| {}))
     }
 
     #[test]

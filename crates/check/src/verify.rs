@@ -1,11 +1,11 @@
 //! Verifies the models in the catalogue, and compares the results with the expected ones.
 
 use crate::{
-    Complaint, Ended, Exit,
+    CliError, CommandResult, Exit,
     cli::Cli,
-    console::{Console, Ink, plural},
+    console::{Console, Style, plural},
     json,
-    lab::{self, Lab, Panicked, Wanted, Way},
+    runner::{self, SearchRunner, Panicked, SearchLimits, PathResult},
     names, report, show,
     subject::subject,
     summary::{self, Vacuous},
@@ -15,14 +15,14 @@ use chinwag_models::{
     engine::{End, Finding, Report},
     model::{ExpectedVerdict, Model},
     mutants::Mutant,
-    reachability::shown_by,
+    reachability::required_witnesses,
     render::Run,
     shard::Shard,
 };
 
 /// The result for one model.
 #[derive(Debug)]
-pub struct Verified {
+pub struct ModelResult {
     /// The model.
     pub model: &'static Model,
     /// The result of the search. It is missing if there was no time or the search panicked.
@@ -33,9 +33,9 @@ pub struct Verified {
     pub panicked: bool,
 }
 
-impl Verified {
+impl ModelResult {
     /// Returns whether the search was skipped or cut off by a bound.
-    pub fn is_cut(&self) -> bool {
+    pub fn is_cut_off(&self) -> bool {
         let cut = |r: &Report| !matches!(r.end, End::Exhaustive | End::Violation);
         !self.panicked && self.report.as_ref().is_none_or(cut)
     }
@@ -49,46 +49,46 @@ impl Verified {
         match () {
             () if self.panicked => Exit::Internal,
             () if !self.problems.is_empty() => Exit::Violation,
-            () if self.is_cut() => Exit::CutOff,
+            () if self.is_cut_off() => Exit::CutOff,
             () => Exit::AsExpected,
         }
     }
 }
 
 /// Verifies the models that the command line selects.
-pub fn verify(cli: &Cli, console: &Console) -> Ended {
+pub fn verify(cli: &Cli, console: &Console) -> CommandResult {
     let chosen = chosen(cli)?;
-    let mutant = names::mutant_if(cli.mutant.as_deref())?;
+    let mutant = names::optional_mutant(cli.mutant.as_deref())?;
     let work = work(&chosen, mutant);
     let shard = cli.shard.unwrap_or(Shard::ALL);
     let models = (0..).zip(chosen).filter(|(place, _)| shard.contains(*place));
     let models: Vec<_> = models.map(|(_, model)| model).collect();
-    let lab = Lab::open(&cli.common);
+    let runner = SearchRunner::new(&cli.common);
     table::heading(console, &models, mutant, cli);
-    let mut all: Vec<Verified> = Vec::new();
+    let mut all: Vec<ModelResult> = Vec::new();
     for model in models {
-        let one = verify_model(&lab, model, mutant);
+        let one = verify_model(&runner, model, mutant);
         table::line(console, &one);
         all.push(one);
     }
     let mut shown = Vec::new();
     for one in &all {
-        shown.extend(counterexamples(cli, console, &lab, one, mutant)?);
+        shown.extend(counterexamples(cli, console, &runner, one, mutant)?);
     }
-    let must_reach = cli.only.is_empty() && mutant.is_none() && !subject().is_users;
+    let must_reach = cli.models.is_empty() && mutant.is_none() && !subject().is_user_service;
     // The test for vacuity needs all models, without a bug.
     let vacuous =
         if must_reach && shard == Shard::ALL { Vacuous::find(&all) } else { Vacuous::default() };
     let exit = overall(&all, &vacuous);
     let verdict = summary::verdict(&all, &vacuous, mutant, exit);
-    summary::summary(console, &lab, &all, &vacuous, cli, &verdict);
-    if cli.pin {
-        table::pins(console, &all);
+    summary::summary(console, &runner, &all, &vacuous, cli, &verdict);
+    if cli.print_expected {
+        table::print_expected_sizes(console, &all);
     }
-    let words = || report::verified(&cli.common, &lab, &all, &vacuous, &shown, &verdict);
+    let words = || report::verified(&cli.common, &runner, &all, &vacuous, &shown, &verdict);
     report::write(&cli.common, report::VERIFIED, words)?;
     json::write(&cli.common, || {
-        let mut told = json::verified(&lab, &all, exit);
+        let mut told = json::verified(&runner, &all, exit);
         told["shard"] = shard.to_string().into();
         told["work"] = work.into();
         told["must_reach"] = must_reach.into();
@@ -110,42 +110,42 @@ fn fingerprint(text: &str) -> u32 {
     text.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
-fn chosen(cli: &Cli) -> Result<Vec<&'static Model>, Complaint> {
-    if !cli.only.is_empty() {
+fn chosen(cli: &Cli) -> Result<Vec<&'static Model>, CliError> {
+    if !cli.models.is_empty() {
         let named =
-            cli.only.iter().enumerate().filter(|(at, name)| !cli.only[..*at].contains(name));
+            cli.models.iter().enumerate().filter(|(at, name)| !cli.models[..*at].contains(name));
         return named.map(|(_, name)| names::model(name)).collect();
     }
     Ok(subject().models.iter().filter(|model| cli.deep || !model.deep).collect())
 }
 
-fn overall(all: &[Verified], vacuous: &Vacuous) -> Exit {
-    let exits: Vec<_> = all.iter().map(Verified::exit).collect();
+fn overall(all: &[ModelResult], vacuous: &Vacuous) -> Exit {
+    let exits: Vec<_> = all.iter().map(ModelResult::exit).collect();
     let first = |exit| exits.contains(&exit).then_some(exit);
     let vacuous = (!vacuous.is_empty()).then_some(Exit::Violation);
     let worst = first(Exit::Violation).or(first(Exit::Internal));
     worst.or(first(Exit::CutOff)).or(vacuous).unwrap_or(Exit::AsExpected)
 }
 
-fn verify_model(lab: &Lab, model: &'static Model, mutant: Option<&'static Mutant>) -> Verified {
+fn verify_model(runner: &SearchRunner, model: &'static Model, mutant: Option<&'static Mutant>) -> ModelResult {
     let problems = Vec::new();
     let panicked = false;
-    if lab.is_over() {
-        return Verified { model, report: None, problems, panicked };
+    if runner.is_out_of_time() {
+        return ModelResult { model, report: None, problems, panicked };
     }
     // A refuted model is searched to its end all the same: its counts are pinned like any other's.
     let keep_going = model.expected != ExpectedVerdict::Holds;
-    let tables = lab::tables(model, mutant);
-    match lab.search(&tables, model.name, Wanted { keep_going, states_max: None }) {
+    let tables = runner::tables(model, mutant);
+    match runner.search(&tables, model.name, SearchLimits { keep_going, states_max: None }) {
         Ok(report) => {
             let problems = match mutant {
                 None => problems_of(model, &report),
                 Some(_) => violations(model, &report), // Counts apply only without a bug.
             };
-            Verified { model, report: Some(report), problems, panicked }
+            ModelResult { model, report: Some(report), problems, panicked }
         }
         Err(Panicked(text)) => {
-            Verified { model, report: None, problems: vec![text], panicked: true }
+            ModelResult { model, report: None, problems: vec![text], panicked: true }
         }
     }
 }
@@ -171,7 +171,7 @@ fn violations(model: &Model, report: &Report) -> Vec<String> {
 fn refuted(model: &Model) -> Option<&'static str> {
     match model.expected {
         ExpectedVerdict::Holds => None,
-        ExpectedVerdict::Violated(sentence) => Some(sentence),
+        ExpectedVerdict::Violated(property_name) => Some(property_name),
     }
 }
 
@@ -182,10 +182,10 @@ fn problems_of(model: &Model, report: &Report) -> Vec<String> {
     if !report.is_exhaustive() {
         return problems; // Witnesses and counts need a complete search.
     }
-    if let Some(sentence) = refutes.filter(|s| report.violations().all(|f| f.property.name != *s)) {
-        problems.push(format!("NOT VIOLATED, although expected: {sentence}"));
+    if let Some(property_name) = refutes.filter(|s| report.violations().all(|f| f.property.name != *s)) {
+        problems.push(format!("NOT VIOLATED, although expected: {property_name}"));
     }
-    problems.extend(unseen(shown_by(model.name), report));
+    problems.extend(unseen(required_witnesses(model.name), report));
     if report.eager_conflicts > 0 {
         problems.push(format!(
             "the reduction `eager` chose between two messages {} times: the other orders are not \
@@ -205,7 +205,7 @@ fn problems_of(model: &Model, report: &Report) -> Vec<String> {
     problems
 }
 
-fn no_way(model: &Model, found: &Finding, end: End) -> String {
+fn no_path_message(model: &Model, found: &Finding, end: End) -> String {
     let name = model.name;
     let property = show::quoted(found.property.name);
     let bound = table::bound(end);
@@ -218,10 +218,10 @@ fn no_way(model: &Model, found: &Finding, end: End) -> String {
 fn counterexamples(
     cli: &Cli,
     console: &Console,
-    lab: &Lab,
-    one: &Verified,
+    runner: &SearchRunner,
+    one: &ModelResult,
     mutant: Option<&'static Mutant>,
-) -> Result<Option<Run>, Complaint> {
+) -> Result<Option<Run>, CliError> {
     let Some(report) = &one.report else { return Ok(None) };
     let refutes = refuted(one.model);
     let mut first = None;
@@ -231,28 +231,28 @@ fn counterexamples(
         if !is_news && cli.common.trace_dir.is_none() {
             continue;
         }
-        let tables = lab::tables(one.model, mutant);
-        let shown = match show::counterexample(lab, &tables, mutant, &found.property)? {
-            Way::Found(shown) => shown,
-            Way::None => {
+        let tables = runner::tables(one.model, mutant);
+        let shown = match show::counterexample(runner, &tables, mutant, &found.property)? {
+            PathResult::Found(shown) => shown,
+            PathResult::None => {
                 console.warn(&format!("no counterexample was found for: {}", found.property.name));
                 continue;
             }
-            Way::Cut(end) => {
-                console.warn(&no_way(one.model, found, end));
+            PathResult::CutOff(end) => {
+                console.warn(&no_path_message(one.model, found, end));
                 continue;
             }
         };
         let (run, written) = shown.write(&cli.common)?;
         if is_news {
             if !console.quiet {
-                console.say("");
+                console.print_line("");
                 console.draw(&run);
             }
             first = Some(run);
         }
         for path in written {
-            console.say(&console.ink(Ink::Dim, &format!("wrote {}", path.display())));
+            console.print_line(&console.style(Style::Dim, &format!("wrote {}", path.display())));
         }
     }
     Ok(first)
@@ -266,10 +266,10 @@ mod tests {
         engine::{Options, search},
     };
 
-    fn verified(name: &str, options: &Options) -> Verified {
+    fn verified(name: &str, options: &Options) -> ModelResult {
         let model = catalogue::find(name).expect("the catalogue has it");
-        let report = search(&lab::tables(model, None), options, &mut |_| {});
-        Verified {
+        let report = search(&runner::tables(model, None), options, &mut |_| {});
+        ModelResult {
             model,
             problems: problems_of(model, &report),
             report: Some(report),

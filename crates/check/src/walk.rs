@@ -1,14 +1,14 @@
 //! Random walks. They prove nothing, but reach greater depths than a complete search.
 
 use crate::{
-    Complaint, Ended, Exit,
+    CliError, CommandResult, Exit,
     cli::{Common, WalkArgs},
-    console::{Console, Ink, count},
+    console::{Console, Style, count},
     json,
-    lab::{self, Lab, Panicked},
+    runner::{self, SearchRunner, Panicked},
     names,
-    show::{self, Shown},
-    steps,
+    show::{self, Counterexample},
+    actions,
     subject::subject,
     table,
 };
@@ -23,24 +23,24 @@ use stateright::Model as _;
 use std::{sync::Arc, time::SystemTime};
 
 /// Walks, and shows the first violation.
-pub fn walk(args: &WalkArgs, common: &Common, console: &Console) -> Ended {
+pub fn walk(args: &WalkArgs, common: &Common, console: &Console) -> CommandResult {
     let model = names::model(&args.model)?;
-    let mutant = names::mutant_if(args.mutant.as_deref())?;
-    let seed = args.seed.unwrap_or_else(seed_of_the_clock);
-    console.say(&format!(
+    let mutant = names::optional_mutant(args.mutant.as_deref())?;
+    let seed = args.seed.unwrap_or_else(seed_from_clock);
+    console.print_line(&format!(
         "seed {seed}: {} walks of {} steps in model {}",
         args.walks, args.steps, model.name
     ));
-    let lab = Lab::open(common);
-    let tables = lab::tables(model, mutant);
+    let runner = SearchRunner::new(common);
+    let tables = runner::tables(model, mutant);
     let properties = names::properties(tables.system());
     let mut seen = Evaluation::NOTHING;
     let mut steps = 0;
     let mut last = Vec::new();
     for number in 0..args.walks {
-        if lab.is_over() {
-            let cut = format!("CUT OFF after {number} walks ({}).", table::why_over());
-            console.say(&console.ink(Ink::Warn, &cut));
+        if runner.is_out_of_time() {
+            let cut = format!("CUT OFF after {number} walks ({}).", table::stop_reason());
+            console.print_line(&console.style(Style::Warn, &cut));
             return Ok(Exit::CutOff);
         }
         let mut random = Xoshiro256PlusPlus::seed_from_u64(seed.wrapping_add(number));
@@ -56,7 +56,7 @@ pub fn walk(args: &WalkArgs, common: &Common, console: &Console) -> Ended {
             let found = (&walked.actions[..], Some(property));
             let command = command(args, seed.wrapping_add(number));
             present(&tables, found, mutant, &command, common, console)?;
-            console.say(&console.ink(Ink::Bad, &format!("VIOLATED: {} ({again})", property.name)));
+            console.print_line(&console.style(Style::Bad, &format!("VIOLATED: {} ({again})", property.name)));
             return Ok(Exit::Violation);
         }
         last = walked.actions;
@@ -68,7 +68,7 @@ pub fn walk(args: &WalkArgs, common: &Common, console: &Console) -> Ended {
     }
     let witnessed = properties.iter().filter(|p| p.expectation == Expectation::Sometimes);
     let witnessed: Vec<_> = witnessed.filter(|p| p.is_found_by(seen)).map(|p| p.name).collect();
-    console.say(&format!("{} steps, nothing violated; liveness was not checked.", count(steps)));
+    console.print_line(&format!("{} steps, nothing violated; liveness was not checked.", count(steps)));
     console.paragraph(&format!("Situations reached: {}.", witnessed.join("; ")));
     Ok(Exit::AsExpected)
 }
@@ -83,7 +83,7 @@ fn command(args: &WalkArgs, seed: u64) -> String {
     command
 }
 
-fn seed_of_the_clock() -> u64 {
+fn seed_from_clock() -> u64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     since.map_or(0, |since| since.subsec_nanos().into())
 }
@@ -95,10 +95,10 @@ fn present(
     command: &str,
     common: &Common,
     console: &Console,
-) -> Result<(), Complaint> {
+) -> Result<(), CliError> {
     let trace = engine::replay(tables, actions)
-        .map_err(|error| Complaint(format!("the walk does not replay: {error}")))?;
-    let shown = Shown::of(tables.system(), &trace, mutant, property, command);
+        .map_err(|error| CliError(format!("the walk does not replay: {error}")))?;
+    let shown = Counterexample::of(tables.system(), &trace, mutant, property, command);
     let (run, written) = shown.write(common)?;
     show::present(console, &run, &written);
     let exit = if property.is_some() { Exit::Violation } else { Exit::AsExpected };
@@ -106,7 +106,7 @@ fn present(
 }
 
 /// A random walk: the chosen steps and the findings.
-struct Walked {
+struct WalkResult {
     actions: Vec<Action>,
     verdict: Evaluation,
 }
@@ -115,11 +115,11 @@ fn one_walk(
     tables: &Arc<Tables<System>>,
     random: &mut Xoshiro256PlusPlus,
     steps: usize,
-) -> Result<Walked, Panicked> {
-    lab::caught(|| {
+) -> Result<WalkResult, Panicked> {
+    runner::catch_panic(|| {
         let model = Interned::over(Arc::clone(tables));
         let mut state = model.init_states().swap_remove(0);
-        let mut walked = Walked { actions: Vec::new(), verdict: model.judge(&state) };
+        let mut walked = WalkResult { actions: Vec::new(), verdict: model.check(&state) };
         while walked.actions.len() < steps && walked.verdict.violated == 0 {
             let mut moves = Vec::new();
             model.actions(&state, &mut moves);
@@ -128,14 +128,14 @@ fn one_walk(
             }
             let chosen = moves.swap_remove(random.random_range(0..moves.len()));
             let action = chosen.action();
-            if !steps::is_eager(tables.system(), &state.snapshot(), &action) {
+            if !actions::is_eager(tables.system(), &state.snapshot(), &action) {
                 walked.actions.push(action);
             }
             match model.next_state(&state, chosen) {
                 Some(next) => state = next,
                 None => break,
             }
-            walked.verdict = walked.verdict.and(model.judge(&state));
+            walked.verdict = walked.verdict.and(model.check(&state));
         }
         walked
     })

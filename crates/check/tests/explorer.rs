@@ -179,9 +179,9 @@ fn a_counterexample_file_is_where_the_explorer_begins() {
     assert_eq!(explorer.opening, "run=opened");
     let state = explorer.post("/api/run", &json!({ "run": "opened" }));
     assert_eq!(state["violated"], json!(["nothing stays blocked once its dependencies are met"]));
-    let changed = |party: &&Value| !party["changes"].as_array().is_some_and(Vec::is_empty);
-    let parties = state["parties"].as_array().expect("there are parties").iter();
-    let changed: Vec<_> = parties.filter(changed).map(|party| &party["name"]).collect();
+    let changed = |node: &&Value| !node["changes"].as_array().is_some_and(Vec::is_empty);
+    let nodes = state["parties"].as_array().expect("there are parties").iter();
+    let changed: Vec<_> = nodes.filter(changed).map(|node| &node["name"]).collect();
     assert_eq!(changed, ["rm1"]);
 }
 

@@ -46,10 +46,10 @@ fn violating_step_prints_its_messages() {
 #[test]
 fn gossip_termination_is_listed_as_a_property() {
     let (_, said) = check(&["--list"]);
-    let (_, promises) = said.split_once("\nProperties\n").expect("they are listed");
-    let (promises, _) = promises.split_once("\nReachability checks\n").expect("and then these");
-    assert!(promises.contains("gossip terminates"), "{promises}");
-    assert_eq!(promises.lines().filter(|line| !line.is_empty()).count(), 66);
+    let (_, invariants) = said.split_once("\nProperties\n").expect("they are listed");
+    let (invariants, _) = invariants.split_once("\nReachability checks\n").expect("and then these");
+    assert!(invariants.contains("gossip terminates"), "{invariants}");
+    assert_eq!(invariants.lines().filter(|line| !line.is_empty()).count(), 66);
 }
 
 #[test]

@@ -30,7 +30,7 @@ impl<T> Arena<T> {
     pub fn push(&self, value: T) -> u32 {
         let id = self.next.fetch_add(1, Relaxed);
         assert!((id as usize) < ARENA_MAX, "an arena is full: more than {ARENA_MAX} entries");
-        let (chunk, slot) = place(id);
+        let (chunk, slot) = position(id);
         let slots = self.chunks[chunk]
             .get_or_init(|| (0..FIRST_CHUNK << chunk).map(|_| OnceLock::new()).collect());
         assert!(slots[slot].set(value).is_ok(), "an arena number was given out twice");
@@ -39,7 +39,7 @@ impl<T> Arena<T> {
 
     /// The entry with this number, which `push` returned.
     pub fn get(&self, id: u32) -> &T {
-        let (chunk, slot) = place(id);
+        let (chunk, slot) = position(id);
         self.chunks[chunk]
             .get()
             .and_then(|slots| slots[slot].get())
@@ -65,16 +65,16 @@ impl<T> Arena<T> {
 
 /// Chunk and slot of a number.
 #[inline]
-fn place(id: u32) -> (usize, usize) {
+fn position(id: u32) -> (usize, usize) {
     let shifted = id as usize + FIRST_CHUNK;
     let chunk = (shifted.ilog2() - FIRST_CHUNK.ilog2()) as usize;
     (chunk, shifted - (FIRST_CHUNK << chunk))
 }
 
 /// An entry that knows its stable fingerprint.
-pub(super) trait Stamped {
+pub(super) trait Fingerprinted {
     /// Returns the fingerprint. It is the same in every run, independent of the entry's number.
-    fn stamp(&self) -> u64;
+    fn fingerprint(&self) -> u64;
 }
 
 /// Gives every distinct value one number.
@@ -83,7 +83,7 @@ pub(super) struct Interner<T> {
     arena: Arena<T>,
 }
 
-impl<T: Stamped> Interner<T> {
+impl<T: Fingerprinted> Interner<T> {
     pub fn new() -> Self {
         Interner {
             shards: (0..SHARDS).map(|_| Mutex::new(HashTable::new())).collect(),
@@ -95,18 +95,18 @@ impl<T: Stamped> Interner<T> {
     /// it is new.
     pub fn intern(
         &self,
-        stamp: u64,
+        fingerprint: u64,
         is_same: impl Fn(&T) -> bool,
         make: impl FnOnce() -> T,
     ) -> u32 {
-        let mut shard = self.shards[(stamp >> 32) as usize % SHARDS]
+        let mut shard = self.shards[(fingerprint >> 32) as usize % SHARDS]
             .lock()
             .expect("a thread panicked while it numbered a value");
-        if let Some(id) = shard.find(stamp, |id| is_same(self.arena.get(*id))) {
+        if let Some(id) = shard.find(fingerprint, |id| is_same(self.arena.get(*id))) {
             return *id;
         }
         let id = self.arena.push(make());
-        shard.insert_unique(stamp, id, |id| self.arena.get(*id).stamp());
+        shard.insert_unique(fingerprint, id, |id| self.arena.get(*id).fingerprint());
         id
     }
 

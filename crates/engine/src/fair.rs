@@ -4,10 +4,10 @@
 //! passed need not be passed again, and the cost is about one step for each state they reach together.
 
 use super::{
-    flat::Flat,
-    reader::{Jump, Reader, bits},
-    system::{Evaluation, SILENCE, System},
-    tables::{Fired, Tables},
+    packed::PackedState,
+    cursor::{GlobalStep, Cursor, bits},
+    system::{Evaluation, TERMINATION, System},
+    tables::{EnabledEvent, Tables},
     visited::Visited,
 };
 
@@ -18,27 +18,27 @@ pub const FAIR_STEPS_MAX: usize = 10_000;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum FairStep {
     /// A node takes a message or a fair step of its own.
-    Jump(Jump),
+    GlobalStep(GlobalStep),
     /// No receiver wants the message now: it is gone.
     Ignored(u32),
 }
 
 /// Follows fair continuations, and remembers their states.
 #[derive(Default)]
-pub(super) struct Walker {
-    state: Flat,
+pub(super) struct FairRunner {
+    state: PackedState,
     passed: Vec<u64>,
 }
 
-impl Walker {
+impl FairRunner {
     /// How the fair continuation of a state ends; nothing when it joins one that was followed before.
     ///
     /// `known` contains every visited state of the continuations, including the violations that were
     /// reported before.
     pub fn follow<S: System>(
         &mut self,
-        reader: &mut Reader<'_, S>,
-        from: &Flat,
+        cursor: &mut Cursor<'_, S>,
+        from: &PackedState,
         known: &Visited,
     ) -> Evaluation {
         self.state.copy_from(from);
@@ -51,18 +51,18 @@ impl Walker {
             }
             let is_cycle = landmark == Some(self.state.fingerprint);
             if is_cycle || self.passed.len() > FAIR_STEPS_MAX {
-                break Evaluation { violated: 1 << SILENCE, seen: 0 };
+                break Evaluation { violated: 1 << TERMINATION, seen: 0 };
             }
             self.passed.push(self.state.fingerprint);
             if self.passed.len().is_power_of_two() {
                 landmark = Some(self.state.fingerprint);
             }
-            let steps = fair_steps(reader, &self.state);
+            let steps = fair_steps(cursor, &self.state);
             if steps.is_empty() {
-                break reader.tables.system.judge_end(&reader.locals(&self.state));
+                break cursor.tables.system.check_final(&cursor.locals(&self.state));
             }
             for step in steps {
-                take_fair_step(reader, &mut self.state, step);
+                take_fair_step(cursor, &mut self.state, step);
             }
         };
         // Record the states only at the end, because a state that is known while its continuation is being
@@ -76,71 +76,71 @@ impl Walker {
     /// Follows the fair continuation after all messages in flight are lost.
     pub fn follow_without_messages<S: System>(
         &mut self,
-        reader: &mut Reader<'_, S>,
-        from: &Flat,
+        cursor: &mut Cursor<'_, S>,
+        from: &PackedState,
         known: &Visited,
     ) -> Evaluation {
         if from.net.is_empty() {
             return Evaluation::NOTHING; // The same state.
         }
         let mut silenced = from.clone();
-        lose_all(reader, &mut silenced);
-        self.follow(reader, &silenced, known)
+        lose_all(cursor, &mut silenced);
+        self.follow(cursor, &silenced, known)
     }
 }
 
 /// Empties the network.
-pub(super) fn lose_all<S: System>(reader: &Reader<'_, S>, state: &mut Flat) {
-    while let Some(post) = state.net.last().copied() {
-        reader.remove(state, post);
+pub(super) fn lose_all<S: System>(cursor: &Cursor<'_, S>, state: &mut PackedState) {
+    while let Some(message_id) = state.net.last().copied() {
+        cursor.remove(state, message_id);
     }
 }
 
 /// The next steps of the fair continuation: the message with the lowest stamp, to the first node that does
 /// not ignore it; if nothing is in flight, a round in which every node takes its fair steps; if there are
 /// none, the end.
-pub(super) fn fair_steps<S: System>(reader: &mut Reader<'_, S>, state: &Flat) -> Vec<FairStep> {
-    let tables = reader.tables;
-    let Some(&post) = state.net.iter().min_by_key(|post| tables.posts.get(**post).stamp) else {
+pub(super) fn fair_steps<S: System>(cursor: &mut Cursor<'_, S>, state: &PackedState) -> Vec<FairStep> {
+    let tables = cursor.tables;
+    let Some(&message_id) = state.net.iter().min_by_key(|message_id| tables.messages.get(**message_id).fingerprint) else {
         let nodes = state.nodes.iter().enumerate();
-        return nodes.flat_map(|(node, place)| turn(tables, node, *place)).collect();
+        return nodes.flat_map(|(node, state_id)| turn(tables, node, *state_id)).collect();
     };
-    let entry = tables.posts.get(post);
+    let entry = tables.messages.get(message_id);
     for node in bits(entry.receivers) {
-        if let Some(step) = reader.fact(state.nodes[node], post).step() {
-            return vec![FairStep::Jump(Jump::Deliver { post, node, step, kind: entry.kind })];
+        if let Some(step) = cursor.delivery(state.nodes[node], message_id).step() {
+            return vec![FairStep::GlobalStep(GlobalStep::Deliver { message_id, node, step, kind: entry.kind })];
         }
     }
-    vec![FairStep::Ignored(post)]
+    vec![FairStep::Ignored(message_id)]
 }
 
 /// The fair steps of one node in a round, as far as the earlier ones leave them enabled.
-fn turn<S: System>(tables: &Tables<S>, node: usize, mut place: u32) -> Vec<FairStep> {
+fn turn<S: System>(tables: &Tables<S>, node: usize, mut state_id: u32) -> Vec<FairStep> {
     let mut steps = Vec::new();
-    for wanted in tables.fair(place) {
-        let now = tables.fair(place);
+    for wanted in tables.fair(state_id) {
+        let now = tables.fair(state_id);
         let Some(at) = now.iter().position(|fired| fired.event == wanted.event) else { continue };
-        let Fired { step, kind, .. } = now[at];
+        let EnabledEvent { step, kind, .. } = now[at];
         // The index is only for steps of the search; this event may not be among them.
-        steps.push(FairStep::Jump(Jump::Fire { node, index: usize::MAX - at, step, kind }));
-        place = tables.steps.get(step).next;
+        steps.push(FairStep::GlobalStep(GlobalStep::Fire { node, index: usize::MAX - at, step, kind }));
+        state_id = tables.steps.get(step).next;
     }
     steps
 }
 
 /// Takes a step of the fair continuation. Each message is delivered once, independent of the network.
 pub(super) fn take_fair_step<S: System>(
-    reader: &mut Reader<'_, S>,
-    state: &mut Flat,
+    cursor: &mut Cursor<'_, S>,
+    state: &mut PackedState,
     step: FairStep,
 ) {
     match step {
-        FairStep::Ignored(post) => reader.remove(state, post),
-        FairStep::Jump(jump) => {
-            if let Jump::Deliver { post, .. } = jump {
-                reader.remove(state, post);
+        FairStep::Ignored(message_id) => cursor.remove(state, message_id),
+        FairStep::GlobalStep(global_step) => {
+            if let GlobalStep::Deliver { message_id, .. } = global_step {
+                cursor.remove(state, message_id);
             }
-            reader.advance(state, jump);
+            cursor.advance(state, global_step);
         }
     }
 }

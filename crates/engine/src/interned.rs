@@ -2,17 +2,17 @@
 //!
 //! The states are the packed search's, with one difference: with [`super::ModelOptions::eager`] an eager
 //! delivery is the only step of a state, so that the explorer shows it. Counts agree when that reduction is
-//! off, verdicts always. Fair continuations are not judged: properties that are expected `Finally` are left
+//! off, verdicts always. Fair continuations are not checked: properties that are expected `Finally` are left
 //! out.
 
 use super::{
-    flat::Flat,
+    packed::PackedState,
     options::ModelOptions,
-    reader::{Jump, Reader, Touched},
+    cursor::{GlobalStep, Cursor, Changed},
     system::{Evaluation, Expectation, System},
     tables::Tables,
     trace::{Action, Snapshot, action_of, snapshot},
-    worker::Examiner,
+    worker::Evaluator,
 };
 use stateright::{Model, Property};
 use std::fmt;
@@ -46,13 +46,13 @@ impl<S: System> Interned<S> {
         &self.tables
     }
 
-    /// Judges a state, including idle states, but without fair continuations.
-    pub fn judge(&self, state: &InternedState<S>) -> Evaluation {
-        let examine = || Examiner::new(Reader::brief(&self.tables)).examine(&state.flat, ALL, None);
+    /// Checks a state, including idle states, but without fair continuations.
+    pub fn check(&self, state: &InternedState<S>) -> Evaluation {
+        let examine = || Evaluator::new(Cursor::with_small_caches(&self.tables)).evaluate(&state.flat, ALL, None);
         *state.verdict.get_or_init(|| examine().verdict)
     }
 
-    fn state(&self, flat: Flat) -> InternedState<S> {
+    fn state(&self, flat: PackedState) -> InternedState<S> {
         InternedState { flat, tables: self.tables.clone(), verdict: OnceLock::new() }
     }
 }
@@ -62,7 +62,7 @@ const ALL: u32 = u32::MAX;
 
 /// A state of the model: numbers, and the tables that explain them.
 pub struct InternedState<S: System> {
-    flat: Flat,
+    flat: PackedState,
     tables: Arc<Tables<S>>,
     /// Computed when first asked for: stateright asks once for each property.
     verdict: OnceLock<Evaluation>,
@@ -112,28 +112,28 @@ impl<S: System> fmt::Debug for InternedState<S> {
 
 /// An action of the model.
 pub struct Move<S: System> {
-    jump: Jump,
+    global_step: GlobalStep,
     /// The node state that fires, for `Debug`.
-    place: u32,
+    state_id: u32,
     tables: Arc<Tables<S>>,
 }
 
 impl<S: System> Move<S> {
     /// The action as people read it.
     pub fn action(&self) -> Action<S::Message, S::Event> {
-        action_of(&self.tables, self.place, self.jump)
+        action_of(&self.tables, self.state_id, self.global_step)
     }
 }
 
 impl<S: System> Clone for Move<S> {
     fn clone(&self) -> Self {
-        Move { jump: self.jump, place: self.place, tables: self.tables.clone() }
+        Move { global_step: self.global_step, state_id: self.state_id, tables: self.tables.clone() }
     }
 }
 
 impl<S: System> PartialEq for Move<S> {
     fn eq(&self, other: &Self) -> bool {
-        self.jump == other.jump && self.place == other.place
+        self.global_step == other.global_step && self.state_id == other.state_id
     }
 }
 
@@ -148,21 +148,21 @@ impl<S: System> Model for Interned<S> {
     type Action = Move<S>;
 
     fn init_states(&self) -> Vec<Self::State> {
-        vec![self.state(Reader::brief(&self.tables).start())]
+        vec![self.state(Cursor::with_small_caches(&self.tables).start())]
     }
 
     fn actions(&self, state: &Self::State, actions: &mut Vec<Self::Action>) {
-        let mut reader = Reader::brief(&self.tables);
-        let mut jumps = Vec::new();
-        match reader.eager(&state.flat, Touched::ALL) {
-            Some(eager) => jumps.push(eager),
-            None => reader.jumps(&state.flat, &mut jumps),
+        let mut cursor = Cursor::with_small_caches(&self.tables);
+        let mut global_steps = Vec::new();
+        match cursor.eager(&state.flat, Changed::ALL) {
+            Some(eager) => global_steps.push(eager),
+            None => cursor.global_steps(&state.flat, &mut global_steps),
         }
-        actions.extend(jumps.into_iter().map(|jump| Move {
-            jump,
-            place: match jump {
-                Jump::Fire { node, .. } => state.flat.nodes[node],
-                Jump::Deliver { .. } | Jump::Drop { .. } => 0,
+        actions.extend(global_steps.into_iter().map(|global_step| Move {
+            global_step,
+            state_id: match global_step {
+                GlobalStep::Fire { node, .. } => state.flat.nodes[node],
+                GlobalStep::Deliver { .. } | GlobalStep::Drop { .. } => 0,
             },
             tables: self.tables.clone(),
         }));
@@ -170,7 +170,7 @@ impl<S: System> Model for Interned<S> {
 
     fn next_state(&self, last: &Self::State, action: Self::Action) -> Option<Self::State> {
         let mut flat = last.flat.clone();
-        Reader::brief(&self.tables).take(&mut flat, action.jump);
+        Cursor::with_small_caches(&self.tables).take(&mut flat, action.global_step);
         Some(self.state(flat))
     }
 
@@ -201,11 +201,11 @@ type Condition<S> = fn(&Interned<S>, &InternedState<S>) -> bool;
 
 /// stateright's conditions capture nothing: the bit has to be part of the function.
 fn holds<S: System, const BIT: u32>(model: &Interned<S>, state: &InternedState<S>) -> bool {
-    model.judge(state).violated >> BIT & 1 == 0
+    model.check(state).violated >> BIT & 1 == 0
 }
 
 fn seen<S: System, const BIT: u32>(model: &Interned<S>, state: &InternedState<S>) -> bool {
-    model.judge(state).seen >> BIT & 1 == 1
+    model.check(state).seen >> BIT & 1 == 1
 }
 
 /// `function::<S, 0>` to `function::<S, 63>`.

@@ -73,7 +73,7 @@ impl Shared {
     }
 
     /// Makes the next level the current one; returns its blocks and states.
-    pub fn turn(&self) -> (usize, u64) {
+    pub fn advance_level(&self) -> (usize, u64) {
         let next = std::mem::take(&mut *self.next.lock().expect(POISONED));
         let states = self.found.swap(0, Relaxed);
         self.waiting.store(states, Relaxed);

@@ -4,7 +4,7 @@
 //! message, and computes each local step once. A state of the whole system is then a few integers. Two
 //! engines use the same tables:
 //!
-//! - [`search`]: a parallel breadth-first search, level by level, over packed states. It judges the
+//! - [`search`]: a parallel breadth-first search, level by level, over packed states. It checks the
 //!   properties, counts, and can check that every fair continuation ends well ([`Options::liveness`]).
 //! - [`Interned`]: a `stateright::Model`, for stateright's own checkers and its explorer.
 //!
@@ -19,30 +19,30 @@
 //! not depend on numbers, so counts, depths and verdicts do not depend on the number of threads.
 
 mod arena;
-mod closure;
+mod dead_messages;
 mod fair;
-mod flat;
+mod packed;
 mod interned;
 mod level;
 mod options;
-mod reader;
+mod cursor;
 mod report;
 mod search;
 mod shortest;
 mod show;
 mod system;
 mod tables;
-mod taken;
-mod teller;
+mod local_transitions;
+mod replay;
 mod trace;
 mod visited;
-mod watch;
+mod budget;
 mod worker;
 
 #[cfg(test)]
 mod tests;
 
-pub use closure::{Checked, DeadFlaw, DeadReason, check_dead};
+pub use dead_messages::{Checked, DeadMessageError, DeadReason, check_dead};
 pub use fair::FAIR_STEPS_MAX;
 pub use interned::{Interned, InternedState, Move};
 pub use options::{ModelOptions, Network, Options};
@@ -50,10 +50,10 @@ pub use report::{End, Finding, Progress, Report};
 pub use search::search;
 pub use shortest::shortest;
 pub use system::{
-    Envelope, Evaluation, Expectation, NODES_MAX, PropertyInfo, Receivers, SILENCE, System,
+    Envelope, Evaluation, Expectation, NODES_MAX, PropertyInfo, Receivers, TERMINATION, System,
     Transition,
 };
 pub use tables::Tables;
-pub use taken::{LocalTransition, Trigger};
-pub use teller::{replay, replay_to};
+pub use local_transitions::{LocalTransition, Trigger};
+pub use replay::{replay, replay_to};
 pub use trace::{Action, PathStep, ReplayError, Snapshot, Stage, Target, Trace};

@@ -1,6 +1,6 @@
 //! The report of a search, during the search and at its end.
 
-use super::system::{Expectation, PropertyInfo, SILENCE};
+use super::system::{Expectation, PropertyInfo, TERMINATION};
 
 /// The state of a running search.
 #[derive(Clone, Debug, PartialEq)]
@@ -59,8 +59,8 @@ impl Finding {
     }
 
     /// The engine's own liveness property.
-    pub(super) const SILENCE: PropertyInfo =
-        PropertyInfo { name: "gossip terminates", expectation: Expectation::Finally, bit: SILENCE };
+    pub(super) const TERMINATION: PropertyInfo =
+        PropertyInfo { name: "gossip terminates", expectation: Expectation::Finally, bit: TERMINATION };
 }
 
 /// The result of a search.

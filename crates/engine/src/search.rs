@@ -3,12 +3,12 @@
 use super::{
     level::Shared,
     options::Options,
-    reader::Reader,
+    cursor::Cursor,
     report::{End, Finding, Progress, Report, collision_probability, peak_resident_bytes},
     system::{Evaluation, Expectation, PropertyInfo, System},
     tables::Tables,
     visited::Visited,
-    watch::Watch,
+    budget::Budget,
     worker::{Counts, Worker},
 };
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,7 +18,7 @@ use std::time::Duration;
 /// How long the thread that waits for a level sleeps at a time.
 const PARKED_MAX: Duration = Duration::from_millis(50);
 
-/// Visits every state within the bounds, breadth first, and judges it.
+/// Visits every state within the bounds, breadth first, and checks it.
 ///
 /// Counts, depths and verdicts do not depend on the number of threads, unless a bound on states, time or
 /// memory cuts the search off within a level. `progress` is called a few times a second.
@@ -29,7 +29,7 @@ pub fn search<S: System>(
 ) -> Report {
     let shared = Shared::new(options.liveness, options.states_max);
     let mut workers: Vec<_> =
-        (0..options.thread_count()).map(|_| Worker::new(Reader::new(tables))).collect();
+        (0..options.thread_count()).map(|_| Worker::new(Cursor::new(tables))).collect();
     let mut run = Run::new(tables, options, &shared, progress);
     workers[0].begin(&shared);
     run.note_findings(&workers, 0);
@@ -42,7 +42,7 @@ struct Run<'a, S: System> {
     options: &'a Options,
     shared: &'a Shared,
     progress: &'a mut dyn FnMut(&Progress),
-    watch: Watch<'a>,
+    budget: Budget<'a>,
     /// The bound that was met, if one was.
     cut: Option<End>,
     depth: usize,
@@ -58,7 +58,7 @@ impl<'a, S: System> Run<'a, S> {
         shared: &'a Shared,
         progress: &'a mut dyn FnMut(&Progress),
     ) -> Self {
-        let properties = tables.system.properties().iter().chain([&Finding::SILENCE]);
+        let properties = tables.system.properties().iter().chain([&Finding::TERMINATION]);
         let finding = |property: &PropertyInfo| Finding {
             property: *property,
             depth: None,
@@ -69,7 +69,7 @@ impl<'a, S: System> Run<'a, S> {
             options,
             shared,
             progress,
-            watch: Watch::start(options),
+            budget: Budget::start(options),
             cut: None,
             depth: 0,
             levels: Vec::new(),
@@ -81,7 +81,7 @@ impl<'a, S: System> Run<'a, S> {
     /// Expands level after level; returns why that ended.
     fn levels(&mut self, workers: &mut [Worker<'a, S>]) -> End {
         loop {
-            let (blocks, states) = self.shared.turn();
+            let (blocks, states) = self.shared.advance_level();
             if states == 0 {
                 return End::Exhaustive;
             }
@@ -130,16 +130,16 @@ impl<'a, S: System> Run<'a, S> {
 
     /// Periodically checks the bounds on time and memory, and reports the progress.
     fn tick(&mut self) {
-        if !self.watch.is_due() {
+        if !self.budget.is_due() {
             return;
         }
         let memory = self.own_bytes_now();
         self.own_bytes = self.own_bytes.max(memory);
-        if let Some(bound) = self.watch.bound_met(memory) {
+        if let Some(bound) = self.budget.bound_met(memory) {
             self.cut.get_or_insert(bound);
             self.shared.stop.store(true, Relaxed);
         }
-        let elapsed = self.watch.elapsed();
+        let elapsed = self.budget.elapsed();
         let unique = self.shared.unique.load(Relaxed);
         let waiting = self.shared.waiting.load(Relaxed) + self.shared.found.load(Relaxed);
         (self.progress)(&Progress {
@@ -194,7 +194,7 @@ impl<'a, S: System> Run<'a, S> {
             local_steps: self.tables.local_steps(),
             eager_conflicts: workers.iter().map(Worker::eager_conflicts).sum(),
             fair_states: self.shared.known.as_ref().map_or(0, Visited::len),
-            seconds: self.watch.elapsed().as_secs_f64(),
+            seconds: self.budget.elapsed().as_secs_f64(),
             bytes_per_state: self.shared.visited.bytes() as f64 / unique as f64,
             own_bytes,
             peak_rss: peak_resident_bytes(),

@@ -4,18 +4,18 @@ use std::fmt::Debug;
 use std::hash::Hash;
 use std::ops::Range;
 
-/// How many nodes a system may have: a set of nodes is a `u32`, and all ordered pairs are judged.
+/// How many nodes a system may have: a set of nodes is a `u32`, and all ordered pairs are checked.
 pub const NODES_MAX: usize = 16;
 
 /// The bit of [`Evaluation::violated`] that is the engine's own: "gossip terminates".
-pub const SILENCE: u32 = 127;
+pub const TERMINATION: u32 = 127;
 
 /// A system of communicating nodes: their behaviour and their properties.
 ///
 /// All methods must be pure functions. The engine calls each at most a few times for the same arguments and
 /// remembers the results.
 pub trait System: Debug + Sized + Send + Sync + 'static {
-    /// The whole state of one node, ghosts and state-dependent budgets ("at most two crashes") included.
+    /// The whole state of one node, ghost state and state-dependent budgets ("at most two crashes") included.
     type NodeState: Clone + Eq + Hash + Debug + Send + Sync + 'static;
     /// A message between nodes.
     type Message: Clone + Eq + Hash + Debug + Send + Sync + 'static;
@@ -63,7 +63,7 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
 
     /// May a message that stays, and has several receivers, be taken again only by the one that took it
     /// first?
-    fn sticks(&self, _message: &Self::Message) -> bool {
+    fn keeps_receiver(&self, _message: &Self::Message) -> bool {
         false
     }
 
@@ -72,14 +72,14 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
         false
     }
 
-    /// Whether a message can ever be moot; see [`System::is_moot`].
-    fn may_be_moot(&self, _message: &Self::Message) -> bool {
+    /// Whether a message can ever be obsolete; see [`System::is_obsolete`].
+    fn may_be_obsolete(&self, _message: &Self::Message) -> bool {
         false
     }
 
     /// Whether the effect of this message is useless to its sender from now on, and to all others, such as
     /// the answer to an answered query. Reduction: such a message leaves the network.
-    fn is_moot(&self, _src: usize, _local: &Self::NodeState, _message: &Self::Message) -> bool {
+    fn is_obsolete(&self, _src: usize, _local: &Self::NodeState, _message: &Self::Message) -> bool {
         false
     }
 
@@ -102,11 +102,11 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
     /// step forever does not block the others.
     fn fair(&self, node: usize, local: &Self::NodeState) -> Vec<Self::Event>;
 
-    /// Judges one node.
-    fn judge_node(&self, node: usize, local: &Self::NodeState) -> Evaluation;
+    /// Checks one node.
+    fn check_node(&self, node: usize, local: &Self::NodeState) -> Evaluation;
 
-    /// Judges two nodes, `a < b`.
-    fn judge_pair(
+    /// Checks two nodes, `a < b`.
+    fn check_pair(
         &self,
         a: usize,
         la: &Self::NodeState,
@@ -114,11 +114,11 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
         lb: &Self::NodeState,
     ) -> Evaluation;
 
-    /// Judges an idle state: no message in flight changes anything, and `fair` is empty for every node.
-    fn judge_idle(&self, locals: &[&Self::NodeState]) -> Evaluation;
+    /// Checks an idle state: no message in flight changes anything, and `fair` is empty for every node.
+    fn check_idle(&self, locals: &[&Self::NodeState]) -> Evaluation;
 
-    /// Judges the state in which a fair continuation ends.
-    fn judge_end(&self, locals: &[&Self::NodeState]) -> Evaluation;
+    /// Checks the state in which a fair continuation ends.
+    fn check_final(&self, locals: &[&Self::NodeState]) -> Evaluation;
 
     /// The properties and the bits of [`Evaluation`] they use. Constant.
     fn properties(&self) -> &[PropertyInfo];
@@ -190,10 +190,10 @@ pub struct Envelope<M> {
     pub message: M,
 }
 
-/// The result of a judgement.
+/// The result of a evaluation.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Evaluation {
-    /// Bit i is set when the always-property with bit i is false. Bit [`SILENCE`] is the engine's own.
+    /// Bit i is set when the always-property with bit i is false. Bit [`TERMINATION`] is the engine's own.
     pub violated: u128,
     /// Bit i is set when the witness with bit i is true.
     pub seen: u64,
@@ -229,7 +229,7 @@ pub struct PropertyInfo {
     /// The expectation.
     pub expectation: Expectation,
     /// The bit of `violated` for `Always` and `Finally`, of `seen` for `Sometimes`. It is below 64, or for
-    /// `Finally` below [`SILENCE`].
+    /// `Finally` below [`TERMINATION`].
     pub bit: u32,
 }
 
@@ -251,7 +251,7 @@ pub enum Expectation {
     Always,
     /// The property holds in at least one state.
     Sometimes,
-    /// No end of a fair continuation violates it: only `judge_end` sets its bit, so it is checked only with
+    /// No end of a fair continuation violates it: only `check_final` sets its bit, so it is checked only with
     /// [`super::Options::liveness`], and never by [`super::Interned`].
     Finally,
 }

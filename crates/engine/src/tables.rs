@@ -3,10 +3,10 @@
 //! Each local step is computed once by the system's own handler and looked up ever after.
 
 use super::{
-    arena::{Arena, Interner, Stamped},
+    arena::{Arena, Interner, Fingerprinted},
     options::{ModelOptions, Network},
     system::{
-        Envelope, Evaluation, Expectation, NODES_MAX, Receivers, SILENCE, System, Transition,
+        Envelope, Evaluation, Expectation, NODES_MAX, Receivers, TERMINATION, System, Transition,
     },
 };
 use ahash::RandomState;
@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock};
 /// Maximum number of kinds of actions with a counter of their own. Further kinds share the last counter.
 const KINDS_MAX: usize = 64;
 /// Shards of the memo of facts.
-const FACT_SHARDS: usize = 64;
+const DELIVERY_SHARDS: usize = 64;
 
 /// The numbers of all node states and messages met so far, and all local steps taken so far.
 ///
@@ -25,50 +25,50 @@ const FACT_SHARDS: usize = 64;
 pub struct Tables<S: System> {
     pub(super) system: Arc<S>,
     pub(super) rules: ModelOptions,
-    pub(super) places: Interner<Place<S>>,
-    pub(super) posts: Interner<Post<S>>,
+    pub(super) states: Interner<StateEntry<S>>,
+    pub(super) messages: Interner<MessageEntry<S>>,
     pub(super) steps: Arena<LocalStep>,
-    facts: Vec<Mutex<FactMap>>,
+    deliveries: Vec<Mutex<DeliveryMap>>,
     kinds: RwLock<Vec<&'static str>>,
     hasher: RandomState,
 }
 
-pub(super) type FactMap = HashMap<u64, Fact, BuildHasherDefault<KeyHasher>>;
+pub(super) type DeliveryMap = HashMap<u64, Delivery, BuildHasherDefault<KeyHasher>>;
 
 /// A node state, with the node it is a state of.
-pub(super) struct Place<S: System> {
+pub(super) struct StateEntry<S: System> {
     pub node: usize,
     pub local: S::NodeState,
-    pub stamp: u64,
-    pub events: OnceLock<Box<[Fired<S>]>>,
-    pub fair: OnceLock<Box<[Fired<S>]>>,
+    pub fingerprint: u64,
+    pub events: OnceLock<Box<[EnabledEvent<S>]>>,
+    pub fair: OnceLock<Box<[EnabledEvent<S>]>>,
     verdict: OnceLock<Evaluation>,
 }
 
-impl<S: System> Stamped for Place<S> {
-    fn stamp(&self) -> u64 {
-        self.stamp
+impl<S: System> Fingerprinted for StateEntry<S> {
+    fn fingerprint(&self) -> u64 {
+        self.fingerprint
     }
 }
 
 /// A message in its envelope.
-pub(super) struct Post<S: System> {
+pub(super) struct MessageEntry<S: System> {
     pub envelope: Envelope<S::Message>,
-    pub stamp: u64,
+    pub fingerprint: u64,
     /// The nodes that may take it, as a bit set.
     pub receivers: u32,
     pub kind: u16,
     /// Whether the message stays in the network when it is delivered.
     pub stays: bool,
-    /// The sender as a bit set, if the message can become moot.
-    pub mooter: u32,
+    /// The sender as a bit set, if the message can become obsolete.
+    pub obsoleted_by: u32,
     /// The remaining part of a message that several nodes can take, after one of them has taken it.
     sticky: Option<Box<[OnceLock<u32>]>>,
 }
 
-impl<S: System> Stamped for Post<S> {
-    fn stamp(&self) -> u64 {
-        self.stamp
+impl<S: System> Fingerprinted for MessageEntry<S> {
+    fn fingerprint(&self) -> u64 {
+        self.fingerprint
     }
 }
 
@@ -79,7 +79,7 @@ pub(super) struct LocalStep {
 }
 
 /// An enabled internal step and its result.
-pub(super) struct Fired<S: System> {
+pub(super) struct EnabledEvent<S: System> {
     pub event: S::Event,
     pub step: u32,
     pub kind: u16,
@@ -87,25 +87,25 @@ pub(super) struct Fired<S: System> {
 
 /// The effect of a message on a node state: the number of the local step plus one, and two flags.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Fact(u32);
+pub(super) struct Delivery(u32);
 
-impl Fact {
+impl Delivery {
     const DEAD: u32 = 1 << 31;
     const EAGER: u32 = 1 << 30;
 
-    pub const NONE: Fact = Fact(0);
+    pub const NONE: Delivery = Delivery(0);
 
     /// The local step, or `None` when the message is ignored.
     pub fn step(self) -> Option<u32> {
-        (self.0 & !(Fact::DEAD | Fact::EAGER)).checked_sub(1)
+        (self.0 & !(Delivery::DEAD | Delivery::EAGER)).checked_sub(1)
     }
 
     pub fn is_dead(self) -> bool {
-        self.0 & Fact::DEAD != 0
+        self.0 & Delivery::DEAD != 0
     }
 
     pub fn is_eager(self) -> bool {
-        self.0 & Fact::EAGER != 0
+        self.0 & Delivery::EAGER != 0
     }
 }
 
@@ -118,16 +118,16 @@ impl<S: System> Tables<S> {
         assert!((1..=NODES_MAX).contains(&nodes), "a system has 1 to {NODES_MAX} nodes");
         for property in system.properties() {
             let end =
-                if property.expectation == Expectation::Finally { SILENCE } else { u64::BITS };
+                if property.expectation == Expectation::Finally { TERMINATION } else { u64::BITS };
             assert!(property.bit < end, "{}: its bit must be below {end}", property.name);
         }
         Tables {
             system,
             rules,
-            places: Interner::new(),
-            posts: Interner::new(),
+            states: Interner::new(),
+            messages: Interner::new(),
             steps: Arena::new(),
-            facts: (0..FACT_SHARDS).map(|_| Mutex::default()).collect(),
+            deliveries: (0..DELIVERY_SHARDS).map(|_| Mutex::default()).collect(),
             kinds: RwLock::default(),
             hasher: RandomState::with_seeds(0x243f_6a88, 0x85a3_08d3, 0x1319_8a2e, 0x0370_7344),
         }
@@ -152,12 +152,12 @@ impl<S: System> Tables<S> {
 
     /// How many distinct node states were met.
     pub fn locals(&self) -> usize {
-        self.places.len()
+        self.states.len()
     }
 
     /// How many distinct messages were met.
     pub fn messages(&self) -> usize {
-        self.posts.len()
+        self.messages.len()
     }
 
     /// How many local steps were computed.
@@ -167,8 +167,8 @@ impl<S: System> Tables<S> {
 
     /// Returns the size of the tables in bytes, without data that node states and messages own elsewhere.
     pub fn bytes(&self) -> u64 {
-        let facts: usize = self.fact_maps().map(|map| map.capacity() * 8 / 7 * 17).sum();
-        (self.places.bytes() + self.posts.bytes() + self.steps.bytes() + facts) as u64
+        let deliveries: usize = self.delivery_maps().map(|map| map.capacity() * 8 / 7 * 17).sum();
+        (self.states.bytes() + self.messages.bytes() + self.steps.bytes() + deliveries) as u64
     }
 
     /// Returns whether messages can be lost.
@@ -181,91 +181,91 @@ impl<S: System> Tables<S> {
         (0..self.system.nodes()).map(|node| self.intern(node, self.system.start(node))).collect()
     }
 
-    /// Returns the effect of a message on a node state. The key is `fact_key` of both.
-    pub(super) fn fact(&self, key: u64) -> Fact {
-        let shard = &self.facts[KeyHasher::mix(key) as usize % FACT_SHARDS];
+    /// Returns the effect of a message on a node state. The key is `delivery_key` of both.
+    pub(super) fn delivery(&self, key: u64) -> Delivery {
+        let shard = &self.deliveries[KeyHasher::mix(key) as usize % DELIVERY_SHARDS];
         let lock = || shard.lock().expect("a thread panicked while it stored a fact");
-        if let Some(fact) = lock().get(&key) {
-            return *fact;
+        if let Some(delivery) = lock().get(&key) {
+            return *delivery;
         }
         // The handlers run without a lock; the first thread to finish decides the number of the step.
         let (flags, step) = self.compute((key >> 32) as u32, key as u32);
         let mut map = lock();
         *map.entry(key)
-            .or_insert_with(|| Fact(flags | step.map_or(0, |step| self.steps.push(step) + 1)))
+            .or_insert_with(|| Delivery(flags | step.map_or(0, |step| self.steps.push(step) + 1)))
     }
 
-    fn compute(&self, place: u32, post: u32) -> (u32, Option<LocalStep>) {
-        let place = self.places.get(place);
-        let post = self.posts.get(post);
-        let node = place.node;
-        let local = &place.local;
-        let src = post.envelope.src;
-        let message = &post.envelope.message;
-        if post.receivers >> node & 1 == 0 {
-            // Asked about the sender: is the message moot?
-            let is_moot = self.system.is_moot(node, local, message);
-            return (if is_moot { Fact::DEAD } else { 0 }, None);
+    fn compute(&self, state_id: u32, message_id: u32) -> (u32, Option<LocalStep>) {
+        let state_id = self.states.get(state_id);
+        let message_id = self.messages.get(message_id);
+        let node = state_id.node;
+        let local = &state_id.local;
+        let src = message_id.envelope.src;
+        let message = &message_id.envelope.message;
+        if message_id.receivers >> node & 1 == 0 {
+            // Asked about the sender: is the message obsolete?
+            let is_moot = self.system.is_obsolete(node, local, message);
+            return (if is_moot { Delivery::DEAD } else { 0 }, None);
         }
         let step = self.system.deliver(node, local, src, message).map(|out| self.intern(node, out));
         let mut flags = 0;
         if self.system.is_dead(node, local, src, message) {
-            flags |= Fact::DEAD;
+            flags |= Delivery::DEAD;
         }
-        let may_be_eager = self.rules.eager && post.receivers.is_power_of_two() && step.is_some();
+        let may_be_eager = self.rules.eager && message_id.receivers.is_power_of_two() && step.is_some();
         if may_be_eager && self.system.is_eager(node, local, src, message) {
-            flags |= Fact::EAGER;
+            flags |= Delivery::EAGER;
         }
         (flags, step)
     }
 
     /// The internal steps that are enabled in a node state.
-    pub(super) fn events(&self, place: u32) -> &[Fired<S>] {
-        let place = self.places.get(place);
-        place.events.get_or_init(|| {
-            let events = self.system.events(place.node, &place.local);
-            events.into_iter().map(|event| self.fired(place, event)).collect()
+    pub(super) fn events(&self, state_id: u32) -> &[EnabledEvent<S>] {
+        let state_id = self.states.get(state_id);
+        state_id.events.get_or_init(|| {
+            let events = self.system.events(state_id.node, &state_id.local);
+            events.into_iter().map(|event| self.fired(state_id, event)).collect()
         })
     }
 
     /// The internal steps that a fair continuation takes in a node state.
-    pub(super) fn fair(&self, place: u32) -> &[Fired<S>] {
-        let place = self.places.get(place);
-        place.fair.get_or_init(|| {
-            let events = self.system.fair(place.node, &place.local);
-            events.into_iter().map(|event| self.fired(place, event)).collect()
+    pub(super) fn fair(&self, state_id: u32) -> &[EnabledEvent<S>] {
+        let state_id = self.states.get(state_id);
+        state_id.fair.get_or_init(|| {
+            let events = self.system.fair(state_id.node, &state_id.local);
+            events.into_iter().map(|event| self.fired(state_id, event)).collect()
         })
     }
 
-    fn fired(&self, place: &Place<S>, event: S::Event) -> Fired<S> {
-        let outcome = self.system.fire(place.node, &place.local, &event);
-        let step = self.steps.push(self.intern(place.node, outcome));
+    fn fired(&self, state_id: &StateEntry<S>, event: S::Event) -> EnabledEvent<S> {
+        let outcome = self.system.fire(state_id.node, &state_id.local, &event);
+        let step = self.steps.push(self.intern(state_id.node, outcome));
         let kind = self.kind(self.system.event_kind(&event));
-        Fired { event, step, kind }
+        EnabledEvent { event, step, kind }
     }
 
-    /// The judgement of one node.
-    pub(super) fn verdict(&self, place: u32) -> Evaluation {
-        let place = self.places.get(place);
-        *place.verdict.get_or_init(|| self.system.judge_node(place.node, &place.local))
+    /// The evaluation of one node.
+    pub(super) fn verdict(&self, state_id: u32) -> Evaluation {
+        let state_id = self.states.get(state_id);
+        *state_id.verdict.get_or_init(|| self.system.check_node(state_id.node, &state_id.local))
     }
 
     fn intern(&self, node: usize, outcome: Transition<S>) -> LocalStep {
-        let next = self.place(node, outcome.local);
-        let sends = outcome.sends.into_iter().map(|(to, message)| self.post(node, to, message));
+        let next = self.intern_state(node, outcome.local);
+        let sends = outcome.sends.into_iter().map(|(to, message)| self.intern_message(node, to, message));
         LocalStep { next, sends: sends.collect() }
     }
 
     /// The number of a node state.
-    pub(super) fn place(&self, node: usize, local: S::NodeState) -> u32 {
-        let stamp = self.stamp(&(0u8, node, &local));
-        self.places.intern(
-            stamp,
-            |place| place.node == node && place.local == local,
-            || Place {
+    pub(super) fn intern_state(&self, node: usize, local: S::NodeState) -> u32 {
+        let fingerprint = self.fingerprint(&(0u8, node, &local));
+        self.states.intern(
+            fingerprint,
+            |state_id| state_id.node == node && state_id.local == local,
+            || StateEntry {
                 node,
                 local: local.clone(),
-                stamp,
+                fingerprint,
                 events: OnceLock::new(),
                 fair: OnceLock::new(),
                 verdict: OnceLock::new(),
@@ -274,23 +274,23 @@ impl<S: System> Tables<S> {
     }
 
     /// The number of a message.
-    pub(super) fn post(&self, src: usize, to: Receivers, message: S::Message) -> u32 {
+    pub(super) fn intern_message(&self, src: usize, to: Receivers, message: S::Message) -> u32 {
         let envelope = Envelope { src, to, message };
-        let stamp = self.stamp(&(1u8, &envelope));
-        self.posts.intern(
-            stamp,
-            |post| post.envelope == envelope,
+        let fingerprint = self.fingerprint(&(1u8, &envelope));
+        self.messages.intern(
+            fingerprint,
+            |message_id| message_id.envelope == envelope,
             || {
                 let nodes = self.system.nodes();
                 assert!(to.receivers().end <= nodes, "{to:?}: there are {nodes} nodes");
-                Post {
-                    stamp,
+                MessageEntry {
+                    fingerprint,
                     receivers: to.receivers().fold(0, |set, node| set | 1 << node),
                     kind: self.kind(self.system.message_kind(&envelope.message)),
                     stays: self.rules.network == Network::Set
                         || self.system.repeats(&envelope.message),
-                    mooter: u32::from(self.system.may_be_moot(&envelope.message)) << src,
-                    sticky: (to.receivers().len() > 1 && self.system.sticks(&envelope.message))
+                    obsoleted_by: u32::from(self.system.may_be_obsolete(&envelope.message)) << src,
+                    sticky: (to.receivers().len() > 1 && self.system.keeps_receiver(&envelope.message))
                         .then(|| (0..nodes).map(|_| OnceLock::new()).collect()),
                     envelope: envelope.clone(),
                 }
@@ -299,11 +299,11 @@ impl<S: System> Tables<S> {
     }
 
     /// Returns the remaining part of a permanent message, after a node has taken it.
-    pub(super) fn left_over(&self, post: u32, node: usize) -> u32 {
-        let entry = self.posts.get(post);
-        let Some(sticky) = &entry.sticky else { return post };
+    pub(super) fn remainder(&self, message_id: u32, node: usize) -> u32 {
+        let entry = self.messages.get(message_id);
+        let Some(sticky) = &entry.sticky else { return message_id };
         let Envelope { src, message, .. } = &entry.envelope;
-        *sticky[node].get_or_init(|| self.post(*src, Receivers::Node(node), message.clone()))
+        *sticky[node].get_or_init(|| self.intern_message(*src, Receivers::Node(node), message.clone()))
     }
 
     /// The number of a kind of action.
@@ -328,21 +328,21 @@ impl<S: System> Tables<S> {
     /// A 64-bit fingerprint that is the same in every run on this kind of machine.
     ///
     /// Fingerprints are added up, so the hash is mixed once more: sums of related values must not collide.
-    fn stamp(&self, value: &impl Hash) -> u64 {
+    fn fingerprint(&self, value: &impl Hash) -> u64 {
         let mut x = self.hasher.hash_one(value).wrapping_add(0x9e37_79b9_7f4a_7c15);
         x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         x ^ (x >> 31)
     }
 
-    pub(super) fn fact_maps(&self) -> impl Iterator<Item = std::sync::MutexGuard<'_, FactMap>> {
-        self.facts.iter().map(|map| map.lock().expect("a thread panicked while it stored a fact"))
+    pub(super) fn delivery_maps(&self) -> impl Iterator<Item = std::sync::MutexGuard<'_, DeliveryMap>> {
+        self.deliveries.iter().map(|map| map.lock().expect("a thread panicked while it stored a fact"))
     }
 }
 
 /// The key of a fact.
-pub(super) fn fact_key(place: u32, post: u32) -> u64 {
-    u64::from(place) << 32 | u64::from(post)
+pub(super) fn delivery_key(state_id: u32, message_id: u32) -> u64 {
+    u64::from(state_id) << 32 | u64::from(message_id)
 }
 
 /// A hasher of `u64` keys: a multiplication, folded.

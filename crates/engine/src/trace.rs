@@ -1,8 +1,8 @@
 //! Counterexamples and witnesses in real node states and messages.
 
 use super::{
-    flat::Flat,
-    reader::Jump,
+    packed::PackedState,
+    cursor::GlobalStep,
     system::{Envelope, Evaluation, Expectation, PropertyInfo, System},
     tables::Tables,
 };
@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// The goal of a trace: a property, as its bit.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Target {
-    /// A state that violates the property with this bit; [`super::SILENCE`] for the engine's own.
+    /// A state that violates the property with this bit; [`super::TERMINATION`] for the engine's own.
     Violation(u32),
     /// A state that shows the witness with this bit.
     Witness(u32),
@@ -139,42 +139,42 @@ pub struct ReplayError {
 }
 
 /// A state as people read it.
-pub(super) fn snapshot<S: System>(tables: &Tables<S>, state: &Flat) -> Snapshot<S> {
+pub(super) fn snapshot<S: System>(tables: &Tables<S>, state: &PackedState) -> Snapshot<S> {
     Snapshot {
-        locals: state.nodes.iter().map(|id| tables.places.get(*id).local.clone()).collect(),
-        in_flight: state.net.iter().map(|id| tables.posts.get(*id).envelope.clone()).collect(),
+        locals: state.nodes.iter().map(|id| tables.states.get(*id).local.clone()).collect(),
+        in_flight: state.net.iter().map(|id| tables.messages.get(*id).envelope.clone()).collect(),
     }
 }
 
 /// A step of this state as people read it.
 pub(super) fn action_in<S: System>(
     tables: &Tables<S>,
-    state: &Flat,
-    jump: Jump,
+    state: &PackedState,
+    global_step: GlobalStep,
 ) -> Action<S::Message, S::Event> {
-    let node = match jump {
-        Jump::Deliver { node, .. } | Jump::Fire { node, .. } => node,
-        Jump::Drop { .. } => 0,
+    let node = match global_step {
+        GlobalStep::Deliver { node, .. } | GlobalStep::Fire { node, .. } => node,
+        GlobalStep::Drop { .. } => 0,
     };
-    action_of(tables, state.nodes[node], jump)
+    action_of(tables, state.nodes[node], global_step)
 }
 
-/// A step as people read it, `place` being the node state that takes it.
+/// A step as people read it, `intern_state` being the node state that takes it.
 pub(super) fn action_of<S: System>(
     tables: &Tables<S>,
-    place: u32,
-    jump: Jump,
+    state_id: u32,
+    global_step: GlobalStep,
 ) -> Action<S::Message, S::Event> {
-    let envelope = |post| tables.posts.get(post).envelope.clone();
-    match jump {
-        Jump::Deliver { post, node, .. } => Action::Deliver { envelope: envelope(post), node },
-        Jump::Drop { post } => Action::Drop(envelope(post)),
-        Jump::Fire { node, index, .. } => {
+    let envelope = |message_id| tables.messages.get(message_id).envelope.clone();
+    match global_step {
+        GlobalStep::Deliver { message_id, node, .. } => Action::Deliver { envelope: envelope(message_id), node },
+        GlobalStep::Drop { message_id } => Action::Drop(envelope(message_id)),
+        GlobalStep::Fire { node, index, .. } => {
             // A fair step counts down from the last index.
             let fired = tables
-                .events(place)
+                .events(state_id)
                 .get(index)
-                .or_else(|| tables.fair(place).get(usize::MAX - index));
+                .or_else(|| tables.fair(state_id).get(usize::MAX - index));
             let event = fired.expect("the jump was made from this state").event.clone();
             Action::Fire { node, event }
         }

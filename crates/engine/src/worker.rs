@@ -1,10 +1,10 @@
 //! One thread of a search. It expands states and examines the new ones.
 
 use super::{
-    fair::Walker,
-    flat::Flat,
+    fair::FairRunner,
+    packed::PackedState,
     level::{Block, Shared},
-    reader::{Jump, Reader, Touched},
+    cursor::{GlobalStep, Cursor, Changed},
     system::{Evaluation, System},
     visited::Visited,
 };
@@ -17,85 +17,85 @@ const BLOCK_STATES_MAX: usize = 512;
 /// Slots of a thread's list of recent states, which saves about half of the lookups in the shared set.
 const RECENT: usize = 1 << 15;
 
-/// Judges states, with its own view of the tables.
-pub(super) struct Examiner<'t, S: System> {
-    pub reader: Reader<'t, S>,
-    walker: Walker,
+/// Checks states, with its own view of the tables.
+pub(super) struct Evaluator<'t, S: System> {
+    pub cursor: Cursor<'t, S>,
+    fair_runner: FairRunner,
     may_lose: bool,
 }
 
 /// The result of an examination.
-pub(super) struct Examined {
+pub(super) struct StateEvaluation {
     pub verdict: Evaluation,
     pub is_idle: bool,
 }
 
-impl<'t, S: System> Examiner<'t, S> {
-    pub fn new(reader: Reader<'t, S>) -> Self {
-        let may_lose = reader.tables.may_lose();
-        Examiner { reader, walker: Walker::default(), may_lose }
+impl<'t, S: System> Evaluator<'t, S> {
+    pub fn new(cursor: Cursor<'t, S>) -> Self {
+        let may_lose = cursor.tables.may_lose();
+        Evaluator { cursor, fair_runner: FairRunner::default(), may_lose }
     }
 
     /// Takes a step and all eager deliveries after it. Returns the verdict on the intermediate states.
     pub fn step(
         &mut self,
-        state: &mut Flat,
-        jump: Jump,
-        mut count: impl FnMut(Jump),
+        state: &mut PackedState,
+        global_step: GlobalStep,
+        mut count: impl FnMut(GlobalStep),
     ) -> Evaluation {
-        count(jump);
-        let touched = self.reader.take(state, jump);
+        count(global_step);
+        let touched = self.cursor.take(state, global_step);
         self.settle(state, touched, count)
     }
 
     /// Delivers eager messages one by one. Returns the verdict on the intermediate states.
     ///
-    /// These are judged even if the state they lead to is known: it may have been reached another way.
+    /// These are checked even if the state they lead to is known: it may have been reached another way.
     pub fn settle(
         &mut self,
-        state: &mut Flat,
-        mut touched: Touched,
-        mut count: impl FnMut(Jump),
+        state: &mut PackedState,
+        mut touched: Changed,
+        mut count: impl FnMut(GlobalStep),
     ) -> Evaluation {
         let mut verdict = Evaluation::NOTHING;
         let mut suspects = touched;
         for _ in 0..EAGER_STEPS_MAX {
-            let Some(eager) = self.reader.eager(state, suspects) else { return verdict };
-            verdict = verdict.and(self.reader.judge(state, touched.nodes));
+            let Some(eager) = self.cursor.eager(state, suspects) else { return verdict };
+            verdict = verdict.and(self.cursor.check(state, touched.nodes));
             count(eager);
-            touched = self.reader.take(state, eager);
-            suspects = Touched::ALL; // One step may have made several messages eager.
+            touched = self.cursor.take(state, eager);
+            suspects = Changed::ALL; // One step may have made several messages eager.
         }
         panic!("{EAGER_STEPS_MAX} eager deliveries in a row: a delivered message stays eager");
     }
 
-    /// Judges a new state: the changed nodes, quiescence, and if `known` is given, its fair continuations.
-    pub fn examine(&mut self, state: &Flat, changed: u32, known: Option<&Visited>) -> Examined {
-        let mut verdict = self.reader.judge(state, changed);
-        let is_idle = self.reader.is_idle(state);
+    /// Checks a new state: the changed nodes, quiescence, and if `known` is given, its fair continuations.
+    pub fn evaluate(&mut self, state: &PackedState, changed: u32, known: Option<&Visited>) -> StateEvaluation {
+        let mut verdict = self.cursor.check(state, changed);
+        let is_idle = self.cursor.is_idle(state);
         if is_idle {
-            let locals = self.reader.locals(state);
-            verdict = verdict.and(self.reader.tables.system.judge_idle(&locals));
+            let locals = self.cursor.locals(state);
+            verdict = verdict.and(self.cursor.tables.system.check_idle(&locals));
         }
         if let Some(known) = known {
-            let walker = &mut self.walker;
-            let reader = &mut self.reader;
-            verdict = verdict.and(walker.follow(reader, state, known));
+            let fair_runner = &mut self.fair_runner;
+            let cursor = &mut self.cursor;
+            verdict = verdict.and(fair_runner.follow(cursor, state, known));
             if self.may_lose {
-                verdict = verdict.and(walker.follow_without_messages(reader, state, known));
+                verdict = verdict.and(fair_runner.follow_without_messages(cursor, state, known));
             }
         }
-        Examined { verdict, is_idle }
+        StateEvaluation { verdict, is_idle }
     }
 }
 
 /// One thread of a search; it lasts for the whole search.
 pub(super) struct Worker<'t, S: System> {
-    examiner: Examiner<'t, S>,
+    evaluator: Evaluator<'t, S>,
     pub counts: Counts,
-    state: Flat,
-    next: Flat,
-    jumps: Vec<Jump>,
+    state: PackedState,
+    next: PackedState,
+    global_steps: Vec<GlobalStep>,
     block: Block,
     recent: Box<[u64]>,
 }
@@ -115,13 +115,13 @@ pub(super) struct Counts {
 }
 
 impl<'t, S: System> Worker<'t, S> {
-    pub fn new(reader: Reader<'t, S>) -> Self {
+    pub fn new(cursor: Cursor<'t, S>) -> Self {
         Worker {
-            examiner: Examiner::new(reader),
+            evaluator: Evaluator::new(cursor),
             counts: Counts::default(),
-            state: Flat::default(),
-            next: Flat::default(),
-            jumps: Vec::new(),
+            state: PackedState::default(),
+            next: PackedState::default(),
+            global_steps: Vec::new(),
             block: Block::default(),
             recent: vec![0; RECENT].into(),
         }
@@ -129,49 +129,49 @@ impl<'t, S: System> Worker<'t, S> {
 
     /// How often two eager messages waited for the same node.
     pub fn eager_conflicts(&self) -> u64 {
-        self.examiner.reader.eager_conflicts
+        self.evaluator.cursor.eager_conflicts
     }
 
     /// Puts the initial state into the next level.
     pub fn begin(&mut self, shared: &Shared) {
-        self.next = self.examiner.reader.start();
+        self.next = self.evaluator.cursor.start();
         let counts = &mut self.counts;
-        let between = self.examiner.settle(&mut self.next, Touched::ALL, |jump| counts.note(jump));
+        let between = self.evaluator.settle(&mut self.next, Changed::ALL, |global_step| counts.note(global_step));
         counts.verdict = counts.verdict.and(between);
         counts.generated += 1;
         self.offer(shared, u32::MAX);
-        self.hand_in(shared);
+        self.submit_block(shared);
     }
 
     /// Expands blocks of the current level until there are none, or the search is to stop.
     pub fn run(&mut self, shared: &Shared) {
         while let Some(block) = shared.next_block() {
             let mut bytes = &block.bytes[..];
-            let nodes = self.examiner.reader.tables.system.nodes();
+            let nodes = self.evaluator.cursor.tables.system.nodes();
             while !bytes.is_empty() {
                 self.state.decode(&mut bytes, nodes);
                 self.expand(shared);
             }
-            self.tell(shared);
+            self.flush_counts(shared);
         }
-        self.hand_in(shared);
+        self.submit_block(shared);
     }
 
     fn expand(&mut self, shared: &Shared) {
-        let mut jumps = std::mem::take(&mut self.jumps);
-        self.examiner.reader.jumps(&self.state, &mut jumps);
-        self.counts.terminal += u64::from(jumps.is_empty());
-        self.counts.generated += jumps.len() as u64;
-        for jump in &jumps {
+        let mut global_steps = std::mem::take(&mut self.global_steps);
+        self.evaluator.cursor.global_steps(&self.state, &mut global_steps);
+        self.counts.terminal += u64::from(global_steps.is_empty());
+        self.counts.generated += global_steps.len() as u64;
+        for global_step in &global_steps {
             self.next.copy_from(&self.state);
             let counts = &mut self.counts;
-            let between = self.examiner.step(&mut self.next, *jump, |jump| counts.note(jump));
+            let between = self.evaluator.step(&mut self.next, *global_step, |global_step| counts.note(global_step));
             counts.verdict = counts.verdict.and(between);
             if self.next.fingerprint != self.state.fingerprint {
                 self.offer(shared, self.next.changed_since(&self.state));
             }
         }
-        self.jumps = jumps;
+        self.global_steps = global_steps;
     }
 
     /// Adds `self.next` to the next level, if it is new.
@@ -186,37 +186,37 @@ impl<'t, S: System> Worker<'t, S> {
             return;
         }
         self.counts.unique += 1;
-        let examined = self.examiner.examine(&self.next, changed, shared.known.as_ref());
+        let examined = self.evaluator.evaluate(&self.next, changed, shared.known.as_ref());
         self.counts.verdict = self.counts.verdict.and(examined.verdict);
         self.counts.idle += u64::from(examined.is_idle);
         self.next.encode(&mut self.block.bytes);
         self.block.states += 1;
         if self.block.states == BLOCK_STATES_MAX {
-            self.hand_in(shared);
+            self.submit_block(shared);
         }
     }
 
     /// Hands the block that is being filled to the next level.
-    fn hand_in(&mut self, shared: &Shared) {
+    fn submit_block(&mut self, shared: &Shared) {
         let mut block = std::mem::take(&mut self.block);
         if block.states > 0 {
             block.bytes.shrink_to_fit();
             self.block.bytes.reserve(block.bytes.len());
             shared.add_block(block);
         }
-        self.tell(shared);
+        self.flush_counts(shared);
     }
 
     /// Adds to the shared counters.
-    fn tell(&mut self, shared: &Shared) {
+    fn flush_counts(&mut self, shared: &Shared) {
         shared.unique.fetch_add(std::mem::take(&mut self.counts.unique), Relaxed);
         shared.generated.fetch_add(std::mem::take(&mut self.counts.generated), Relaxed);
     }
 }
 
 impl Counts {
-    fn note(&mut self, jump: Jump) {
-        let (Jump::Deliver { kind, .. } | Jump::Fire { kind, .. }) = jump else {
+    fn note(&mut self, global_step: GlobalStep) {
+        let (GlobalStep::Deliver { kind, .. } | GlobalStep::Fire { kind, .. }) = global_step else {
             self.drops += 1;
             return;
         };

@@ -7,26 +7,26 @@ use super::{
     reads::Read,
     record::NONE,
     violation::{Pattern, Violation},
-    walk::{Ground, Must, Walk, shortest_cycle},
+    paths::{Graph, OrderConstraint, PathSearch, shortest_cycle},
 };
 use std::ops::ControlFlow;
 
-/// Maximum number of *musts*: pairs of writes that a read orders although causality does not. A history with
-/// more is not judged for causal convergence.
-pub const MUSTS_MAX: usize = 100_000_000;
+/// Maximum number of order constraints: pairs of writes that a read orders although causality does not. A history with
+/// more is not checked for causal convergence.
+pub const CONSTRAINTS_MAX: usize = 100_000_000;
 
 /// The conflicts that follow from all reads.
 #[derive(Default)]
 pub struct Conflicts {
     /// Sorted.
-    pub musts: Vec<Must>,
+    pub constraints: Vec<OrderConstraint>,
     /// Groups of reads, all of one value or of the initial value of a key, of which one at least is
     /// stale: ranges of
     /// `by_source`.
     pub stale: Vec<(usize, usize)>,
     /// Places among the reads, by key and source.
     pub by_source: Vec<u32>,
-    /// There were more than [`MUSTS_MAX`].
+    /// There were more than [`CONSTRAINTS_MAX`].
     pub too_many: bool,
 }
 
@@ -42,22 +42,22 @@ impl Conflicts {
             (read.key, read.source)
         };
         by_source.sort_unstable_by_key(group);
-        let mut musts = Vec::new();
+        let mut constraints = Vec::new();
         let mut stale = Vec::new();
         let mut start = 0;
         let mut too_many = false;
         for readers in by_source.chunk_by(|a, b| group(a) == group(b)) {
-            if group_is_stale(order, readers, &mut musts) {
+            if group_is_stale(order, readers, &mut constraints) {
                 stale.push((start, start + readers.len()));
             }
             start += readers.len();
-            if musts.len() > MUSTS_MAX {
+            if constraints.len() > CONSTRAINTS_MAX {
                 too_many = true;
-                musts.clear();
+                constraints.clear();
             }
         }
-        musts.sort_unstable();
-        Self { musts, stale, by_source, too_many }
+        constraints.sort_unstable();
+        Self { constraints, stale, by_source, too_many }
     }
 
     /// The reads of a group.
@@ -67,7 +67,7 @@ impl Conflicts {
     }
 }
 
-fn group_is_stale(order: &Order<'_>, readers: &[u32], musts: &mut Vec<Must>) -> bool {
+fn group_is_stale(order: &Order<'_>, readers: &[u32], constraints: &mut Vec<OrderConstraint>) -> bool {
     let Read { key, source, .. } = order.reads[readers[0] as usize];
     let mut stale = false;
     for number in order.writes.of_key(key) {
@@ -87,7 +87,7 @@ fn group_is_stale(order: &Order<'_>, readers: &[u32], musts: &mut Vec<Must>) -> 
             stale = true;
         } else if !order.is_before(first, source) {
             let pos = order.pos(first);
-            musts.push(Must { run: number as u32, pos, first, second: source });
+            constraints.push(OrderConstraint { run: number as u32, pos, first, second: source });
         }
     }
     stale
@@ -103,14 +103,14 @@ pub fn causal(order: &Order<'_>, conflicts: &Conflicts) -> Option<Violation> {
 
 /// The stale read that takes the fewest steps to show.
 fn shortest_stale(order: &Order<'_>, conflicts: &Conflicts) -> Violation {
-    let ground =
-        Ground { history: order.history, reads: order.reads, links: &order.links, musts: None };
-    let mut walk = Walk::on(ground);
+    let graph =
+        Graph { history: order.history, reads: order.reads, links: &order.links, constraints: None };
+    let mut walk = PathSearch::on(graph);
     let mut best = None;
     for range in &conflicts.stale {
         let group = conflicts.group(order, *range);
         let far = best.as_ref().map_or(NONE, |found: &Stale| found.steps() - 1);
-        if far == 0 || !walk.has_breath() && best.is_some() {
+        if far == 0 || !walk.has_budget() && best.is_some() {
             break;
         }
         if let Some(found) = shortest_of_group(order, &mut walk, &group, far) {
@@ -118,7 +118,7 @@ fn shortest_stale(order: &Order<'_>, conflicts: &Conflicts) -> Violation {
         }
     }
     let stale = best.expect("each group has a stale read");
-    let is_shortest = walk.has_breath() || stale.steps() == fewest(stale.read.source);
+    let is_shortest = walk.has_budget() || stale.steps() == steps_min(stale.read.source);
     let initial = stale.read.source == NONE;
     let pattern = if initial { Pattern::WriteCOInitRead } else { Pattern::WriteCORead };
     let explainer = Explainer::new(order.history, order.reads);
@@ -126,7 +126,7 @@ fn shortest_stale(order: &Order<'_>, conflicts: &Conflicts) -> Violation {
 }
 
 /// Returns a lower bound for the number of steps that show a stale read.
-fn fewest(source: u32) -> u32 {
+fn steps_min(source: u32) -> u32 {
     if source == NONE { 1 } else { 2 }
 }
 
@@ -134,7 +134,7 @@ fn fewest(source: u32) -> u32 {
 /// steps.
 fn shortest_of_group(
     order: &Order<'_>,
-    walk: &mut Walk<'_>,
+    walk: &mut PathSearch<'_>,
     group: &[Read],
     mut far: u32,
 ) -> Option<Stale> {
@@ -142,8 +142,8 @@ fn shortest_of_group(
     let mut readers: Vec<u32> = group.iter().map(|read| read.txn).collect();
     readers.sort_unstable();
     let mut best = None;
-    for (overwriting, distance) in overwritings(order, walk, source, key, far) {
-        if distance >= far || !walk.has_breath() && best.is_some() {
+    for (overwriting, distance) in later_writes(order, walk, source, key, far) {
+        if distance >= far || !walk.has_budget() && best.is_some() {
             break;
         }
         let reads_it = |txn: u32| readers.binary_search(&txn).is_ok();
@@ -157,15 +157,15 @@ fn shortest_of_group(
         }
     }
     let (overwriting, past, read) = best?;
-    let way = |walk: &mut Walk<'_>| walk.shortest(source, NONE, |txn| txn == overwriting);
-    let source = if source == NONE { Vec::new() } else { way(walk)? };
+    let path = |walk: &mut PathSearch<'_>| walk.shortest(source, NONE, |txn| txn == overwriting);
+    let source = if source == NONE { Vec::new() } else { path(walk)? };
     Some(Stale { source, past, read })
 }
 
 /// Returns the writes after this value, the nearest first. All writes come after the initial value.
-fn overwritings(
+fn later_writes(
     order: &Order<'_>,
-    walk: &mut Walk<'_>,
+    walk: &mut PathSearch<'_>,
     source: u32,
     key: u32,
     far: u32,
@@ -194,7 +194,7 @@ fn fractured(order: &Order<'_>) -> Option<Violation> {
         if reads.len() < 2 {
             continue;
         }
-        let mut musts = Vec::new();
+        let mut constraints = Vec::new();
         for read in reads.iter().filter(|read| read.source != NONE) {
             for number in order.writes.of_key(read.key) {
                 let seen = order.seen(order.clock(txn), txn, order.writes.run(number).column);
@@ -204,26 +204,26 @@ fn fractured(order: &Order<'_>) -> Option<Violation> {
                 if let Some(first) = last.filter(open) {
                     let run = number as u32;
                     let pos = order.pos(first);
-                    musts.push(Must { run, pos, first, second: read.source });
+                    constraints.push(OrderConstraint { run, pos, first, second: read.source });
                 }
             }
         }
-        if musts_are_cyclic(order, &musts) {
-            musts.sort_unstable();
-            return Some(cyclic(order, &musts, Pattern::FracturedRead, &starts(&musts)));
+        if constraints_are_cyclic(order, &constraints) {
+            constraints.sort_unstable();
+            return Some(cyclic(order, &constraints, Pattern::FracturedRead, &starts(&constraints)));
         }
     }
     None
 }
 
-/// Returns whether a small set of musts forms a cycle together with the causal order.
-fn musts_are_cyclic(order: &Order<'_>, musts: &[Must]) -> bool {
-    let mut left = starts(musts);
+/// Returns whether a small set of constraints forms a cycle together with the causal order.
+fn constraints_are_cyclic(order: &Order<'_>, constraints: &[OrderConstraint]) -> bool {
+    let mut left = starts(constraints);
     let follows =
-        |first: u32, must: &Must| first == must.first || order.is_before(first, must.first);
+        |first: u32, constraint: &OrderConstraint| first == constraint.first || order.is_before(first, constraint.first);
     let mut edges = Vec::new();
     for first in &left {
-        let next = musts.iter().filter(|must| follows(*first, must)).map(|must| must.second);
+        let next = constraints.iter().filter(|constraint| follows(*first, constraint)).map(|constraint| constraint.second);
         edges.extend(next.map(|second| (*first, second)));
     }
     edges.sort_unstable();
@@ -241,8 +241,8 @@ fn musts_are_cyclic(order: &Order<'_>, musts: &[Must]) -> bool {
     }
 }
 
-fn starts(musts: &[Must]) -> Vec<u32> {
-    let mut starts: Vec<u32> = musts.iter().map(|must| must.second).collect();
+fn starts(constraints: &[OrderConstraint]) -> Vec<u32> {
+    let mut starts: Vec<u32> = constraints.iter().map(|constraint| constraint.second).collect();
     starts.sort_unstable();
     starts.dedup();
     starts
@@ -250,28 +250,28 @@ fn starts(musts: &[Must]) -> Vec<u32> {
 
 /// Finds a violation of causal convergence in a causally consistent history: a cycle in the required order.
 pub fn convergence(order: &Order<'_>, conflicts: &Conflicts) -> Option<Violation> {
-    let musts = &conflicts.musts;
-    let core = core(order, musts);
-    let starts: Vec<u32> = starts(musts).into_iter().filter(|txn| core[*txn as usize]).collect();
-    (!starts.is_empty()).then(|| cyclic(order, musts, Pattern::CyclicCF, &starts))
+    let constraints = &conflicts.constraints;
+    let core = core(order, constraints);
+    let starts: Vec<u32> = starts(constraints).into_iter().filter(|txn| core[*txn as usize]).collect();
+    (!starts.is_empty()).then(|| cyclic(order, constraints, Pattern::CyclicCF, &starts))
 }
 
-fn cyclic(order: &Order<'_>, musts: &[Must], pattern: Pattern, starts: &[u32]) -> Violation {
-    let ground = Ground {
+fn cyclic(order: &Order<'_>, constraints: &[OrderConstraint], pattern: Pattern, starts: &[u32]) -> Violation {
+    let graph = Graph {
         history: order.history,
         reads: order.reads,
         links: &order.links,
-        musts: Some((order, musts)),
+        constraints: Some((order, constraints)),
     };
     let (cycle, is_shortest) =
-        shortest_cycle(&mut Walk::on(ground), starts).expect("these musts are cyclic");
+        shortest_cycle(&mut PathSearch::on(graph), starts).expect("these musts are cyclic");
     let explainer = Explainer::new(order.history, order.reads);
     explainer.cycle(pattern, order, &cycle, Derived::NOTHING, is_shortest)
 }
 
-/// Which transactions are on cycles of causality and musts, or between cycles.
-fn core(order: &Order<'_>, musts: &[Must]) -> Vec<bool> {
-    let mut after: Vec<(u32, u32)> = musts.iter().map(|must| (must.first, must.second)).collect();
+/// Which transactions are on cycles of causality and constraints, or between cycles.
+fn core(order: &Order<'_>, constraints: &[OrderConstraint]) -> Vec<bool> {
+    let mut after: Vec<(u32, u32)> = constraints.iter().map(|constraint| (constraint.first, constraint.second)).collect();
     after.sort_unstable();
     let mut before: Vec<(u32, u32)> = after.iter().map(|(a, b)| (*b, *a)).collect();
     before.sort_unstable();
@@ -288,7 +288,7 @@ enum Direction {
 }
 
 /// Repeatedly removes all nodes without predecessors.
-fn trim(order: &Order<'_>, musts: &[(u32, u32)], is_core: &mut [bool], direction: Direction) {
+fn trim(order: &Order<'_>, constraints: &[(u32, u32)], is_core: &mut [bool], direction: Direction) {
     let next = |txn: u32, visit: &mut dyn FnMut(u32)| {
         let session = order.links.session(order.history, txn);
         match direction {
@@ -311,8 +311,8 @@ fn trim(order: &Order<'_>, musts: &[(u32, u32)], is_core: &mut [bool], direction
                 }
             }
         }
-        let first = musts.partition_point(|(from, _)| *from < txn);
-        let own = musts[first..].iter().take_while(|(from, _)| *from == txn);
+        let first = constraints.partition_point(|(from, _)| *from < txn);
+        let own = constraints[first..].iter().take_while(|(from, _)| *from == txn);
         for (_, to) in own {
             visit(*to);
         }

@@ -3,10 +3,10 @@
 use super::{
     names::{key_name, session_name, value_name},
     order::Order,
-    reads::{Fault, Read},
+    reads::{BadRead, Read},
     record::{History, NONE, Op},
-    violation::{Link, Operation, Pattern, Reason, Violation, Why},
-    walk::{Edge, Ground, Hop, Must, Walk},
+    violation::{Link, Operation, Pattern, Reason, Violation, LinkKind},
+    paths::{Edge, Graph, EdgeKind, OrderConstraint, PathSearch},
 };
 
 /// Maximum number of operations to name in one transaction. The others are only counted.
@@ -22,12 +22,12 @@ pub struct Explainer<'a> {
     reasons: Vec<Reason>,
 }
 
-/// From which musts a must may follow: all that were derived before it, for readers of one session.
+/// From which constraints a constraint may follow: all that were derived before it, for readers of one session.
 #[derive(Clone, Copy)]
 pub struct Derived<'a> {
     /// In the order of derivation.
-    pub musts: &'a [Must],
-    /// A transaction of the session; [`NONE`] if musts follow from causality alone, for readers anywhere.
+    pub constraints: &'a [OrderConstraint],
+    /// A transaction of the session; [`NONE`] if constraints follow from causality alone, for readers anywhere.
     pub session: u32,
 }
 
@@ -47,8 +47,8 @@ impl Stale {
 }
 
 impl Derived<'_> {
-    /// Musts follow from causality alone.
-    pub const NOTHING: Self = Self { musts: &[], session: NONE };
+    /// Constraints follow from causality alone.
+    pub const NOTHING: Self = Self { constraints: &[], session: NONE };
 }
 
 impl<'a> Explainer<'a> {
@@ -57,7 +57,7 @@ impl<'a> Explainer<'a> {
     }
 
     /// A read that is wrong by itself.
-    pub fn fault(mut self, fault: Fault) -> Violation {
+    pub fn fault(mut self, fault: BadRead) -> Violation {
         if let Some(writer) = fault.writer.filter(|writer| *writer != fault.txn) {
             let key = self.history.ops[fault.op as usize].key;
             self.mention_writes(writer, key);
@@ -75,7 +75,7 @@ impl<'a> Explainer<'a> {
         self.finish(Pattern::CyclicCO, None, is_shortest)
     }
 
-    /// A cycle with musts.
+    /// A cycle with constraints.
     pub fn cycle(
         mut self,
         pattern: Pattern,
@@ -106,20 +106,20 @@ impl<'a> Explainer<'a> {
         let first = self.node(newer);
         let second = self.node(read.source);
         if source.is_empty() {
-            cycle.push(Link { from: second, to: first, why: Why::Initial });
+            cycle.push(Link { from: second, to: first, why: LinkKind::Initial });
         }
         let past = past.iter().map(|step| self.link(order, step, derived)).collect();
         self.mention(read.txn, read.op);
         let key = self.key(read.key);
         let reader = self.node(read.txn);
         self.reasons.push(Reason { first, second, key, reader, past });
-        cycle.push(Link { from: first, to: second, why: Why::Must(self.reasons.len() - 1) });
+        cycle.push(Link { from: first, to: second, why: LinkKind::Constraint(self.reasons.len() - 1) });
         self.cycle = cycle;
         self.finish(pattern, Some(&order.rank), is_shortest)
     }
 
     fn link(&mut self, order: &Order<'_>, step: &Edge, derived: Derived<'_>) -> Link {
-        let Hop::Must(run) = step.hop else { return self.plain(step) };
+        let EdgeKind::Constraint(run) = step.kind else { return self.plain(step) };
         let key = order.writes.run(run as usize).key;
         self.mention_writes(step.from, key);
         self.mention_writes(step.to, key);
@@ -127,28 +127,28 @@ impl<'a> Explainer<'a> {
         let to = self.node(step.to);
         let is_known = |reason: &Reason| (reason.first, reason.second) == (from, to);
         if let Some(known) = self.reasons.iter().position(is_known) {
-            return Link { from, to, why: Why::Must(known) };
+            return Link { from, to, why: LinkKind::Constraint(known) };
         }
         let earlier = earlier(derived, step, run, order);
-        let (past, reader) = way_to_reader(order, step, key, earlier);
+        let (past, reader) = path_to_reader(order, step, key, earlier);
         let past = past.iter().map(|step| self.link(order, step, earlier)).collect();
         self.mention(reader.txn, reader.op);
         let key = self.key(key);
         let reader = self.node(reader.txn);
         self.reasons.push(Reason { first: from, second: to, key, reader, past });
-        Link { from, to, why: Why::Must(self.reasons.len() - 1) }
+        Link { from, to, why: LinkKind::Constraint(self.reasons.len() - 1) }
     }
 
     fn plain(&mut self, step: &Edge) -> Link {
-        let why = match step.hop {
-            Hop::Reads(place) if self.is_session_order(place) => Why::Session,
-            Hop::Reads(place) => {
+        let why = match step.kind {
+            EdgeKind::Reads(place) if self.is_session_order(place) => LinkKind::Session,
+            EdgeKind::Reads(place) => {
                 let read = self.reads[place as usize];
                 self.mention_writes(step.from, read.key);
                 self.mention(step.to, read.op);
-                Why::Reads(self.said(self.history.ops[read.op as usize]))
+                LinkKind::Reads(self.describe(self.history.ops[read.op as usize]))
             }
-            Hop::Session | Hop::Must(_) => Why::Session,
+            EdgeKind::Session | EdgeKind::Constraint(_) => LinkKind::Session,
         };
         let from = self.node(step.from);
         let to = self.node(step.to);
@@ -190,7 +190,7 @@ impl<'a> Explainer<'a> {
         key_name(&self.history.keys[key as usize])
     }
 
-    fn said(&self, op: Op) -> String {
+    fn describe(&self, op: Op) -> String {
         let key = self.key(op.key);
         match op.value {
             NONE => format!("{key} initial"),
@@ -242,7 +242,7 @@ impl<'a> Explainer<'a> {
         ops.sort_unstable();
         let words = ops.iter().take(OPERATIONS_SHOWN).map(|op| {
             let op = self.history.ops[*op as usize];
-            format!("{} {}", if op.is_write { "writes" } else { "reads" }, self.said(op))
+            format!("{} {}", if op.is_write { "writes" } else { "reads" }, self.describe(op))
         });
         let mut what = words.collect::<Vec<_>>().join(", ");
         let unsaid = told.ops().len() - ops.len().min(OPERATIONS_SHOWN);
@@ -254,30 +254,30 @@ impl<'a> Explainer<'a> {
     }
 }
 
-/// The musts that were known when this one was derived.
+/// The constraints that were known when this one was derived.
 fn earlier<'a>(derived: Derived<'a>, step: &Edge, run: u32, order: &Order<'_>) -> Derived<'a> {
     let is_it =
-        |must: &Must| (must.run, must.second) == (run, step.to) && must.pos >= order.pos(step.from);
-    let known = derived.musts.iter().position(is_it).unwrap_or(0);
-    Derived { musts: &derived.musts[..known], session: derived.session }
+        |constraint: &OrderConstraint| (constraint.run, constraint.second) == (run, step.to) && constraint.pos >= order.pos(step.from);
+    let known = derived.constraints.iter().position(is_it).unwrap_or(0);
+    Derived { constraints: &derived.constraints[..known], session: derived.session }
 }
 
 /// Explains how the first event of a contradiction became a dependency of the reader.
-fn way_to_reader(
+fn path_to_reader(
     order: &Order<'_>,
-    must: &Edge,
+    constraint: &Edge,
     key: u32,
     earlier: Derived<'_>,
 ) -> (Vec<Edge>, Read) {
-    let mut musts = earlier.musts.to_vec();
-    musts.sort_unstable();
-    let mut walk = Walk::on(Ground {
+    let mut constraints = earlier.constraints.to_vec();
+    constraints.sort_unstable();
+    let mut walk = PathSearch::on(Graph {
         history: order.history,
         reads: order.reads,
         links: &order.links,
-        musts: Some((order, &musts)),
+        constraints: Some((order, &constraints)),
     });
-    let readers = order.links.readers_of(must.to).iter().map(|place| order.reads[*place as usize]);
+    let readers = order.links.readers_of(constraint.to).iter().map(|place| order.reads[*place as usize]);
     let counts = |read: &Read| {
         let in_session = || {
             let session = order.links.session(order.history, earlier.session);
@@ -288,8 +288,8 @@ fn way_to_reader(
     let mut readers: Vec<Read> = readers.filter(counts).collect();
     readers.sort_unstable_by_key(|read| read.txn);
     let sought = |txn: u32| readers.binary_search_by_key(&txn, |read| read.txn).is_ok();
-    let way = walk.shortest(must.from, NONE, sought).expect("a must has a reader");
-    let end = way.last().map_or(NONE, |step| step.to);
+    let path = walk.shortest(constraint.from, NONE, sought).expect("a must has a reader");
+    let end = path.last().map_or(NONE, |step| step.to);
     let read = readers.iter().find(|read| read.txn == end).expect("it was sought");
-    (way, *read)
+    (path, *read)
 }

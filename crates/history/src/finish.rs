@@ -1,10 +1,10 @@
 //! Turns a recording into a history: finds the write of each value, and the transactions that took place.
-//! Judges nothing, and refuses only histories that no verdict could be about.
+//! Checks nothing, and refuses only histories that no verdict could be about.
 
 use super::{
     names::{key_name, session_name, value_name},
     record::{
-        Begun, History, HistoryError, NONE, OPERATIONS_MAX, Op, Outcome, Recorder, Txn, Writer,
+        RecordedTxn, History, HistoryError, NONE, OPERATIONS_MAX, Op, Outcome, Recorder, Txn, Writer,
     },
 };
 use hashbrown::HashMap;
@@ -14,7 +14,7 @@ const UNKNOWN_READS: &str = "reads of transactions with an unknown outcome";
 const WRITTEN_INITIAL: &str = "reads of the usual initial value that count as reads of a write, because the \
                                history writes that value (--initial changes this)";
 
-/// The writer of each value of a key: its place in `begun`, and the operation.
+/// The writer of each value of a key: its place in `recorded`, and the operation.
 type Sources = HashMap<(u32, u32), (usize, usize)>;
 
 impl Recorder {
@@ -31,19 +31,19 @@ impl Recorder {
         self.set_up()?;
         let mut sources = self.sources()?;
         self.read_initials(&sources);
-        let is_read = self.took_place(&sources);
-        self.count_unjudged(&is_read);
+        let is_read = self.committed(&sources);
+        self.count_unchecked(&is_read);
         let (txns, renumbered) = self.transactions(&is_read);
-        sources.retain(|_, (begun, _)| is_read[*begun] || self.has_failed(*begun));
-        let writer = |begun: usize, op: usize| {
-            if self.has_failed(begun) {
+        sources.retain(|_, (recorded, _)| is_read[*recorded] || self.has_failed(*recorded));
+        let writer = |recorded: usize, op: usize| {
+            if self.has_failed(recorded) {
                 Writer::Failed
             } else {
-                Writer::Of(renumbered[begun], op as u32)
+                Writer::Of(renumbered[recorded], op as u32)
             }
         };
         let writers =
-            sources.into_iter().map(|(written, (begun, op))| (written, writer(begun, op)));
+            sources.into_iter().map(|(written, (recorded, op))| (written, writer(recorded, op)));
         let writers = writers.collect();
         let loose = self.sessions.texts.len() - self.sessions.ids.len();
         if loose > 0 {
@@ -62,28 +62,28 @@ impl Recorder {
         })
     }
 
-    fn range(&self, begun: usize) -> Range<usize> {
-        let end = self.begun.get(begun + 1).map_or(self.ops.len(), |next| next.first as usize);
-        self.begun[begun].first as usize..end
+    fn range(&self, recorded: usize) -> Range<usize> {
+        let end = self.recorded.get(recorded + 1).map_or(self.ops.len(), |next| next.first as usize);
+        self.recorded[recorded].first as usize..end
     }
 
-    fn has_failed(&self, begun: usize) -> bool {
-        self.begun[begun].outcome == Outcome::Failed
+    fn has_failed(&self, recorded: usize) -> bool {
+        self.recorded[recorded].outcome == Outcome::Failed
     }
 
     /// Returns the writer of each value. A successful write has priority over a failed one, because the
     /// failed one was repeated.
     fn sources(&self) -> Result<Sources, HistoryError> {
         let mut sources: Sources = HashMap::new();
-        for begun in 0..self.begun.len() {
-            for op in self.range(begun).filter(|op| self.ops[*op].is_write) {
+        for recorded in 0..self.recorded.len() {
+            for op in self.range(recorded).filter(|op| self.ops[*op].is_write) {
                 let Op { key, value, .. } = self.ops[op];
                 let known =
                     sources.get(&(key, value)).filter(|(other, _)| !self.has_failed(*other));
                 match known {
-                    Some(_) if self.has_failed(begun) => {}
-                    Some((other, _)) => return Err(self.twice(*other, begun, op)),
-                    None => drop(sources.insert((key, value), (begun, op))),
+                    Some(_) if self.has_failed(recorded) => {}
+                    Some((other, _)) => return Err(self.twice(*other, recorded, op)),
+                    None => drop(sources.insert((key, value), (recorded, op))),
                 }
             }
         }
@@ -91,14 +91,14 @@ impl Recorder {
     }
 
     fn twice(&self, first: usize, second: usize, op: usize) -> HistoryError {
-        let begun = [self.begun[first], self.begun[second]];
-        let by = |begun: Begun| {
-            let session = session_name(&self.sessions.texts[begun.session as usize]);
+        let recorded = [self.recorded[first], self.recorded[second]];
+        let by = |recorded: RecordedTxn| {
+            let session = session_name(&self.sessions.texts[recorded.session as usize]);
             let line =
-                if begun.line > 0 { format!(" in line {}", begun.line) } else { String::new() };
+                if recorded.line > 0 { format!(" in line {}", recorded.line) } else { String::new() };
             format!("by {session}{line}")
         };
-        let remedy = if begun.iter().any(|begun| begun.outcome == Outcome::Unknown) {
+        let remedy = if recorded.iter().any(|recorded| recorded.outcome == Outcome::Unknown) {
             "record a write and its retry as one operation, or give the retry another value"
         } else {
             "give each write of a key its own value"
@@ -106,10 +106,10 @@ impl Recorder {
         let what = format!(
             "{} is written twice, {} and {}, so a read of it does not tell its write: {remedy}",
             self.written(op),
-            by(begun[0]),
-            by(begun[1])
+            by(recorded[0]),
+            by(recorded[1])
         );
-        HistoryError { line: begun[1].line as usize, what }
+        HistoryError { line: recorded[1].line as usize, what }
     }
 
     fn written(&self, op: usize) -> String {
@@ -127,13 +127,13 @@ impl Recorder {
         };
         let initial = *initial;
         let mut has_begun = vec![false; self.sessions.texts.len()];
-        for begun in 0..self.begun.len() {
+        for recorded in 0..self.recorded.len() {
             let is_set_up = |op: usize| self.ops[op].is_write && self.ops[op].value == initial;
-            let Begun { session, line, .. } = self.begun[begun];
-            has_begun[session as usize] |= !self.range(begun).all(is_set_up);
-            let wrong = self.range(begun).find(|op| is_set_up(*op));
+            let RecordedTxn { session, line, .. } = self.recorded[recorded];
+            has_begun[session as usize] |= !self.range(recorded).all(is_set_up);
+            let wrong = self.range(recorded).find(|op| is_set_up(*op));
             if let Some(op) =
-                wrong.filter(|_| has_begun[session as usize] && !self.has_failed(begun))
+                wrong.filter(|_| has_begun[session as usize] && !self.has_failed(recorded))
             {
                 let what = format!(
                     "{} is written here, but that is said to be the initial value: only the first \
@@ -156,7 +156,7 @@ impl Recorder {
         let Some(initial) = initial.copied() else { return };
         for op in 0..self.ops.len() {
             let Op { key, value, is_write } = self.ops[op];
-            let source = sources.get(&(key, value)).filter(|(begun, _)| !self.has_failed(*begun));
+            let source = sources.get(&(key, value)).filter(|(recorded, _)| !self.has_failed(*recorded));
             if !is_write && value == initial {
                 match source {
                     None => self.ops[op].value = NONE,
@@ -166,13 +166,13 @@ impl Recorder {
         }
     }
 
-    /// Counts the parts of the recording that are not judged.
-    fn count_unjudged(&mut self, took_place: &[bool]) {
-        for (begun, took_place) in took_place.iter().enumerate() {
-            let ops = &self.ops[self.range(begun)];
+    /// Counts the parts of the recording that are not checked.
+    fn count_unchecked(&mut self, took_place: &[bool]) {
+        for (recorded, took_place) in took_place.iter().enumerate() {
+            let ops = &self.ops[self.range(recorded)];
             let writes = ops.iter().filter(|op| op.is_write).count();
             let reads = ops.len() - writes;
-            let (unread, reason) = match self.begun[begun].outcome {
+            let (unread, reason) = match self.recorded[recorded].outcome {
                 Outcome::Committed => continue,
                 Outcome::Failed => (0, "reads of failed transactions"),
                 Outcome::Unknown if *took_place => (0, UNKNOWN_READS),
@@ -185,15 +185,15 @@ impl Recorder {
     }
 
     /// Which transactions took place.
-    fn took_place(&self, sources: &Sources) -> Vec<bool> {
-        let is = |outcome| move |begun: &Begun| begun.outcome == outcome;
-        let mut took_place: Vec<bool> = self.begun.iter().map(is(Outcome::Committed)).collect();
-        if !self.begun.iter().any(is(Outcome::Unknown)) {
+    fn committed(&self, sources: &Sources) -> Vec<bool> {
+        let is = |outcome| move |recorded: &RecordedTxn| recorded.outcome == outcome;
+        let mut took_place: Vec<bool> = self.recorded.iter().map(is(Outcome::Committed)).collect();
+        if !self.recorded.iter().any(is(Outcome::Unknown)) {
             return took_place;
         }
-        for begun in (0..self.begun.len()).filter(|b| self.begun[*b].outcome == Outcome::Committed)
+        for recorded in (0..self.recorded.len()).filter(|b| self.recorded[*b].outcome == Outcome::Committed)
         {
-            for op in self.range(begun).filter(|op| !self.ops[*op].is_write) {
+            for op in self.range(recorded).filter(|op| !self.ops[*op].is_write) {
                 let source = sources.get(&(self.ops[op].key, self.ops[op].value));
                 if let Some((source, _)) = source.filter(|(source, _)| !self.has_failed(*source)) {
                     took_place[*source] = true;
@@ -205,15 +205,15 @@ impl Recorder {
 
     /// The transactions that took place, by session, and the new number of each.
     fn transactions(&mut self, took_place: &[bool]) -> (Vec<Txn>, Vec<u32>) {
-        let mut order: Vec<usize> = (0..self.begun.len()).collect();
-        order.sort_by_key(|begun| self.begun[*begun].session); // Stable: sessions keep their order.
+        let mut order: Vec<usize> = (0..self.recorded.len()).collect();
+        order.sort_by_key(|recorded| self.recorded[*recorded].session); // Stable: sessions keep their order.
         let mut counted = vec![0; self.sessions.texts.len()];
         let mut all = Vec::new();
-        for begun in order {
-            let told = self.begun[begun];
-            let range = self.range(begun);
+        for recorded in order {
+            let told = self.recorded[recorded];
+            let range = self.range(recorded);
             counted[told.session as usize] += 1;
-            if took_place[begun] && !range.is_empty() {
+            if took_place[recorded] && !range.is_empty() {
                 let session = told.session;
                 let number = counted[told.session as usize];
                 let first = range.start as u32;
@@ -229,30 +229,30 @@ impl Recorder {
                     reads,
                     after: NONE,
                 };
-                all.push((begun, txn));
+                all.push((recorded, txn));
             }
         }
         let mut txns = Vec::<Txn>::new();
-        let mut renumbered = vec![NONE; self.begun.len()];
+        let mut renumbered = vec![NONE; self.recorded.len()];
         let mut loose = Vec::new();
-        for (place, (begun, mut txn)) in all.iter().copied().enumerate() {
+        for (place, (recorded, mut txn)) in all.iter().copied().enumerate() {
             let last = txns.last().filter(|last| last.session == txn.session);
             let pos = last.map_or(0, |last| last.pos);
             let goes_on = all.get(place + 1).is_some_and(|(_, next)| next.session == txn.session);
             if goes_on && !txn.reads {
                 txn.after = if pos > 0 { txns.len() as u32 - 1 } else { NONE };
-                loose.push((begun, txn));
+                loose.push((recorded, txn));
                 continue;
             }
             txn.pos = pos + 1;
-            renumbered[begun] = txns.len() as u32;
+            renumbered[recorded] = txns.len() as u32;
             txns.push(txn);
         }
-        for (begun, mut txn) in loose {
+        for (recorded, mut txn) in loose {
             let name = Arc::clone(&self.sessions.texts[txn.session as usize]);
             txn.session = self.sessions.texts.len() as u32;
             self.sessions.texts.push(name);
-            renumbered[begun] = txns.len() as u32;
+            renumbered[recorded] = txns.len() as u32;
             txns.push(txn);
         }
         (txns, renumbered)

@@ -18,12 +18,12 @@
 use super::{
     causal::Conflicts,
     explain::{Derived, Explainer, Stale},
-    judge::ConsistencyModel,
+    check::ConsistencyModel,
     order::Order,
     reads::Read,
     record::NONE,
     violation::{Pattern, Violation},
-    walk::{Edge, Ground, Hop, Walk},
+    paths::{Edge, Graph, EdgeKind, PathSearch},
 };
 use hashbrown::HashMap;
 
@@ -64,10 +64,10 @@ pub fn guarantees(
     suspects.sort_unstable_by_key(|read| (read.txn, read.op));
     let mut found = [None, None, None, None];
     let mut steps = 0;
-    let mut observed = Observed { order, session: NONE, looked_at: 0, seen: HashMap::new() };
+    let mut observed = Observed { order, session: NONE, checked_until: 0, seen: HashMap::new() };
     for read in suspects {
         observed.up_to(read.txn);
-        let asked = Asked { order, read, observed: &observed };
+        let asked = CheckedRead { order, read, observed: &observed };
         for (place, found) in found.iter_mut().enumerate().filter(|(_, found)| found.is_none()) {
             let past = match GUARANTEES[place] {
                 ConsistencyModel::ReadYourWrites => asked.own_write(),
@@ -89,7 +89,7 @@ struct Observed<'a> {
     order: &'a Order<'a>,
     session: u32,
     /// Up to which transaction.
-    looked_at: u32,
+    checked_until: u32,
     seen: HashMap<u32, Seen>,
 }
 
@@ -108,10 +108,10 @@ impl Observed<'_> {
         let session = self.order.links.session(self.order.history, txn);
         if self.session != session.start {
             self.session = session.start;
-            self.looked_at = session.start;
+            self.checked_until = session.start;
             self.seen.clear();
         }
-        for txn in self.looked_at..=txn {
+        for txn in self.checked_until..=txn {
             for place in self.order.links.reads_of(txn) {
                 let source = self.order.reads[place].source;
                 if source == NONE || session.contains(&source) {
@@ -132,25 +132,25 @@ impl Observed<'_> {
                 }
             }
         }
-        self.looked_at = txn + 1;
+        self.checked_until = txn + 1;
     }
 }
 
 /// One read that is checked against each guarantee.
-struct Asked<'a> {
+struct CheckedRead<'a> {
     order: &'a Order<'a>,
     read: Read,
     observed: &'a Observed<'a>,
 }
 
-impl Asked<'_> {
+impl CheckedRead<'_> {
     /// Returns whether the read value is older than this write.
     fn is_older_than(&self, write: u32) -> bool {
         self.read.source == NONE || self.order.is_before(self.read.source, write)
     }
 
     fn session_step(&self, from: u32, to: u32) -> Option<Edge> {
-        (from != to).then_some(Edge { from, to, hop: Hop::Session })
+        (from != to).then_some(Edge { from, to, kind: EdgeKind::Session })
     }
 
     fn own_write(&self) -> Option<Vec<Edge>> {
@@ -177,14 +177,14 @@ impl Asked<'_> {
         let reads = self.reads_of_key(start, self.read.txn).inspect(|_| *steps += 1);
         let mut earlier = reads.take_while(|place| self.order.reads[*place].op < self.read.op);
         let newer = earlier.find(|place| self.is_older_than(self.order.reads[*place].source))?;
-        Some(self.handed_over(newer))
+        Some(self.read_edge(newer))
     }
 
     /// An edge from the read transaction to the reader's later read of another one.
-    fn handed_over(&self, place: usize) -> Vec<Edge> {
+    fn read_edge(&self, place: usize) -> Vec<Edge> {
         let read = self.order.reads[place];
-        let hop = Hop::Reads(place as u32);
-        let first = Edge { from: read.source, to: read.txn, hop };
+        let kind = EdgeKind::Reads(place as u32);
+        let first = Edge { from: read.source, to: read.txn, kind };
         [Some(first), self.session_step(read.txn, self.read.txn)].into_iter().flatten().collect()
     }
 
@@ -195,11 +195,11 @@ impl Asked<'_> {
             let session = order.history.txns[order.writes.txns(run).next()? as usize].session;
             let Seen { until: (until, whole), place } = *self.observed.seen.get(&session)?;
             let write = order.writes.last(run, order.pos(until) - u32::from(!whole))?;
-            let way = || {
+            let path = || {
                 let first = self.session_step(write, order.reads[place].source);
-                first.into_iter().chain(self.handed_over(place)).collect()
+                first.into_iter().chain(self.read_edge(place)).collect()
             };
-            self.is_older_than(write).then(way)
+            self.is_older_than(write).then(path)
         })
     }
 
@@ -212,9 +212,9 @@ impl Asked<'_> {
             let mut reads = self.reads_of_key(start, until).inspect(|_| *steps += 1);
             let newer = reads.find(|place| self.is_older_than(self.order.reads[*place].source))?;
             let read = self.order.reads[newer];
-            let first = Edge { from: read.source, to: read.txn, hop: Hop::Reads(newer as u32) };
+            let first = Edge { from: read.source, to: read.txn, kind: EdgeKind::Reads(newer as u32) };
             let then = self.session_step(read.txn, written);
-            Some([first].into_iter().chain(then).chain(self.handed_over(place)).collect())
+            Some([first].into_iter().chain(then).chain(self.read_edge(place)).collect())
         })
     }
 
@@ -224,9 +224,9 @@ impl Asked<'_> {
         let (source, pattern) = match self.read.source {
             NONE => (Vec::new(), Pattern::WriteCOInitRead),
             source => {
-                let ground = Ground { history, reads, links, musts: None };
-                let way = Walk::on(ground).shortest(source, NONE, |txn| txn == newer);
-                (way.expect("it is before"), Pattern::WriteCORead)
+                let graph = Graph { history, reads, links, constraints: None };
+                let path = PathSearch::on(graph).shortest(source, NONE, |txn| txn == newer);
+                (path.expect("it is before"), Pattern::WriteCORead)
             }
         };
         let stale = Stale { source, past, read: self.read };

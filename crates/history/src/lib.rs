@@ -1,4 +1,4 @@
-//! Judges the client history of *any* store: whether it is causally consistent, and whether it keeps the
+//! Checks the client history of *any* store: whether it is causally consistent, and whether it keeps the
 //! session guarantees. A history contains only the operations of each session in their order, and the
 //! values that they read. Timestamps and replicas play no role.
 //!
@@ -12,7 +12,7 @@
 //! | question | time | refused beyond |
 //! |---|---|---|
 //! | causal consistency (CC) | O(n (s + k log n)), and see below | [`CLOCK_BYTES_MAX`] |
-//! | causal convergence (CCv) | the same | the same, [`MUSTS_MAX`] |
+//! | causal convergence (CCv) | the same | the same, [`CONSTRAINTS_MAX`] |
 //! | causal memory (CM) | O(n² s t), t all sessions | [`MEMORY_TRANSACTIONS_MAX`], [`MEMORY_STEPS_MAX`] |
 //! | a session guarantee | as CC; quadratic in stale reads | the same, [`GUARANTEE_STEPS_MAX`] |
 //!
@@ -29,20 +29,20 @@ mod explain;
 mod finish;
 pub mod formats;
 mod guarantees;
-mod judge;
+mod check;
 mod memory;
 mod names;
 mod order;
 mod reads;
 mod record;
 mod violation;
-mod walk;
+mod paths;
 
-pub use causal::MUSTS_MAX;
+pub use causal::CONSTRAINTS_MAX;
 pub use guarantees::GUARANTEE_STEPS_MAX;
-pub use judge::{ConsistencyModel, Report, Verdict, check};
+pub use check::{ConsistencyModel, Report, Verdict, check};
 pub use memory::{MEMORY_STEPS_MAX, MEMORY_TRANSACTIONS_MAX};
 pub use order::CLOCK_BYTES_MAX;
 pub use record::{History, HistoryError, OPERATIONS_MAX, Outcome, Recorder};
-pub use violation::{Link, Operation, Pattern, Reason, Violation, Why, letter};
-pub use walk::WALK_STEPS_MAX;
+pub use violation::{Link, Operation, Pattern, Reason, Violation, LinkKind, letter};
+pub use paths::WALK_STEPS_MAX;

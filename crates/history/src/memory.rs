@@ -10,7 +10,7 @@ use super::{
     reads::Read,
     record::NONE,
     violation::{Pattern, Violation},
-    walk::{Ground, Must, Walk, shortest_cycle},
+    paths::{Graph, OrderConstraint, PathSearch, shortest_cycle},
 };
 use hashbrown::HashMap;
 use std::{
@@ -18,7 +18,7 @@ use std::{
     collections::{BTreeSet, BinaryHeap},
 };
 
-/// Maximum number of transactions in a history that is judged for causal memory. At worst the time is the
+/// Maximum number of transactions in a history that is checked for causal memory. At worst the time is the
 /// square of the operations, times the sessions that write, times all sessions.
 pub const MEMORY_TRANSACTIONS_MAX: usize = 200_000;
 
@@ -26,7 +26,7 @@ pub const MEMORY_TRANSACTIONS_MAX: usize = 200_000;
 pub const MEMORY_STEPS_MAX: u64 = 20_000_000_000;
 
 /// The result for causal memory.
-pub enum Memory {
+pub enum MemoryVerdict {
     Holds,
     Violated(Box<Violation>),
     /// [`MEMORY_STEPS_MAX`] was met.
@@ -34,7 +34,7 @@ pub enum Memory {
 }
 
 /// Finds a violation of causal memory in a causally consistent history.
-pub fn memory(order: &Order<'_>) -> Memory {
+pub fn memory(order: &Order<'_>) -> MemoryVerdict {
     let mut view = View::new(order);
     for session in order.links.sessions() {
         if session.is_empty() {
@@ -42,11 +42,11 @@ pub fn memory(order: &Order<'_>) -> Memory {
         }
         view.enter(session.end - 1);
         match view.saturate() {
-            Memory::Holds => {}
+            MemoryVerdict::Holds => {}
             broken => return broken,
         }
     }
-    Memory::Holds
+    MemoryVerdict::Holds
 }
 
 /// The order of one session: causality, and the order that its reads force.
@@ -58,8 +58,8 @@ struct View<'a> {
     clocks: Vec<u32>,
     differs: Vec<u32>,
     number: u32,
-    /// The musts in the order of derivation, and indexed by their first transaction.
-    musts: Vec<Must>,
+    /// The constraints in the order of derivation, and indexed by their first transaction.
+    constraints: Vec<OrderConstraint>,
     from: HashMap<u32, Vec<u32>>,
     /// Transactions of the session whose past has grown since their reads were looked at.
     grown: BTreeSet<u32>,
@@ -75,7 +75,7 @@ impl<'a> View<'a> {
             clocks: vec![0; n * order.width],
             differs: vec![0; n],
             number: 0,
-            musts: Vec::new(),
+            constraints: Vec::new(),
             from: HashMap::new(),
             grown: BTreeSet::new(),
             steps: 0,
@@ -85,31 +85,31 @@ impl<'a> View<'a> {
     fn enter(&mut self, last: u32) {
         self.number += 1;
         self.last = last;
-        self.musts.clear();
+        self.constraints.clear();
         self.from.clear();
         let reads = |txn: &u32| !self.order.links.reads_of(*txn).is_empty();
         self.grown = self.order.links.session(self.order.history, last).filter(reads).collect();
     }
 
-    fn saturate(&mut self) -> Memory {
+    fn saturate(&mut self) -> MemoryVerdict {
         while let Some(txn) = self.grown.pop_first() {
             for place in self.order.links.reads_of(txn) {
                 let read = self.order.reads[place];
                 for number in self.order.writes.of_key(read.key) {
-                    if let Some(violation) = self.look_at(read, number) {
-                        return Memory::Violated(Box::new(violation));
+                    if let Some(violation) = self.check_read(read, number) {
+                        return MemoryVerdict::Violated(Box::new(violation));
                     }
                 }
             }
             if self.steps > MEMORY_STEPS_MAX {
-                return Memory::GivenUp;
+                return MemoryVerdict::GivenUp;
             }
         }
-        Memory::Holds
+        MemoryVerdict::Holds
     }
 
     /// The last write of a run before a read must come before the write that the read returned.
-    fn look_at(&mut self, read: Read, number: usize) -> Option<Violation> {
+    fn check_read(&mut self, read: Read, number: usize) -> Option<Violation> {
         self.steps += 1;
         let order = self.order;
         let run = order.writes.run(number);
@@ -127,7 +127,7 @@ impl<'a> View<'a> {
         }
         let run = number as u32;
         let pos = order.pos(first);
-        self.musts.push(Must { run, pos, first, second: source });
+        self.constraints.push(OrderConstraint { run, pos, first, second: source });
         if self.is_before(source, first) {
             return Some(self.cycle(source));
         }
@@ -180,8 +180,8 @@ impl<'a> View<'a> {
         let session = links.session(self.order.history, txn);
         let next = Some(txn + 1).filter(|next| session.contains(next));
         let readers = links.readers_of(txn).iter().map(|p| self.order.reads[*p as usize].txn);
-        let musts = self.from.get(&txn).into_iter().flatten().copied();
-        let all = next.into_iter().chain(readers).chain(musts);
+        let constraints = self.from.get(&txn).into_iter().flatten().copied();
+        let all = next.into_iter().chain(readers).chain(constraints);
         all.filter(|next| self.is_in_past(*next)).collect()
     }
 
@@ -207,36 +207,36 @@ impl<'a> View<'a> {
         true
     }
 
-    /// The last must closed a cycle, so all cycles have it.
+    /// The last constraint closed a cycle, so all cycles have it.
     fn cycle(&self, source: u32) -> Violation {
         let sorted = self.sorted();
-        let mut walk = Walk::on(self.ground(&sorted));
+        let mut walk = PathSearch::on(self.graph(&sorted));
         let (cycle, is_shortest) =
             shortest_cycle(&mut walk, &[source]).expect("the clocks say that it is a cycle");
-        let derived = Derived { musts: &self.musts, session: self.last };
+        let derived = Derived { constraints: &self.constraints, session: self.last };
         let explainer = Explainer::new(self.order.history, self.order.reads);
         explainer.cycle(Pattern::CyclicHB, self.order, &cycle, derived, is_shortest)
     }
 
     fn stale_initial(&self, first: u32, read: Read) -> Violation {
         let sorted = self.sorted();
-        let mut walk = Walk::on(self.ground(&sorted));
+        let mut walk = PathSearch::on(self.graph(&sorted));
         let past = walk.shortest(first, NONE, |txn| txn == read.txn);
         let past = past.expect("the clocks say that it is in the past");
-        let derived = Derived { musts: &self.musts, session: self.last };
+        let derived = Derived { constraints: &self.constraints, session: self.last };
         let explainer = Explainer::new(self.order.history, self.order.reads);
         let stale = Stale { source: Vec::new(), past, read };
         explainer.stale(Pattern::WriteHBInitRead, self.order, &stale, derived, true)
     }
 
-    fn sorted(&self) -> Vec<Must> {
-        let mut sorted = self.musts.clone();
+    fn sorted(&self) -> Vec<OrderConstraint> {
+        let mut sorted = self.constraints.clone();
         sorted.sort_unstable();
         sorted
     }
 
-    fn ground<'b>(&'b self, musts: &'b [Must]) -> Ground<'b> {
+    fn graph<'b>(&'b self, constraints: &'b [OrderConstraint]) -> Graph<'b> {
         let Order { history, reads, links, .. } = self.order;
-        Ground { history, reads, links, musts: Some((self.order, musts)) }
+        Graph { history, reads, links, constraints: Some((self.order, constraints)) }
     }
 }

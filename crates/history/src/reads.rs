@@ -20,7 +20,7 @@ pub struct Read {
 
 /// A read that nothing explains.
 #[derive(Clone, Copy, Debug)]
-pub struct Fault {
+pub struct BadRead {
     pub pattern: Pattern,
     pub txn: u32,
     pub op: u32,
@@ -28,7 +28,7 @@ pub struct Fault {
     pub writer: Option<u32>,
 }
 
-impl Fault {
+impl BadRead {
     /// The transaction whose value the read returned: [`NONE`] for the initial value, nothing if no
     /// transaction that took place wrote it.
     fn source(self, history: &History) -> Option<(u32, u32)> {
@@ -63,7 +63,7 @@ impl Fault {
 ///
 /// Transactions are atomic: a read sees its own transaction's last write of the key, if there is one, and of
 /// another transaction only the last.
-pub fn resolve(history: &History) -> (Vec<Read>, Vec<Fault>) {
+pub fn resolve(history: &History) -> (Vec<Read>, Vec<BadRead>) {
     let mut reads = Vec::new();
     let mut faults = Vec::new();
     let mut own = HashMap::new();
@@ -88,7 +88,7 @@ pub fn resolve(history: &History) -> (Vec<Read>, Vec<Fault>) {
             match source(history, txn, op, own.get(&key).copied()) {
                 Ok(Some(source)) => reads.push(Read { txn, op, key, source }),
                 Ok(None) => {}
-                Err((pattern, writer)) => faults.push(Fault { pattern, txn, op, writer }),
+                Err((pattern, writer)) => faults.push(BadRead { pattern, txn, op, writer }),
             }
         }
     }

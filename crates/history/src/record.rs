@@ -1,5 +1,5 @@
 //! Records a client history: sessions of transactions of reads and writes, by name. `finish` turns the
-//! recording into a [`History`], and other modules judge it.
+//! recording into a [`History`], and other modules check it.
 
 use super::names::Names;
 use hashbrown::HashMap;
@@ -17,10 +17,10 @@ pub enum Outcome {
     /// The transaction took place, and its reads returned the recorded values.
     Committed,
     /// The transaction did not take place. No read may return a value that it wrote, and its own reads are
-    /// not judged.
+    /// not checked.
     Failed,
     /// The client got no answer, for example because of a timeout. The reads of the transaction are not
-    /// judged.
+    /// checked.
     ///
     /// If another transaction read one of its writes, it took place. It then comes after the earlier
     /// transactions of its session, but not before the later ones, because the store may have delayed it.
@@ -28,7 +28,7 @@ pub enum Outcome {
     Unknown,
 }
 
-/// The reason why a history, or a file that should contain one, cannot be judged.
+/// The reason why a history, or a file that should contain one, cannot be checked.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}{what}", if *line == 0 { String::new() } else { format!("line {line}: ") })]
 pub struct HistoryError {
@@ -56,7 +56,7 @@ pub struct Recorder {
     pub(super) keys: Names,
     pub(super) values: Names,
     pub(super) ops: Vec<Op>,
-    pub(super) begun: Vec<Begun>,
+    pub(super) recorded: Vec<RecordedTxn>,
     pub(super) initial: Option<Initial>,
     pub(super) ignored: BTreeMap<&'static str, usize>,
 }
@@ -71,14 +71,14 @@ pub(super) struct Initial {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Begun {
+pub(super) struct RecordedTxn {
     pub session: u32,
     pub first: u32,
     pub line: u32,
     pub outcome: Outcome,
 }
 
-/// A history, ready to be judged.
+/// A history, ready to be checked.
 #[derive(Clone, Debug)]
 pub struct History {
     pub(super) sessions: Vec<Arc<str>>,
@@ -112,7 +112,7 @@ pub(super) struct Txn {
     pub line: u32,
     pub first: u32,
     pub end: u32,
-    /// Whether the reads of the transaction are judged.
+    /// Whether the reads of the transaction are checked.
     pub reads: bool,
     /// For a transaction with an unknown outcome whose session continued: the transaction of that session
     /// that it comes after, or [`NONE`]. Such a transaction is kept as a session of its own, because it does
@@ -166,7 +166,7 @@ impl Recorder {
         let session = self.sessions.id(session);
         let line = u32::try_from(line).unwrap_or(0);
         let first = self.ops.len() as u32;
-        self.begun.push(Begun { session, first, line, outcome });
+        self.recorded.push(RecordedTxn { session, first, line, outcome });
         self
     }
 
@@ -212,7 +212,7 @@ impl History {
         self.keys.len() - usize::from(self.loose > 0)
     }
 
-    /// Returns the parts of the recording that are not judged: a number and its kind, such as
+    /// Returns the parts of the recording that are not checked: a number and its kind, such as
     /// `3 events of the nemesis`.
     pub fn notes(&self) -> &[String] {
         &self.notes

@@ -104,12 +104,12 @@ pub struct Link {
     /// The index of the later operation.
     pub to: usize,
     /// The reason for this order.
-    pub why: Why,
+    pub why: LinkKind,
 }
 
 /// Why an operation must come before another.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Why {
+pub enum LinkKind {
     /// The initial state comes before everything.
     Initial,
     /// Their session did them in this order.
@@ -117,7 +117,7 @@ pub enum Why {
     /// The second transaction read this write of the first one.
     Reads(String),
     /// The order is derived from the reason with this index.
-    Must(usize),
+    Constraint(usize),
 }
 
 /// Why a write must come before another of the same key: someone read the second's value, and the first
@@ -179,15 +179,15 @@ impl Violation {
             from: link.from,
             to: link.to,
             label: match &link.why {
-                Why::Initial => "initially".to_owned(),
-                Why::Session => "same session".to_owned(),
-                Why::Reads(what) => format!("read {what}"),
-                Why::Must(reason) => {
+                LinkKind::Initial => "initially".to_owned(),
+                LinkKind::Session => "same session".to_owned(),
+                LinkKind::Reads(what) => format!("read {what}"),
+                LinkKind::Constraint(reason) => {
                     let Reason { key, reader, .. } = &self.reasons[*reason];
                     format!("{} read {key} from {}", letter(*reader), letter(link.to))
                 }
             },
-            is_concluded: matches!(link.why, Why::Must(_)),
+            is_concluded: matches!(link.why, LinkKind::Constraint(_)),
             is_in_cycle,
         };
         let in_cycle = self.cycle.iter().map(|link| arrow(link, true));
@@ -208,13 +208,13 @@ impl Violation {
         let from = letter(link.from);
         let to = letter(link.to);
         match &link.why {
-            Why::Initial => "the initial values come first".to_owned(),
-            Why::Session => {
+            LinkKind::Initial => "the initial values come first".to_owned(),
+            LinkKind::Session => {
                 let session = self.operations[link.from].session.as_deref().unwrap_or_default();
                 format!("{session} did {from}, then {to}")
             }
-            Why::Reads(what) => format!("{to} read {what} from {from}"),
-            Why::Must(reason) => {
+            LinkKind::Reads(what) => format!("{to} read {what} from {from}"),
+            LinkKind::Constraint(reason) => {
                 let Reason { key, reader, .. } = &self.reasons[*reason];
                 let reader = letter(*reader);
                 format!("{reader} read {key} from {to} and had {from}'s write of {key} in its past")

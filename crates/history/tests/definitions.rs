@@ -2,7 +2,7 @@
 
 use crate::spec::{Access, Store};
 use chinwag_history::{ConsistencyModel, History, Outcome, Recorder};
-use chinwag_models::consistency::{CausalConsistencyTester, Consistency as Exact, Level};
+use chinwag_models::consistency::{CausalConsistencyTester, Consistency as ExactVerdict, Level};
 use stateright::semantics::{ConsistencyTester, SequentialSpec};
 use std::collections::BTreeMap;
 
@@ -34,8 +34,8 @@ pub fn exact(small: &Small, level: Level) -> bool {
     for (session, (op, ret)) in small {
         tester.on_invret(*session, op.clone(), ret.clone()).expect("one after the other");
     }
-    assert_ne!(tester.verdict(), Exact::Undecided);
-    tester.verdict() == Exact::Consistent
+    assert_ne!(tester.verdict(), ExactVerdict::Undecided);
+    tester.verdict() == ExactVerdict::Consistent
 }
 
 /// By definition: is there a causal order, and a total order that extends it, so that each transaction is
@@ -180,7 +180,7 @@ fn internal_reads(small: &Small, k: usize) -> Vec<(u8, u8, Option<u8>)> {
 
 /// A session guarantee by its definition, over the causal order as a relation. Undecided, and so not
 /// broken, if that is cyclic, unless one transaction shows that it is broken.
-pub fn is_broken(small: &Small, question: ConsistencyModel) -> bool {
+pub fn is_violated(small: &Small, question: ConsistencyModel) -> bool {
     let n = small.len();
     let external = |k: usize| external_reads(small, k);
     let distances = distances(small, |_, _| false);

@@ -8,7 +8,7 @@ use chinwag_history::{
     ConsistencyModel, MEMORY_TRANSACTIONS_MAX, Verdict, check,
     formats::{self, Format},
 };
-use chinwag_models::consistency::{CausalConsistencyTester, Consistency as Exact, Level};
+use chinwag_models::consistency::{CausalConsistencyTester, Consistency as ExactVerdict, Level};
 use stateright::semantics::ConsistencyTester;
 use std::time::Instant;
 use stores::*;
@@ -50,8 +50,8 @@ fn exact(plan: &Plan, level: Level) -> bool {
         }
         tester.on_invret(transaction[0].0, op, ret).expect("one after the other");
     }
-    assert_ne!(tester.verdict(), Exact::Undecided);
-    tester.verdict() == Exact::Consistent
+    assert_ne!(tester.verdict(), ExactVerdict::Undecided);
+    tester.verdict() == ExactVerdict::Consistent
 }
 
 #[test]
@@ -60,15 +60,15 @@ fn fast_and_exact_checkers_agree_on_simple_stores() {
     let mut all = 0;
     let mut found = [0; 3];
     for seed in 1..=400 {
-        for kind in [Kind::Convergent, Kind::Arrival, Kind::Wavering, Kind::Sloppy] {
+        for kind in [Kind::Convergent, Kind::LastArrivalWins, Kind::AnyConcurrent, Kind::Unordered] {
             for (operations, grouped, keys) in [(11, 1, 1), (14, 1, 2), (16, 2, 2)] {
                 let plan = Plan { kind, sessions: 3, keys, operations, grouped, seed, ..PLAN };
                 let [causal, memory, convergence] = levels(&plan);
                 assert_eq!(causal == "-", exact(&plan, Level::Causal), "{plan:?}: {causal}");
                 assert_eq!(memory == "-", exact(&plan, Level::CausalMemory), "{plan:?}: {memory}");
-                let wavers = kind == Kind::Wavering && grouped > 1;
-                assert!(causal == "-" || kind == Kind::Sloppy || wavers, "{plan:?}: {causal}");
-                assert!(kind != Kind::Arrival || memory == "-", "{plan:?}: {memory}");
+                let wavers = kind == Kind::AnyConcurrent && grouped > 1;
+                assert!(causal == "-" || kind == Kind::Unordered || wavers, "{plan:?}: {causal}");
+                assert!(kind != Kind::LastArrivalWins || memory == "-", "{plan:?}: {memory}");
                 assert!(kind != Kind::Convergent || convergence == "-", "{plan:?}: {convergence}");
                 all += 1;
                 for (holds, count) in [causal, memory, convergence].iter().zip(&mut found) {
@@ -89,7 +89,7 @@ fn stores_keep_their_guarantees_in_long_histories() {
     let diverges = ["-", "-", "CyclicCF"];
     for (grouped, convergent, sloppy) in [(1, fine, stale), (5, ["-", "CyclicHB", "-"], initial)] {
         for (kind, expected) in
-            [(Kind::Convergent, convergent), (Kind::Arrival, diverges), (Kind::Sloppy, sloppy)]
+            [(Kind::Convergent, convergent), (Kind::LastArrivalWins, diverges), (Kind::Unordered, sloppy)]
         {
             let found = levels(&Plan { kind, grouped, ..PLAN });
             assert_eq!(found, expected, "{kind:?}, {grouped} per transaction");
@@ -107,7 +107,7 @@ fn single_bug_in_a_long_history_is_located() {
         (STALE, 900, ["WriteCORead"; 3], (2, 4)),
         (FUTURE, 900, ["CyclicCO"; 3], (4, 4)),
         (DIVERGED, 0, ["-", "-", "CyclicCF"], (2, 4)),
-        (WAVERING, 0, ["-", "CyclicHB", "CyclicCF"], (2, 4)),
+        (CHANGING_ORDER, 0, ["-", "CyclicHB", "CyclicCF"], (2, 4)),
     ] {
         let plan = Plan { bug, apart, keys: 1000, ..PLAN };
         assert_eq!(levels(&plan), expected);
@@ -185,7 +185,7 @@ fn measured(plan: &Plan) -> [f64; 3] {
 }
 
 /// As a line of our own format.
-fn line(transaction: &[Told]) -> String {
+fn line(transaction: &[GeneratedOp]) -> String {
     let operations = transaction.iter().map(|(_, kind, key, value)| {
         let op = if *kind == 'w' { "write" } else { "read" };
         serde_json::json!({ "op": op, "key": key, "value": value })

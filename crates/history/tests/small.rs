@@ -9,7 +9,7 @@ use definitions::*;
 use proptest::prelude::*;
 
 /// Which of the three levels hold. Panics where the checker and a definition differ.
-fn judged(small: &Small) -> [bool; 3] {
+fn compare_with_definitions(small: &Small) -> [bool; 3] {
     let by_definition =
         [exact(small, Level::Causal), exact(small, Level::CausalMemory), converges(small)];
     let judgement = check(&fast(small), &ConsistencyModel::ALL);
@@ -27,7 +27,7 @@ fn judged(small: &Small) -> [bool; 3] {
     for (question, verdict) in guarantees {
         let broken = matches!(verdict, Verdict::Violated(_));
         assert!(!broken || !by_definition[0], "CC implies {question:?}: {small:?}");
-        assert_eq!(broken, is_broken(small, *question), "{question:?}: {small:?}");
+        assert_eq!(broken, is_violated(small, *question), "{question:?}: {small:?}");
     }
     by_definition
 }
@@ -79,7 +79,7 @@ fn is_shortest(small: &Small, violation: &Violation) {
 fn counts(all: &[Small]) -> [usize; 4] {
     let mut counts = [all.len(), 0, 0, 0];
     for small in all {
-        for (holds, count) in judged(small).into_iter().zip(&mut counts[1..]) {
+        for (holds, count) in compare_with_definitions(small).into_iter().zip(&mut counts[1..]) {
             *count += usize::from(holds);
         }
     }
@@ -169,6 +169,6 @@ proptest! {
 
     #[test]
     fn the_checker_is_the_definition_on_random_transactions(small in any_small()) {
-        judged(&small);
+        compare_with_definitions(&small);
     }
 }

@@ -10,12 +10,12 @@ pub enum Kind {
     /// The later by a total order wins, wherever it arrives: causally convergent.
     Convergent,
     /// The last write to arrive wins: causal memory.
-    Arrival,
+    LastArrivalWins,
     /// Any of the concurrent writes that arrived is read: causally consistent, if transactions are single
     /// operations.
-    Wavering,
-    /// As `Arrival`, but writes can arrive before their causes, so no guarantee holds.
-    Sloppy,
+    AnyConcurrent,
+    /// As `LastArrivalWins`, but writes can arrive before their causes, so no guarantee holds.
+    Unordered,
 }
 
 /// An operation that goes wrong, in the order of time: session, key, value written or read.
@@ -47,7 +47,7 @@ pub const DIVERGED: Bug = &[
 ];
 
 /// A session changes its mind about an order: causally consistent, nothing more.
-pub const WAVERING: Bug = &[
+pub const CHANGING_ORDER: Bug = &[
     (0, 'w', "bug-x", Some("1")),
     (1, 'w', "bug-x", Some("2")),
     (0, 'r', "bug-x", Some("2")),
@@ -79,18 +79,18 @@ pub struct Plan {
 }
 
 /// The operations of one session: session, kind, key, value.
-pub type Told = (usize, char, String, Option<String>);
+pub type GeneratedOp = (usize, char, String, Option<String>);
 
 impl Plan {
     /// The transactions, in the order of time.
-    pub fn transactions(&self) -> Vec<Vec<Told>> {
-        let mut world = World::of(self);
+    pub fn transactions(&self) -> Vec<Vec<GeneratedOp>> {
+        let mut world = Stores::of(self);
         let steps = self.operations / self.grouped;
         let mut all = Vec::with_capacity(steps + self.bug.len());
         for step in 0..steps {
             let due = (0..self.bug.len()).filter(|k| step == steps / 2 + k * self.apart);
             for (session, kind, key, value) in due.map(|k| self.bug[k]) {
-                world.hear_all(session);
+                world.receive_all(session);
                 all.push(vec![(session, kind, key.to_owned(), value.map(str::to_owned))]);
             }
             all.push(world.step());
@@ -126,7 +126,7 @@ struct Entry {
 /// A logical time and its session.
 type Stamp = (u64, usize);
 
-struct World {
+struct Stores {
     plan: Plan,
     random: Xoshiro256PlusPlus,
     written: u64,
@@ -138,7 +138,7 @@ struct World {
     clocks: Vec<u64>,
 }
 
-impl World {
+impl Stores {
     fn of(plan: &Plan) -> Self {
         Self {
             plan: *plan,
@@ -156,11 +156,11 @@ impl World {
     }
 
     /// A session hears of another, and then does one transaction.
-    fn step(&mut self) -> Vec<Told> {
+    fn step(&mut self) -> Vec<GeneratedOp> {
         let session = self.below(self.plan.sessions);
         let other = self.below(self.plan.sessions);
         let most = self.below(2 * self.plan.sessions + 1);
-        self.hear(session, other, most);
+        self.receive_from(session, other, most);
         self.clocks[session] += 1;
         let stamp = (self.clocks[session], session);
         let mut entry = Entry { writes: Vec::new(), stamp, past: self.arrived[session].clone() };
@@ -172,12 +172,12 @@ impl World {
         told
     }
 
-    fn operation(&mut self, session: usize, entry: &mut Entry) -> Told {
+    fn operation(&mut self, session: usize, entry: &mut Entry) -> GeneratedOp {
         let key = self.below(self.plan.keys);
         let name = format!("k{key}");
         if self.below(2) == 0 {
             let is_own = entry.writes.iter().any(|(written, _)| *written == key);
-            let value = if self.plan.kind == Kind::Wavering && !is_own {
+            let value = if self.plan.kind == Kind::AnyConcurrent && !is_own {
                 self.any_concurrent(session, key)
             } else {
                 self.values[session][key].map(|(value, _)| value)
@@ -210,13 +210,13 @@ impl World {
     }
 
     /// Delivers all entries of all sessions to this one.
-    fn hear_all(&mut self, session: usize) {
+    fn receive_all(&mut self, session: usize) {
         let all: Vec<u32> = self.logs.iter().map(|log| log.len() as u32).collect();
         self.take_all(session, &all);
     }
 
     /// The next entries of another session arrive, with all that comes before them.
-    fn hear(&mut self, session: usize, other: usize, most: usize) {
+    fn receive_from(&mut self, session: usize, other: usize, most: usize) {
         for _ in 0..most {
             let next = self.arrived[session][other] as usize;
             if session == other || next >= self.logs[other].len() {
@@ -224,7 +224,7 @@ impl World {
             }
             let mut wanted = self.logs[other][next].past.clone();
             wanted[other] += 1;
-            if self.plan.kind == Kind::Sloppy {
+            if self.plan.kind == Kind::Unordered {
                 self.take(session, other, next);
                 continue;
             }

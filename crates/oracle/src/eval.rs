@@ -3,7 +3,7 @@
 use crate::{
     error::Error,
     program::{Arithmetic, Pattern, Program, Term},
-    value::{Bound, Closure, Mirror, Scope, TermId, Value},
+    value::{Bound, Closure, CoqValue, Scope, TermId, Value},
 };
 use std::rc::Rc;
 
@@ -171,7 +171,7 @@ impl Program {
                 return function(&arguments).map(Entered::Done);
             }
             let Value::Function(closure) = &function else {
-                return Err(function.unlike("a function"));
+                return Err(function.shape_error("a function"));
             };
             let Closure { arity, body, .. } = **closure;
             let missing = arity - closure.given.len();
@@ -216,16 +216,16 @@ fn lookup(scope: &Scope, place: usize) -> Result<Value, Error> {
 }
 
 fn successor(value: &Value) -> Result<Value, Error> {
-    let Value::Number(number) = value else { return Err(value.unlike("a number")) };
+    let Value::Number(number) = value else { return Err(value.shape_error("a number")) };
     let next = number.checked_add(1);
-    next.map(Value::Number).ok_or_else(|| value.unlike("a number with a successor"))
+    next.map(Value::Number).ok_or_else(|| value.shape_error("a number with a successor"))
 }
 
 fn compute(function: Arithmetic, a: &Value, b: &Value) -> Result<Value, Error> {
     let (Value::Number(x), Value::Number(y)) = (a, b) else {
-        return Err(if matches!(a, Value::Number(_)) { b } else { a }.unlike("a number"));
+        return Err(if matches!(a, Value::Number(_)) { b } else { a }.shape_error("a number"));
     };
-    let too_large = || a.unlike("a number whose sum with the other one fits in 128 bits");
+    let too_large = || a.shape_error("a number whose sum with the other one fits in 128 bits");
     Ok(match function {
         Arithmetic::Add => Value::Number(x.checked_add(*y).ok_or_else(too_large)?),
         Arithmetic::Subtract => Value::Number(x.saturating_sub(*y)),
@@ -256,7 +256,7 @@ fn choose(
             _ => {}
         }
     }
-    Err(value.unlike("one of the cases"))
+    Err(value.shape_error("one of the cases"))
 }
 
 #[cfg(test)]
@@ -265,7 +265,7 @@ mod tests {
     use crate::{
         error::Error,
         program::{ARITHMETIC, Program},
-        value::{Mirror, Value},
+        value::{CoqValue, Value},
     };
 
     fn extracted() -> Program {

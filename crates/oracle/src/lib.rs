@@ -8,18 +8,18 @@
 //! Timers and the index of blocked records are not compared, because the functions of Coq do not have them.
 //! The client is not compared either.
 
-mod apart;
+mod recovery;
 mod error;
 mod eval;
 mod guard;
 mod oracle;
 mod ordered;
 mod program;
-mod recorded;
+mod host_trace;
 mod reference;
 mod reference_ordered;
 mod registers;
-mod renaming;
+mod translate;
 mod trace;
 mod value;
 
@@ -28,6 +28,6 @@ pub use eval::{DEPTH_MAX, STEPS_MAX};
 pub use guard::Guard;
 pub use oracle::Oracle;
 pub use program::{FILE_BYTES_MAX, Program, TERMS_MAX};
-pub use recorded::events;
+pub use host_trace::events;
 pub use registers::{Registers, Sibling};
 pub use trace::{Refused, TraceEvent, TraceEventKind};

@@ -5,8 +5,8 @@ use crate::{
     eval::DEPTH_MAX,
     program::{Program, Term},
     reference::{self, Change, Id, Manager, Out, Record, Ts, Work},
-    renaming::{self, APPLY, Names, replay, ts},
-    value::{Closure, Mirror, Tag, TermId, Value},
+    translate::{self, APPLY, Names, replay, ts},
+    value::{Closure, CoqValue, Tag, TermId, Value},
 };
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
@@ -143,7 +143,7 @@ impl Oracle {
         let names = Names::of(&saved, std::iter::empty(), None);
         let before = names.replica(of.unwrap_or(manager.id).0.into(), &saved, table).encode();
         let mut arguments =
-            vec![self.params(manager.membership), renaming::config(manager).encode()];
+            vec![self.params(manager.membership), translate::config(manager).encode()];
         let function = match of {
             Some(_) => {
                 arguments.push(u64::from(manager.id.0).encode());
@@ -224,7 +224,7 @@ impl Oracle {
         };
         let state = names.manager(me, before).encode();
         let mut arguments =
-            vec![self.params(manager.membership), renaming::config(manager).encode(), state];
+            vec![self.params(manager.membership), translate::config(manager).encode(), state];
         arguments.extend(rest);
         Some((function, arguments))
     }

@@ -5,10 +5,10 @@ use crate::{
     oracle::{ComparedStep, Oracle, same, same_state},
     reference::{Manager, Record, Ts},
     reference_ordered::{
-        Ballot, Given, Note, OrderedWork, Orderer, Promise, Proposal, Role, Seat, View, Wanted,
+        Ballot, Given, Note, OrderedWork, Orderer, Promise, Proposal, Role, Seat, View, PendingRequests,
     },
-    renaming::{self, Names, replay, ts},
-    value::{Mirror, Value},
+    translate::{self, Names, replay, ts},
+    value::{CoqValue, Value},
 };
 use chinwag::{
     Order,
@@ -115,7 +115,7 @@ impl Oracle {
         // In Coq, the entry of ordered updates is the place of a replica that does not exist.
         let entry = u64::from(manager.membership.writable);
         let params = self.params(Membership::of(manager.membership.writable + 1));
-        let mut config = renaming::config(manager);
+        let mut config = translate::config(manager);
         config.absent.push(entry);
         let decide = decide(Rc::clone(names), manager.membership, value.clone());
         let batch = (manager.limits.ordered_batch as u64).encode();
@@ -204,7 +204,7 @@ fn orderer<S: Hashable>(names: &Names<S>, me: u64, state: &ManagerState<S>) -> O
     let votes = state.replica.votes();
     let seat = Seat { view: view_of(votes.view), accepted: proposals(&votes.accepted), role };
     let requests = state.sequencer.requests.iter();
-    let wanted: Wanted = requests
+    let wanted: PendingRequests = requests
         .map(|(id, request)| (names.id(*id), (names.request(&request.update), request.replies)))
         .collect();
     Orderer { causal, seat, wanted, offered: proposals(&state.sequencer.offered) }

@@ -6,7 +6,7 @@
 
 use crate::{
     error::Error,
-    value::{Mirror, Tag, Value},
+    value::{CoqValue, Tag, Value},
 };
 use std::fmt;
 
@@ -36,7 +36,7 @@ impl fmt::Debug for Ts {
     }
 }
 
-impl Mirror for Ts {
+impl CoqValue for Ts {
     fn encode(&self) -> Value {
         self.0.encode()
     }
@@ -53,14 +53,14 @@ macro_rules! mirror {
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub(crate) struct $name { $(pub $field: $type),* }
 
-        impl Mirror for $name {
+        impl CoqValue for $name {
             fn encode(&self) -> Value {
                 Value::made(Tag::$tag, [$(self.$field.encode()),*])
             }
 
             fn decode(value: &Value) -> Result<Self, Error> {
                 let [$($field),*] = value.fields(Tag::$tag)?;
-                Ok(Self { $($field: Mirror::decode($field)?),* })
+                Ok(Self { $($field: CoqValue::decode($field)?),* })
             }
         }
     };
@@ -133,7 +133,7 @@ pub(crate) enum Change {
     Discard { upto: Ts },
 }
 
-impl Mirror for Change {
+impl CoqValue for Change {
     fn encode(&self) -> Value {
         match self {
             Change::Log { replica_ts, records } => {
@@ -191,7 +191,7 @@ pub(crate) enum Reason {
     Overloaded,
 }
 
-impl Mirror for Reason {
+impl CoqValue for Reason {
     fn encode(&self) -> Value {
         let tag = match self {
             Reason::ReadOnly => Tag::READ_ONLY,
@@ -206,12 +206,12 @@ impl Mirror for Reason {
             Value::Made(Tag::READ_ONLY, _) => Ok(Reason::ReadOnly),
             Value::Made(Tag::UNKNOWN_PAST, _) => Ok(Reason::MissingDependency),
             Value::Made(Tag::OVERLOADED, _) => Ok(Reason::Overloaded),
-            _ => Err(value.unlike("a refusal")),
+            _ => Err(value.shape_error("a refusal")),
         }
     }
 }
 
-impl Mirror for Out {
+impl CoqValue for Out {
     fn encode(&self) -> Value {
         match self {
             Out::Reply { id, ts } => Value::made(Tag::SEND_REPLY, [id.encode(), ts.encode()]),
@@ -233,7 +233,7 @@ impl Mirror for Out {
     }
 
     fn decode(value: &Value) -> Result<Self, Error> {
-        let Value::Made(tag, _) = value else { return Err(value.unlike("something to send")) };
+        let Value::Made(tag, _) = value else { return Err(value.shape_error("something to send")) };
         Ok(match *tag {
             Tag::SEND_REPLY => {
                 let [id, ts] = value.fields(*tag)?;
@@ -260,7 +260,7 @@ impl Mirror for Out {
                 let [known, remembered] = value.fields(*tag)?;
                 Out::Lost { known: u64::decode(known)?, remembered: u64::decode(remembered)? }
             }
-            _ => return Err(value.unlike("something to send")),
+            _ => return Err(value.shape_error("something to send")),
         })
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     error::Error,
     reference::{Gossip, Id, Manager, Record, Request, Ts, Work, mirror},
-    value::{Mirror, Tag, Value},
+    value::{CoqValue, Tag, Value},
 };
 
 /// A round and its leader.
@@ -12,7 +12,7 @@ pub(crate) type View = (u64, u64);
 pub(crate) type Ballot = (View, u64);
 pub(crate) type Proposal = (Ballot, Vec<Record>);
 /// Updates that need a position, by identifier. The flag tells whether this replica replies.
-pub(crate) type Wanted = Vec<(Id, (Request, bool))>;
+pub(crate) type PendingRequests = Vec<(Id, (Request, bool))>;
 
 /// An enum whose variants are constructors with their fields in order.
 macro_rules! choices {
@@ -23,7 +23,7 @@ macro_rules! choices {
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub(crate) enum $name { $($variant($($type),*)),* }
 
-        impl Mirror for $name {
+        impl CoqValue for $name {
             fn encode(&self) -> Value {
                 match self {
                     $($name::$variant($($field),*) => Value::made(Tag::$tag, [$($field.encode()),*])),*
@@ -32,9 +32,9 @@ macro_rules! choices {
 
             fn decode(value: &Value) -> Result<Self, Error> {
                 $(if let Ok([$($field),*]) = value.fields(Tag::$tag) {
-                    return Ok($name::$variant($(Mirror::decode($field)?),*));
+                    return Ok($name::$variant($(CoqValue::decode($field)?),*));
                 })*
-                Err(value.unlike(stringify!($name)))
+                Err(value.shape_error(stringify!($name)))
             }
         }
     };
@@ -83,12 +83,12 @@ mirror! {
 }
 mirror! {
     /// `orderer`: a replica that orders updates.
-    Orderer = ORDERER { causal: Manager, seat: Seat, wanted: Wanted, offered: Option<Proposal> }
+    Orderer = ORDERER { causal: Manager, seat: Seat, wanted: PendingRequests, offered: Option<Proposal> }
 }
 mirror! {
     /// `owork`: the state after a handler, its messages, and its journal entries.
     OrderedWork = ORDERED_WORK {
-        base: Work, seat: Seat, wanted: Wanted, offered: Option<Proposal>, notes: Vec<(u64, Note)>,
+        base: Work, seat: Seat, wanted: PendingRequests, offered: Option<Proposal>, notes: Vec<(u64, Note)>,
         promises: Vec<Promise>,
     }
 }

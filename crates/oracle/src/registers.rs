@@ -4,8 +4,8 @@ use crate::{
     error::Error,
     oracle::Oracle,
     reference::{Id, Ts},
-    renaming::ts,
-    value::{Mirror, Tag, Value},
+    translate::ts,
+    value::{CoqValue, Tag, Value},
 };
 use chinwag::{
     AppliedUpdate, RequestId, Timestamp,
@@ -34,16 +34,16 @@ pub struct Sibling {
 }
 
 /// `sibling` of Coq.
-struct Plain {
+struct CoqSibling {
     key: Vec<u64>,
     id: Id,
     value: Vec<u64>,
     stamps: Vec<Ts>,
 }
 
-impl Mirror for Plain {
+impl CoqValue for CoqSibling {
     fn encode(&self) -> Value {
-        let Plain { key, id, value, stamps } = self;
+        let CoqSibling { key, id, value, stamps } = self;
         Value::made(Tag::SIBLING, [key.encode(), id.encode(), value.encode(), stamps.encode()])
     }
 
@@ -51,14 +51,14 @@ impl Mirror for Plain {
         let [key, id, value, stamps] = value.fields(Tag::SIBLING)?;
         let key = Vec::decode(key)?;
         let id = Id::decode(id)?;
-        Ok(Plain { key, id, value: Vec::decode(value)?, stamps: Vec::decode(stamps)? })
+        Ok(CoqSibling { key, id, value: Vec::decode(value)?, stamps: Vec::decode(stamps)? })
     }
 }
 
 impl<'a> Registers<'a> {
     /// Creates an empty map for a cluster with this many writable replicas.
     pub fn new(oracle: &'a Oracle, writable: usize) -> Registers<'a> {
-        Registers { oracle, writable: writable as u64, value: Vec::<Plain>::new().encode() }
+        Registers { oracle, writable: writable as u64, value: Vec::<CoqSibling>::new().encode() }
     }
 
     /// Executes an update, or processes a further record of an executed one. The incarnation of each serial
@@ -101,7 +101,7 @@ impl<'a> Registers<'a> {
     ///
     /// If the proved map does not have the form of such a list.
     pub fn siblings(&self) -> Result<Vec<Sibling>, Error> {
-        let sibling = |Plain { key, id: (front_end, number), value, stamps }: Plain| {
+        let sibling = |CoqSibling { key, id: (front_end, number), value, stamps }: CoqSibling| {
             let serial = Serial { incarnation: 0, number };
             let id = RequestId { front_end: ClientId(front_end), serial };
             let stamps = stamps.iter().map(|ts| ts.entries().to_vec()).collect();

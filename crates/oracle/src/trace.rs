@@ -9,8 +9,8 @@ use crate::{
     error::Error,
     oracle::Oracle,
     reference::{Id, Out, Work},
-    renaming::{self, Names, replay, ts},
-    value::{Mirror, Tag, Value},
+    translate::{self, Names, replay, ts},
+    value::{CoqValue, Tag, Value},
 };
 use chinwag::{
     RequestId, Timestamp,
@@ -152,7 +152,7 @@ impl<'a, S: Hashable> Checker<'a, S> {
         for update in issued.values() {
             let request = checker.names.request(update).encode();
             let input = Value::made(Tag::ISSUED, [request]);
-            let config = renaming::config(&ReplicaManager::new(chinwag::ReplicaId(0), membership));
+            let config = translate::config(&ReplicaManager::new(chinwag::ReplicaId(0), membership));
             let nothing = Vec::<u64>::new().encode();
             let none = || nothing.clone();
             let event =
@@ -201,7 +201,7 @@ impl<'a, S: Hashable> Checker<'a, S> {
         let [replica_ts, value_ts, discarded] = &event.after;
         let fields = [
             u64::from(me).encode(),
-            renaming::config(manager).encode(),
+            translate::config(manager).encode(),
             input,
             outs.encode(),
             journal.collect::<Vec<_>>().encode(),

@@ -90,13 +90,13 @@ impl Value {
     pub fn fields<const N: usize>(&self, tag: Tag) -> Result<&[Value; N], Error> {
         match self {
             Value::Made(found, fields) if *found == tag => {
-                (&fields[..]).try_into().map_err(|_| self.unlike("its number of fields"))
+                (&fields[..]).try_into().map_err(|_| self.shape_error("its number of fields"))
             }
-            _ => Err(self.unlike(CONSTRUCTORS[usize::from(tag.0)].0)),
+            _ => Err(self.shape_error(CONSTRUCTORS[usize::from(tag.0)].0)),
         }
     }
 
-    pub fn unlike(&self, expected: &'static str) -> Error {
+    pub fn shape_error(&self, expected: &'static str) -> Error {
         Error::Shape { expected, found: format!("{self:?}") }
     }
 }
@@ -115,12 +115,12 @@ impl fmt::Debug for Value {
 }
 
 /// A Rust type that has a counterpart in Coq.
-pub(crate) trait Mirror: Sized {
+pub(crate) trait CoqValue: Sized {
     fn encode(&self) -> Value;
     fn decode(value: &Value) -> Result<Self, Error>;
 }
 
-impl Mirror for u64 {
+impl CoqValue for u64 {
     fn encode(&self) -> Value {
         Value::Number(u128::from(*self))
     }
@@ -128,14 +128,14 @@ impl Mirror for u64 {
     fn decode(value: &Value) -> Result<Self, Error> {
         match value {
             Value::Number(number) => {
-                u64::try_from(*number).map_err(|_| value.unlike("a number of 64 bits"))
+                u64::try_from(*number).map_err(|_| value.shape_error("a number of 64 bits"))
             }
-            _ => Err(value.unlike("a number")),
+            _ => Err(value.shape_error("a number")),
         }
     }
 }
 
-impl Mirror for bool {
+impl CoqValue for bool {
     fn encode(&self) -> Value {
         Value::made(if *self { Tag::TRUE } else { Tag::FALSE }, [])
     }
@@ -144,12 +144,12 @@ impl Mirror for bool {
         match value {
             Value::Made(Tag::TRUE, _) => Ok(true),
             Value::Made(Tag::FALSE, _) => Ok(false),
-            _ => Err(value.unlike("a boolean")),
+            _ => Err(value.shape_error("a boolean")),
         }
     }
 }
 
-impl<A: Mirror, B: Mirror> Mirror for (A, B) {
+impl<A: CoqValue, B: CoqValue> CoqValue for (A, B) {
     fn encode(&self) -> Value {
         Value::made(Tag::PAIR, [self.0.encode(), self.1.encode()])
     }
@@ -160,7 +160,7 @@ impl<A: Mirror, B: Mirror> Mirror for (A, B) {
     }
 }
 
-impl<A: Mirror> Mirror for Option<A> {
+impl<A: CoqValue> CoqValue for Option<A> {
     fn encode(&self) -> Value {
         match self {
             Some(item) => Value::made(Tag::SOME, [item.encode()]),
@@ -177,7 +177,7 @@ impl<A: Mirror> Mirror for Option<A> {
     }
 }
 
-impl<A: Mirror> Mirror for Vec<A> {
+impl<A: CoqValue> CoqValue for Vec<A> {
     fn encode(&self) -> Value {
         let nil = Value::made(Tag::NIL, []);
         self.iter().rev().fold(nil, |rest, item| Value::made(Tag::CONS, [item.encode(), rest]))

@@ -198,7 +198,7 @@ fn records(oracle: &Oracle, rules: &'static Rules) -> Option<&'static str> {
 
 fn cut(oracle: &Oracle) -> Option<&'static str> {
     let whole: Gossip<Transcript> = two_records();
-    part(oracle.is_cut(Membership::of(3), &whole, &whole.clone().fragments(1, |_| 1)))
+    part(oracle.check_fragments(Membership::of(3), &whole, &whole.clone().fragments(1, |_| 1)))
 }
 
 /// Returns two differences between the protocol and the proof: without the bug of the control (none is

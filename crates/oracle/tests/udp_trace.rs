@@ -306,7 +306,7 @@ fn udp_recording_conforms_to_the_proved_system() {
     assert!(trimmed > 0, "the driver left records out of gossip");
     let accepted = begin.elapsed();
     let verdict = check(&model).expect("it is a trace");
-    assert!(verdict.is_whole(), "{verdict:?}");
+    assert!(verdict.is_complete(), "{verdict:?}");
 
     rejects_altered_recordings(&oracle, directory.path());
     let all = begin.elapsed();

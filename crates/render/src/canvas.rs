@@ -5,7 +5,7 @@
 
 use super::{
     Run, StepKind,
-    flights::{Flight, flights},
+    message_paths::{MessagePath, message_paths},
 };
 
 const NORTH: u8 = 1;
@@ -18,7 +18,7 @@ const MARGIN: usize = 2;
 
 /// Emphasis of a piece of text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Ink {
+pub enum Style {
     /// No emphasis.
     #[default]
     Plain,
@@ -37,14 +37,14 @@ pub enum Ink {
 }
 
 /// A piece of text and its emphasis.
-pub type Span = (Ink, String);
+pub type Span = (Style, String);
 
 /// One character: which of its four sides a line leaves by, or a symbol instead.
 #[derive(Clone, Copy, Default)]
 struct Cell {
     sides: u8,
     symbol: Option<char>,
-    ink: Ink,
+    style: Style,
 }
 
 /// The part of the diagram that has been drawn so far.
@@ -53,15 +53,15 @@ pub struct Canvas<'a> {
     /// Columns from one lifeline to the next; at least 5.
     spacing: usize,
     ascii: bool,
-    flights: Vec<Flight>,
-    /// The message in each column, as an index into `flights`.
+    message_paths: Vec<MessagePath>,
+    /// The message in each column, as an index into `message_paths`.
     tracks: Vec<Option<usize>>,
 }
 
 impl<'a> Canvas<'a> {
     pub fn new(run: &'a Run, spacing: usize, ascii: bool) -> Self {
         let width = MARGIN + run.lanes.len().saturating_sub(1) * spacing + 2;
-        Canvas { run, spacing, ascii, flights: flights(run), tracks: vec![None; width] }
+        Canvas { run, spacing, ascii, message_paths: message_paths(run), tracks: vec![None; width] }
     }
 
     /// Columns of every row.
@@ -75,13 +75,13 @@ impl<'a> Canvas<'a> {
     }
 
     /// The messages that a step sent.
-    pub fn sent_by(&self, step: usize) -> impl Iterator<Item = &Flight> {
-        self.flights.iter().filter(move |flight| flight.sent_at == Some(step))
+    pub fn sent_by(&self, step: usize) -> impl Iterator<Item = &MessagePath> {
+        self.message_paths.iter().filter(move |message_path| message_path.sent_at == Some(step))
     }
 
     /// The message that a step took or lost.
-    pub fn taken_by(&self, step: usize) -> Option<&Flight> {
-        self.flights.iter().find(|flight| flight.ends.contains(&step))
+    pub fn taken_by(&self, step: usize) -> Option<&MessagePath> {
+        self.message_paths.iter().find(|message_path| message_path.ends.contains(&step))
     }
 
     /// A row in which nothing happens: lifelines, and messages in flight.
@@ -94,17 +94,17 @@ impl<'a> Canvas<'a> {
     pub fn step_rows(&mut self, index: usize) -> Vec<Vec<Span>> {
         let step = &self.run.steps[index];
         let mut row = self.background();
-        let taken = self.flights.iter().position(|flight| flight.ends.contains(&index));
-        if let Some(flight) = taken {
-            self.draw_end(&mut row, flight, index);
+        let taken = self.message_paths.iter().position(|message_path| message_path.ends.contains(&index));
+        if let Some(message_path) = taken {
+            self.draw_end(&mut row, message_path, index);
         }
         if step.lane < self.run.lanes.len() && step.kind != StepKind::Loss {
-            let (symbol, ink) = match step.kind {
-                _ if step.violates.is_some() => ('✖', Ink::Bad),
-                StepKind::Fault => ('◆', Ink::Warn),
-                _ => ('●', Ink::Bold),
+            let (symbol, style) = match step.kind {
+                _ if step.violates.is_some() => ('✖', Style::Bad),
+                StepKind::Fault => ('◆', Style::Warn),
+                _ => ('●', Style::Bold),
             };
-            row[self.column(step.lane)] = Cell { sides: 0, symbol: Some(symbol), ink };
+            row[self.column(step.lane)] = Cell { sides: 0, symbol: Some(symbol), style };
         }
         let mut rows = Vec::new();
         let sends: Vec<usize> = self.sends_of(index);
@@ -112,8 +112,8 @@ impl<'a> Canvas<'a> {
             rows.push(self.spans(&row));
             row = self.background();
         }
-        for flight in sends {
-            self.draw_send(&mut row, flight);
+        for message_path in sends {
+            self.draw_send(&mut row, message_path);
         }
         rows.push(self.spans(&row));
         rows
@@ -123,40 +123,40 @@ impl<'a> Canvas<'a> {
     /// track, so that the others do not have to cross it.
     fn sends_of(&self, step: usize) -> Vec<usize> {
         let lane = self.run.steps[step].lane;
-        let leaves = |flight: &Flight| {
-            flight.sent_at == Some(step)
-                && flight.from.is_some()
-                && flight.heading(self.run) != Some(lane)
+        let leaves = |message_path: &MessagePath| {
+            message_path.sent_at == Some(step)
+                && message_path.from.is_some()
+                && message_path.heading(self.run) != Some(lane)
         };
         let mut sends: Vec<usize> =
-            (0..self.flights.len()).filter(|flight| leaves(&self.flights[*flight])).collect();
-        sends.sort_by_key(|flight| std::cmp::Reverse(self.flights[*flight].ends.last().copied()));
+            (0..self.message_paths.len()).filter(|message_path| leaves(&self.message_paths[*message_path])).collect();
+        sends.sort_by_key(|message_path| std::cmp::Reverse(self.message_paths[*message_path].ends.last().copied()));
         sends
     }
 
     fn background(&self) -> Vec<Cell> {
         let mut row: Vec<Cell> = vec![Cell::default(); self.width()];
         for lane in 0..self.run.lanes.len() {
-            row[self.column(lane)] = Cell { sides: NORTH | SOUTH, symbol: None, ink: Ink::Dim };
+            row[self.column(lane)] = Cell { sides: NORTH | SOUTH, symbol: None, style: Style::Dim };
         }
         for (cell, track) in row.iter_mut().zip(&self.tracks) {
             if track.is_some() {
-                *cell = Cell { sides: NORTH | SOUTH, symbol: None, ink: Ink::Arrow };
+                *cell = Cell { sides: NORTH | SOUTH, symbol: None, style: Style::Arrow };
             }
         }
         row
     }
 
     /// Draws how a message reaches the lane of step `at`, or is lost just before it.
-    fn draw_end(&mut self, row: &mut [Cell], flight: usize, at: usize) {
+    fn draw_end(&mut self, row: &mut [Cell], message_path: usize, at: usize) {
         let to = self.column(self.run.steps[at].lane);
         if to >= row.len() {
             return;
         }
         let lost = self.run.steps[at].kind == StepKind::Loss;
-        let ended = self.flights[flight].ends.last() == Some(&at);
-        let track = self.tracks.iter().position(|track| *track == Some(flight));
-        let from = match (track, self.flights[flight].from) {
+        let ended = self.message_paths[message_path].ends.last() == Some(&at);
+        let track = self.tracks.iter().position(|track| *track == Some(message_path));
+        let from = match (track, self.message_paths[message_path].from) {
             (Some(track), _) => {
                 row[track].sides = if ended { NORTH } else { NORTH | SOUTH };
                 if ended {
@@ -172,43 +172,43 @@ impl<'a> Canvas<'a> {
         }
         draw_line(row, from, to);
         let before = if from < to { to - 1 } else { to + 1 };
-        let (symbol, ink) = if lost {
-            ('×', Ink::Bad)
+        let (symbol, style) = if lost {
+            ('×', Style::Bad)
         } else {
-            (if from < to { '▶' } else { '◀' }, Ink::Arrow)
+            (if from < to { '▶' } else { '◀' }, Style::Arrow)
         };
-        row[before] = Cell { sides: 0, symbol: Some(symbol), ink };
+        row[before] = Cell { sides: 0, symbol: Some(symbol), style };
         if lost {
             row[to].sides = NORTH | SOUTH;
-            row[to].ink = Ink::Dim;
+            row[to].style = Style::Dim;
         }
     }
 
     /// Draws how a message leaves its sender: only its direction when it never arrives or no track
     /// is free.
-    fn draw_send(&mut self, row: &mut [Cell], flight: usize) {
-        let Some(sender) = self.flights[flight].from else { return };
+    fn draw_send(&mut self, row: &mut [Cell], message_path: usize) {
+        let Some(sender) = self.message_paths[message_path].from else { return };
         let from = self.column(sender);
-        let Some(rightwards) = self.flights[flight].rightwards(self.run) else { return };
+        let Some(rightwards) = self.message_paths[message_path].rightwards(self.run) else { return };
         let step_by = |offset: usize| if rightwards { from + offset } else { from - offset };
         let offsets = (2..self.spacing - 1).step_by(2).chain((3..self.spacing - 1).step_by(2));
         let free = offsets.map(step_by).find(|column| self.tracks.get(*column) == Some(&None));
-        match free.filter(|_| !self.flights[flight].ends.is_empty()) {
+        match free.filter(|_| !self.message_paths[message_path].ends.is_empty()) {
             Some(track) => {
                 draw_line(row, from, track);
                 row[track].sides |= SOUTH;
-                self.tracks[track] = Some(flight);
+                self.tracks[track] = Some(message_path);
             }
             None => {
                 let symbol = if rightwards { '▷' } else { '◁' };
                 let stub = [step_by(1), step_by(2)];
                 // Lines to tracks that start here too keep their place; the notes tell the rest.
                 if stub.iter().all(|column| row[*column].sides == 0) {
-                    row[stub[0]] = Cell { sides: EAST | WEST, symbol: None, ink: Ink::Warn };
-                    row[stub[1]] = Cell { sides: 0, symbol: Some(symbol), ink: Ink::Warn };
+                    row[stub[0]] = Cell { sides: EAST | WEST, symbol: None, style: Style::Warn };
+                    row[stub[1]] = Cell { sides: 0, symbol: Some(symbol), style: Style::Warn };
                     row[from].sides |= if rightwards { EAST } else { WEST };
                 } else if row[stub[0]].sides == 0 {
-                    row[stub[0]] = Cell { sides: 0, symbol: Some(symbol), ink: Ink::Warn };
+                    row[stub[0]] = Cell { sides: 0, symbol: Some(symbol), style: Style::Warn };
                 }
             }
         }
@@ -218,7 +218,7 @@ impl<'a> Canvas<'a> {
         let draw = |(column, cell): (usize, &Cell)| {
             let track = self.tracks[column].is_some() && cell.sides == NORTH | SOUTH;
             let symbol = cell.symbol.unwrap_or_else(|| line(cell.sides, track));
-            (cell.ink, if self.ascii { ascii(symbol) } else { symbol }.to_string())
+            (cell.style, if self.ascii { ascii(symbol) } else { symbol }.to_string())
         };
         row.iter().enumerate().map(draw).collect()
     }
@@ -235,7 +235,7 @@ fn draw_line(row: &mut [Cell], from: usize, to: usize) {
     }
     for cell in &mut row[left..=right] {
         if cell.symbol.is_none() {
-            cell.ink = Ink::Arrow;
+            cell.style = Style::Arrow;
         }
     }
 }

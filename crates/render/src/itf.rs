@@ -4,7 +4,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{Run, words};
+use super::{Run, width};
 
 /// The variable that names the step which led to a state, as Quint calls it.
 const ACTION_TAKEN: &str = "mbt::actionTaken";
@@ -14,7 +14,7 @@ const ACTION_TAKEN: &str = "mbt::actionTaken";
 /// Integers are `{"#bigint": "7"}`; null is the variant `None`; numbers that are not integers are
 /// `#unserializable`. `loop` is present when steps repeat forever.
 pub fn itf(run: &Run) -> Value {
-    let names = words::identifiers(run.lanes.iter().map(|lane| lane.name.as_str()));
+    let names = width::identifiers(run.lanes.iter().map(|lane| lane.name.as_str()));
     let mut lanes: Vec<Value> = run.lanes.iter().map(|lane| encode(&lane.start)).collect();
     let mut states = vec![state(&names, &lanes, "init", json!({ "index": 0 }))];
     for (index, step) in run.steps.iter().enumerate() {

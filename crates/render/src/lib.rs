@@ -6,11 +6,11 @@
 mod canvas;
 mod chart;
 mod diff;
-mod flights;
+mod message_paths;
 mod itf;
 mod svg;
 mod text;
-mod words;
+mod width;
 
 #[cfg(test)]
 mod sample;
@@ -22,7 +22,7 @@ pub use diff::diff;
 pub use itf::itf;
 pub use svg::{Cycle, CycleArrow, CycleBox, cycle_svg, svg};
 pub use text::{TextStyle, text};
-pub use words::{legible, visible};
+pub use width::{legible, visible};
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -71,7 +71,7 @@ pub enum Ending {
     Violated,
     /// A witness: the claim says that this can happen, and it did.
     Witnessed,
-    /// A recording that nobody has judged.
+    /// A recording that nobody has checked.
     #[default]
     Recorded,
 }

@@ -3,7 +3,7 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 use super::{
-    Change, FORMATS, Run, TextStyle, diff, file, itf, sample, svg, text, words, write_all,
+    Change, FORMATS, Run, TextStyle, diff, file, itf, sample, svg, text, width, write_all,
 };
 
 fn golden_dir() -> PathBuf {
@@ -86,7 +86,7 @@ fn the_terminal_diagram_keeps_to_its_width() {
         run.replay = String::new();
         for columns in [60, 80, 100, 140] {
             let text = text(&run, &TextStyle::plain(columns));
-            let widest = text.lines().map(words::width).max().unwrap_or(0);
+            let widest = text.lines().map(width::width).max().unwrap_or(0);
             // A sixth lane does not fit beside notes in 60 columns.
             assert!(widest <= columns || run.lanes.len() > 5, "{widest} columns:\n{text}");
             assert!(widest <= columns.max(74), "{widest} columns:\n{text}");
@@ -194,19 +194,19 @@ fn text_is_escaped(text: &str) -> Result<(), String> {
 
 #[test]
 fn words_are_measured_in_columns() {
-    assert_eq!(words::width("日本"), 4);
-    assert_eq!(words::shorten("日本語", 5), "日本…");
-    assert_eq!(words::shorten("日本語", 4), "日…");
-    assert_eq!(words::wrap("日本語 e\u{301}té", 6), ["日本語", "e\u{301}té"]);
-    assert_eq!(words::wrap("a,bcdefgh", 4), ["a,bc", "defg", "h"]);
-    assert_eq!(words::wrap_at_most("one two three four", 9, 1), ["one two…"]);
-    assert_eq!(words::one_line("a\r\n\tb\u{1b}[0m\u{200b}"), "a b\u{fffd}[0m");
+    assert_eq!(width::width("日本"), 4);
+    assert_eq!(width::shorten("日本語", 5), "日本…");
+    assert_eq!(width::shorten("日本語", 4), "日…");
+    assert_eq!(width::wrap("日本語 e\u{301}té", 6), ["日本語", "e\u{301}té"]);
+    assert_eq!(width::wrap("a,bcdefgh", 4), ["a,bc", "defg", "h"]);
+    assert_eq!(width::wrap_at_most("one two three four", 9, 1), ["one two…"]);
+    assert_eq!(width::one_line("a\r\n\tb\u{1b}[0m\u{200b}"), "a b\u{fffd}[0m");
 
     let mut run = sample::stale_read();
     run.lanes[0].name = "日本".to_owned();
     run.steps[0].action = "日本語 ".repeat(30);
     let text = text(&run, &TextStyle::plain(80));
-    assert!(text.lines().all(|line| words::width(line) <= 80), "{text}");
+    assert!(text.lines().all(|line| width::width(line) <= 80), "{text}");
 }
 
 #[test]

@@ -3,8 +3,8 @@
 
 use super::{
     Change, Ending, Run, RunStep, StepKind,
-    canvas::{Canvas, Ink, Span},
-    words::{one_line, shorten, width, wrap},
+    canvas::{Canvas, Style, Span},
+    width::{one_line, shorten, width, wrap},
 };
 
 /// How a run is drawn for a terminal.
@@ -46,12 +46,12 @@ pub fn text(run: &Run, style: &TextStyle) -> String {
     diagram(&mut page, run);
     legend(&mut page, run);
     if !run.notation.is_empty() {
-        page.field("Notation", Ink::Dim, "", &run.notation);
+        page.field("Notation", Style::Dim, "", &run.notation);
         page.line(&[]);
     }
     if !run.replay.is_empty() {
-        page.line(&[(Ink::Bold, "Replay".to_owned())]);
-        page.line(&[(Ink::Plain, format!("  {}", one_line(&run.replay)))]);
+        page.line(&[(Style::Bold, "Replay".to_owned())]);
+        page.line(&[(Style::Plain, format!("  {}", one_line(&run.replay)))]);
     }
     page.text
 }
@@ -66,17 +66,17 @@ impl Page {
     fn line(&mut self, spans: &[Span]) {
         let mut line = String::new();
         for alike in spans.chunk_by(|(one, _), (other, _)| one == other) {
-            let ink = alike[0].0;
+            let style = alike[0].0;
             let text: String = alike.iter().map(|(_, text)| text.as_str()).collect();
-            let code = match ink {
+            let code = match style {
                 _ if !self.style.colour || text.trim().is_empty() => None,
-                Ink::Plain => None,
-                Ink::Bold => Some("1"),
-                Ink::Dim => Some("2"),
-                Ink::Arrow => Some("36"),
-                Ink::Bad => Some("1;31"),
-                Ink::Warn => Some("33"),
-                Ink::Good => Some("32"),
+                Style::Plain => None,
+                Style::Bold => Some("1"),
+                Style::Dim => Some("2"),
+                Style::Arrow => Some("36"),
+                Style::Bad => Some("1;31"),
+                Style::Warn => Some("33"),
+                Style::Good => Some("32"),
             };
             match code {
                 Some(code) => line += &format!("\x1b[{code}m{text}\x1b[0m"),
@@ -89,11 +89,11 @@ impl Page {
 
     /// A heading and a wrapped text beside it; nothing when there is no text. `mark` hangs before
     /// the text.
-    fn field(&mut self, name: &str, ink: Ink, mark: &str, text: &str) {
+    fn field(&mut self, name: &str, style: Style, mark: &str, text: &str) {
         let hanging = " ".repeat(width(mark));
         for (row, line) in wrap(text, self.style.width - 9 - width(mark)).into_iter().enumerate() {
             let (name, mark) = if row == 0 { (name, mark) } else { ("", hanging.as_str()) };
-            self.line(&[(Ink::Dim, format!("{name:<9}")), (ink, format!("{mark}{line}"))]);
+            self.line(&[(Style::Dim, format!("{name:<9}")), (style, format!("{mark}{line}"))]);
         }
     }
 
@@ -104,19 +104,19 @@ impl Page {
 
 fn preamble(page: &mut Page, run: &Run) {
     for line in wrap(&run.title, page.style.width) {
-        page.line(&[(Ink::Bold, line)]);
+        page.line(&[(Style::Bold, line)]);
     }
-    page.field("Model", Ink::Plain, "", &run.model);
-    page.field("Property", Ink::Plain, "", &run.claim);
-    let (mark, ink) = match run.outcome {
-        Ending::Violated => (page.symbol("✖ ", "! "), Ink::Bad),
-        Ending::Witnessed => (page.symbol("✔ ", ""), Ink::Good),
-        Ending::Recorded => ("", Ink::Plain),
+    page.field("Model", Style::Plain, "", &run.model);
+    page.field("Property", Style::Plain, "", &run.claim);
+    let (mark, style) = match run.outcome {
+        Ending::Violated => (page.symbol("✖ ", "! "), Style::Bad),
+        Ending::Witnessed => (page.symbol("✔ ", ""), Style::Good),
+        Ending::Recorded => ("", Style::Plain),
     };
-    page.field("Verdict", ink, mark, &run.verdict);
+    page.field("Verdict", style, mark, &run.verdict);
     let bullet = page.symbol("• ", "- ");
     for (index, reason) in run.explain.iter().enumerate() {
-        page.field(if index == 0 { "Why" } else { "" }, Ink::Plain, bullet, reason);
+        page.field(if index == 0 { "Why" } else { "" }, Style::Plain, bullet, reason);
     }
     if !page.text.is_empty() {
         page.line(&[]);
@@ -125,7 +125,7 @@ fn preamble(page: &mut Page, run: &Run) {
 
 fn diagram(page: &mut Page, run: &Run) {
     if run.lanes.is_empty() || run.steps.is_empty() {
-        page.line(&[(Ink::Dim, "This run has no steps.".to_owned())]);
+        page.line(&[(Style::Dim, "This run has no steps.".to_owned())]);
         page.line(&[]);
         return;
     }
@@ -148,7 +148,7 @@ fn diagram(page: &mut Page, run: &Run) {
         notes.resize(rows.len(), Vec::new());
         rows_since_heading += rows.len();
         for (mut row, note) in rows.into_iter().zip(notes) {
-            row.push((Ink::Plain, " ".to_owned()));
+            row.push((Style::Plain, " ".to_owned()));
             row.extend(note);
             page.line(&row);
         }
@@ -166,13 +166,13 @@ fn heading(run: &Run, canvas: &Canvas, spacing: usize) -> Vec<Span> {
         line += &" ".repeat(start.saturating_sub(width(&line)));
         line += &name;
     }
-    vec![(Ink::Bold, line)]
+    vec![(Style::Bold, line)]
 }
 
 /// Returns the lines between two steps: the name of a part that begins, or one empty line.
 fn separator(run: &Run, index: usize, columns: usize) -> Vec<Vec<Span>> {
     match run.part_beginning_at(index) {
-        Some(part) => indent(wrap(&format!("{part}:"), columns), Ink::Warn),
+        Some(part) => indent(wrap(&format!("{part}:"), columns), Style::Warn),
         None => vec![Vec::new()],
     }
 }
@@ -193,11 +193,11 @@ fn notes_of(
         notes.extend(change_lines(page, change, name_width, columns));
     }
     for sends in sends(run, canvas, index) {
-        notes.extend(indent(wrap(&sends, columns), Ink::Arrow));
+        notes.extend(indent(wrap(&sends, columns), Style::Arrow));
     }
     if let Some(violates) = &step.violates {
         let mark = page.symbol("✖", "!!");
-        notes.extend(indent(wrap(&format!("{mark} VIOLATED: {violates}"), columns), Ink::Bad));
+        notes.extend(indent(wrap(&format!("{mark} VIOLATED: {violates}"), columns), Style::Bad));
     }
     notes
 }
@@ -209,12 +209,12 @@ fn action(
     step: &RunStep,
     columns: usize,
 ) -> Vec<Vec<Span>> {
-    let ink = match step.kind {
-        StepKind::Action | StepKind::Start => Ink::Bold,
-        StepKind::Fault => Ink::Warn,
-        StepKind::Loss => Ink::Bad,
+    let style = match step.kind {
+        StepKind::Action | StepKind::Start => Style::Bold,
+        StepKind::Fault => Style::Warn,
+        StepKind::Loss => Style::Bad,
     };
-    let sent_at = canvas.taken_by(index).and_then(|flight| flight.sent_at);
+    let sent_at = canvas.taken_by(index).and_then(|message_path| message_path.sent_at);
     let from = match sent_at.filter(|sent| sent + 1 != index) {
         Some(sent) => format!(" (sent at step {})", run.number(sent)),
         None => String::new(),
@@ -226,7 +226,7 @@ fn action(
         0 => format!("{:>3}  ", run.number(index)),
         _ => " ".repeat(NUMBER),
     };
-    let line = |(row, line): (usize, String)| vec![(Ink::Bold, number(row)), (ink, line)];
+    let line = |(row, line): (usize, String)| vec![(Style::Bold, number(row)), (style, line)];
     lines.into_iter().enumerate().map(line).collect()
 }
 
@@ -244,7 +244,7 @@ fn change_lines(page: &Page, change: &Change, name_width: usize, columns: usize)
     let lines = wrap(&what, columns.saturating_sub(width(&name)).max(12));
     let line = |(row, line): (usize, String)| {
         let name = if row == 0 { name.clone() } else { " ".repeat(width(&name)) };
-        vec![(Ink::Plain, " ".repeat(NUMBER)), (Ink::Dim, name), (Ink::Good, line)]
+        vec![(Style::Plain, " ".repeat(NUMBER)), (Style::Dim, name), (Style::Good, line)]
     };
     lines.into_iter().enumerate().map(line).collect()
 }
@@ -252,31 +252,31 @@ fn change_lines(page: &Page, change: &Change, name_width: usize, columns: usize)
 /// "sends LABEL to rm1 (taken at step 4), rm2 (does not arrive)", once a label.
 fn sends(run: &Run, canvas: &Canvas, index: usize) -> Vec<String> {
     let mut sends: Vec<(&str, Vec<String>)> = Vec::new();
-    for flight in canvas.sent_by(index) {
-        let to = flight.to.map_or("any replica", |lane| run.lane_name(lane));
-        let to = format!("{to} ({})", flight.fate(run));
-        match sends.iter_mut().find(|(label, _)| *label == flight.label) {
+    for message_path in canvas.sent_by(index) {
+        let to = message_path.to.map_or("any replica", |lane| run.lane_name(lane));
+        let to = format!("{to} ({})", message_path.describe_end(run));
+        match sends.iter_mut().find(|(label, _)| *label == message_path.label) {
             Some((_, addressees)) => addressees.push(to),
-            None => sends.push((&flight.label, vec![to])),
+            None => sends.push((&message_path.label, vec![to])),
         }
     }
     sends.into_iter().map(|(label, to)| format!("sends {label} to {}", to.join(", "))).collect()
 }
 
-fn indent(lines: Vec<String>, ink: Ink) -> Vec<Vec<Span>> {
-    let line = |line| vec![(Ink::Plain, " ".repeat(NUMBER)), (ink, line)];
+fn indent(lines: Vec<String>, style: Style) -> Vec<Vec<Span>> {
+    let line = |line| vec![(Style::Plain, " ".repeat(NUMBER)), (style, line)];
     lines.into_iter().map(line).collect()
 }
 
 /// Explains the symbols that occur.
 fn legend(page: &mut Page, run: &Run) {
-    let flights = super::flights::flights(run);
+    let message_paths = super::message_paths::message_paths(run);
     let any = |kind| run.steps.iter().any(|step| step.kind == kind);
     let entries = [
-        (!flights.is_empty(), page.symbol("╰─▶ message on its way", "+-> message")),
+        (!message_paths.is_empty(), page.symbol("╰─▶ message on its way", "+-> message")),
         (any(StepKind::Loss), page.symbol("× lost", "x lost")),
         (
-            flights.iter().any(|flight| flight.ends.is_empty()),
+            message_paths.iter().any(|message_path| message_path.ends.is_empty()),
             page.symbol("▷ does not arrive", "> does not arrive"),
         ),
         (any(StepKind::Fault), page.symbol("◆ fault", "# fault")),
@@ -290,13 +290,13 @@ fn legend(page: &mut Page, run: &Run) {
     let mut line = String::new();
     for entry in shown {
         if !line.is_empty() && width(&line) + 3 + width(entry) > page.style.width {
-            page.line(&[(Ink::Dim, std::mem::take(&mut line))]);
+            page.line(&[(Style::Dim, std::mem::take(&mut line))]);
         }
         line += if line.is_empty() { "" } else { "   " };
         line += entry;
     }
     if !line.is_empty() {
-        page.line(&[(Ink::Dim, line)]);
+        page.line(&[(Style::Dim, line)]);
         page.line(&[]);
     }
 }

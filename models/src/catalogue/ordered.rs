@@ -26,7 +26,7 @@ pub const CRASH: Model = Model {
 };
 
 /// Three replicas, so that a majority need not include all of them.
-pub const THREE: Model = Model {
+pub const THREE_REPLICAS: Model = Model {
     name: "bank-three",
     purpose: "three replicas that exchange the ordered updates only, with two leaders",
     writable: 3,
@@ -48,7 +48,7 @@ pub const INTEREST: Model = Model {
 };
 
 /// The second leader completes a withdrawal that its client has already acknowledged.
-pub const SESSION: Model = Model {
+pub const LEADER_CHANGE: Model = Model {
     name: "bank-session",
     purpose: "a client withdraws and deposits at different replicas while the leader changes",
     scripts: &["uu", "u"],
@@ -61,7 +61,7 @@ pub const SESSION: Model = Model {
 };
 
 /// The second leader hears of two different proposals.
-pub const LEADERS: Model = Model {
+pub const TWO_LEADERS: Model = Model {
     name: "bank-leaders",
     purpose: "three withdrawals at two leaders that reach only the third replica",
     scripts: &["ut1u", "wu"],
@@ -70,11 +70,11 @@ pub const LEADERS: Model = Model {
     broken_links: &[(0, 2), (2, 0)],
     eager: true,
     expected_size: (13_518, 40),
-    ..THREE
+    ..THREE_REPLICAS
 };
 
 /// A proposal from before the crash arrives after it.
-pub const RESTART: Model = Model {
+pub const LEADER_RESTART: Model = Model {
     name: "bank-restart",
     purpose: "a leader that restarts between two withdrawals",
     scripts: &["u", "u"],
@@ -109,7 +109,7 @@ pub const INTEREST_CRASH: Model = Model {
 };
 
 /// Another replica finishes the barrier or the vote, although no client has asked it.
-pub const TAKEOVER: Model = Model {
+pub const INTEREST_TAKEOVER: Model = Model {
     name: "interest-lost",
     purpose: "a replica takes over a payment of interest from a silent leader",
     scripts: &["u"],
@@ -123,7 +123,7 @@ pub const TAKEOVER: Model = Model {
 };
 
 /// A majority of barriers is not enough.
-pub const INTEREST_THREE: Model = Model {
+pub const INTEREST_THREE_REPLICAS: Model = Model {
     name: "interest-three",
     purpose: "interest and a deposit at three replicas",
     writable: 3,
@@ -148,7 +148,7 @@ pub const INTEREST_TWICE: Model = Model {
 };
 
 /// The repeated request reaches a replica that has the update, but does not know that its peer has it.
-pub const INTEREST_AGAIN: Model = Model {
+pub const INTEREST_RETRY: Model = Model {
     name: "interest-again",
     purpose: "a payment of interest that its client repeats at another replica",
     scripts: &["u"],

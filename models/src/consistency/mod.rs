@@ -1,11 +1,11 @@
-//! Judges a history by the observations of clients, without timestamps. It knows nothing about chinwag's
-//! protocol, so it also judges other systems.
+//! Checks a history by the observations of clients, without timestamps. It knows nothing about chinwag's
+//! protocol, so it also checks other systems.
 //!
 //! Two checkers, which agree wherever both apply (`tests/agreement.rs` tries all small histories):
 //!
 //! | | [`CausalConsistencyTester`] | [`sessions`] |
 //! |---|---|---|
-//! | judges | any sequential specification | services whose answers list the updates they reflect |
+//! | checks | any sequential specification | services whose answers list the updates they reflect |
 //! | cost | exponential, exact, says when it gives up | polynomial |
 //! | knows client-to-client messages | no | yes |
 //! | tells | consistent or not | which guarantee broke, where and why |

@@ -167,7 +167,7 @@ impl<'a, RefObj: SequentialSpec + Clone + PartialEq + Hash> Search<'a, RefObj> {
         if let Some(explained) = self.explained.get(&key) {
             return Ok(*explained);
         }
-        let explained = self.runs(of, past, self.init.clone(), &mut Tried::new())?;
+        let explained = self.runs(of, past, self.init.clone(), &mut VisitedSet::new())?;
         self.explained.insert(key, explained);
         Ok(explained)
     }
@@ -179,7 +179,7 @@ impl<'a, RefObj: SequentialSpec + Clone + PartialEq + Hash> Search<'a, RefObj> {
         of: usize,
         left: Set,
         object: RefObj,
-        tried: &mut Tried<RefObj>,
+        tried: &mut VisitedSet<RefObj>,
     ) -> Result<bool, Exceeded> {
         self.count_step()?;
         if left == 0 {
@@ -220,9 +220,9 @@ impl<'a, RefObj: SequentialSpec + Clone + PartialEq + Hash> Search<'a, RefObj> {
 
 /// Tried combinations of remaining operations and objects. (A set of pairs would do, but stateright's
 /// specifications are not `Eq`.)
-struct Tried<RefObj>(HashMap<(Set, u64), Vec<RefObj>>);
+struct VisitedSet<RefObj>(HashMap<(Set, u64), Vec<RefObj>>);
 
-impl<RefObj: Clone + PartialEq + Hash> Tried<RefObj> {
+impl<RefObj: Clone + PartialEq + Hash> VisitedSet<RefObj> {
     fn new() -> Self {
         Self(HashMap::new())
     }

@@ -1,4 +1,4 @@
-//! A service as a sequential specification, so that testers can judge histories of the shipped ones.
+//! A service as a sequential specification, so that testers can check histories of the shipped ones.
 
 use chinwag::{AppliedUpdate, RequestId, Service, Timestamp};
 use serde::Serialize;

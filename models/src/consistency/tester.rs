@@ -91,7 +91,7 @@ impl<T: Ord, RefObj> CausalConsistencyTester<T, RefObj>
 where
     RefObj: SequentialSpec + Clone + PartialEq + Hash,
 {
-    /// Judges the history so far, in exponential time. With three random sessions, a release build takes 0.1
+    /// Checks the history so far, in exponential time. With three random sessions, a release build takes 0.1
     /// ms for 10 operations and 3 ms for 16 (at worst 5 ms and 200 ms).
     pub fn verdict(&self) -> Consistency {
         if !self.is_valid {

@@ -17,12 +17,12 @@ use serde_json::{Map, Value, json};
 /// The state of a node as people read it.
 pub fn describe(local: &NodeState) -> Value {
     match local {
-        NodeState::Replica(manager) => describe_manager(manager),
+        NodeState::Replica(manager) => describe_replica(manager),
         NodeState::Client(client) => describe_client(client),
     }
 }
 
-fn describe_manager(local: &ReplicaNodeState) -> Value {
+fn describe_replica(local: &ReplicaNodeState) -> Value {
     let state = &local.state;
     let replica = &local.state.replica;
     let executed = replica.executed().iter().map(|(id, ts)| format!("{id:?} {ts:?}"));
@@ -44,7 +44,7 @@ fn describe_manager(local: &ReplicaNodeState) -> Value {
             shown[key] = value;
         }
     };
-    let standing = standing(local.member_state);
+    let standing = describe_member_state(local.member_state);
     also("stands", !standing.is_empty(), json!(standing));
     let answer = replica.value().value.show();
     also("shows", !answer.is_empty(), json!(answer));
@@ -64,12 +64,12 @@ fn describe_manager(local: &ReplicaNodeState) -> Value {
     also("crashes_left", finite, json!(local.crashes));
     let forgotten: Vec<_> = local.forgotten.iter().map(|id| format!("{id:?}")).collect();
     also("forgotten", !forgotten.is_empty(), json!(forgotten));
-    also("broken_promises", local.violations != 0, json!(promises(local.violations)));
+    also("broken_promises", local.violations != 0, json!(describe_violations(local.violations)));
     shown
 }
 
 /// Describes the progress of a replica in a replacement.
-fn standing(member_state: MemberState) -> String {
+fn describe_member_state(member_state: MemberState) -> String {
     match member_state {
         MemberState::Up => String::new(),
         MemberState::Reconfigured => "has recorded the replacement".to_owned(),
@@ -114,12 +114,12 @@ pub(super) fn awaited(prev: &Timestamp, value_ts: &Timestamp) -> Option<RecordKe
 fn describe_client(local: &ClientNodeState) -> Value {
     let state = &local.state;
     let under_way = state.in_flight.iter().map(|(number, request)| {
-        format!("{} #{number} after {:?}", asked(&request.request), request.prev)
+        format!("{} #{number} after {:?}", describe_request(&request.request), request.prev)
     });
     let mut shown = json!({
         "ts": entries(&state.ts),
         "in_flight": under_way.collect::<Vec<_>>(),
-        "outbox": state.outbox.iter().map(asked).collect::<Vec<_>>(),
+        "outbox": state.outbox.iter().map(describe_request).collect::<Vec<_>>(),
         "script_line": local.script_position,
     });
     if let Some(seen) = &local.last_answer {
@@ -132,13 +132,13 @@ fn describe_client(local: &ClientNodeState) -> Value {
         shown["retries_left"] = json!(local.retries);
     }
     if local.violations != 0 {
-        shown["broken_promises"] = json!(promises(local.violations));
+        shown["broken_promises"] = json!(describe_violations(local.violations));
     }
     shown
 }
 
 /// A request as people read it.
-pub(super) fn asked(request: &Request<Application>) -> String {
+pub(super) fn describe_request(request: &Request<Application>) -> String {
     match request {
         Request::Update(op) => format!("update {op:?}"),
         Request::Independent(op) => format!("independent update {op:?}"),
@@ -151,17 +151,17 @@ pub(super) fn entries(ts: &Timestamp) -> Value {
     json!(ts.entries().map(|(_, count)| count).collect::<Vec<_>>())
 }
 
-pub(super) fn promises(bits: u32) -> Vec<&'static str> {
+pub(super) fn describe_violations(bits: u32) -> Vec<&'static str> {
     let known = [
         (violation::REPLY, "replied with too small a timestamp"),
         (violation::MONOTONE, "a timestamp decreased"),
         (violation::DURABLE, "sent before it was durable"),
-        (violation::TWICE, "journalled a record twice"),
-        (violation::FORGOTTEN, "accepted a late duplicate as new"),
+        (violation::JOURNALLED_TWICE, "journalled a record twice"),
+        (violation::LATE_DUPLICATE, "accepted a late duplicate as new"),
         (violation::AVAILABLE, "left a request unanswered"),
         (violation::OWN_WRITES, "did not read its own write"),
-        (violation::READS, "read older data than before"),
-        (violation::HEARSAY, "did not see an update that it had heard of"),
+        (violation::MONOTONIC_READS, "read older data than before"),
+        (violation::CLIENT_MESSAGE, "did not see an update that it had heard of"),
         (violation::FRESH, "got an answer older than its session"),
         (violation::READ_ONLY, "accepted an update although it is read-only"),
         (violation::ACKNOWLEDGED, "did not acknowledge exactly its finished requests"),
@@ -169,21 +169,21 @@ pub(super) fn promises(bits: u32) -> Vec<&'static str> {
         (violation::RETRIED, "did not send a request in time, or sent it to the wrong replica"),
         (violation::REPORTED, "did not report a reply to its caller exactly once"),
         (violation::NEEDLESS_WAIT, "delayed a request needlessly, or sent it too early"),
-        (violation::SEEN, "has a timestamp that is not the sum of its replies"),
+        (violation::SESSION_TS, "has a timestamp that is not the sum of its replies"),
         (violation::LIMIT, "exceeded a limit"),
         (violation::TIMERS, "lacks a timer that it needs, or has a needless one"),
         (violation::VOTE_TIMER, "waits for the vote without a timer"),
         (violation::GOSSIP, "did not gossip exactly the records that its peer may lack"),
         (violation::FRAGMENTS, "split a message into fragments with different content"),
-        (violation::HEARD, "did not store the content of a gossip message"),
+        (violation::GOSSIP_ACCEPTED, "did not store the content of a gossip message"),
         (violation::LOSS, "did not report that it has lost updates, or reported it without reason"),
         (violation::PULL, "did not ask for a missing update, or did not send one"),
         (violation::BATCH, "did not send a full batch to every partner"),
         (violation::COLLECTED, "kept a record that everyone is known to hold"),
-        (violation::UNSOUND, "has a state that no replica can have"),
+        (violation::MALFORMED, "has a state that no replica can have"),
         (violation::REPLIED, "did not give the correct reply to a request"),
         (
-            violation::FORGOT,
+            violation::DEDUPLICATION,
             "did not remove exactly the identifiers that a discarded record acknowledges",
         ),
         (violation::OUTCOME, "told a client an outcome that differs from its log"),

@@ -1,24 +1,24 @@
-//! Describes a trace of the engine for people: the parties, the steps, their changes, and the reason for a
+//! Describes a trace of the engine for people: the nodes, the steps, their changes, and the reason for a
 //! violation.
 //!
 //! Knows the protocol's types and the renderer's [`Run`]; searches nothing.
 
 mod describe;
-mod named;
-mod portrait;
+mod field_names;
+mod state_view;
 mod steps;
 mod violation;
 
 pub use describe::{describe, describe_envelope, label};
-pub(crate) use named::named;
-pub use portrait::portrait;
-pub(crate) use steps::takes;
-pub use steps::{does, happening};
-pub(crate) use violation::culprits;
+pub(crate) use field_names::with_readable_names;
+pub use state_view::state_view;
+pub(crate) use steps::describe_receipt;
+pub use steps::{describe_event, describe_action};
+pub(crate) use violation::explain_violation;
 
 use crate::{
     application::name,
-    engine::{self, Expectation, PropertyInfo, SILENCE, Stage, System as _, Trace},
+    engine::{self, Expectation, PropertyInfo, TERMINATION, Stage, System as _, Trace},
     model::{Links, Model, NetworkModel, ReplicaChoice},
     mutants::Mutant,
     node::{ClientAction, NodeState, UNLIMITED},
@@ -36,9 +36,9 @@ pub type Action = engine::Action<Message<crate::application::Application>, NodeE
 /// A state of a model.
 pub type Snapshot = engine::Snapshot<System>;
 
-/// The subject of a story.
+/// The subject of a run.
 #[derive(Clone, Copy, Debug)]
-pub struct About<'a> {
+pub struct Context<'a> {
     /// The seeded bug, if one is enabled.
     pub mutant: Option<&'a Mutant>,
     /// The property that the trace violates, or the witness that it shows; none for a mere recording.
@@ -48,16 +48,16 @@ pub struct About<'a> {
 }
 
 /// The trace as a run that the renderers can draw.
-pub fn tell(system: &System, trace: &Trace<System>, about: &About<'_>) -> Run {
+pub fn build_run(system: &System, trace: &Trace<System>, about: &Context<'_>) -> Run {
     let mut builder = RunBuilder::complete();
     steps::add_start(&mut builder, system, &trace.start);
     // For each step of the trace, the index of its first step in the run.
     let mut begins = Vec::new();
-    let mut hit = hits(system, about.property, &trace.start).then_some(0);
+    let mut hit = is_found_in(system, about.property, &trace.start).then_some(0);
     for step in &trace.steps {
         begins.push(builder.recording().run.steps.len());
         steps::add_step(&mut builder, system, step);
-        if hit.is_none() && hits(system, about.property, &step.after) {
+        if hit.is_none() && is_found_in(system, about.property, &step.after) {
             hit = Some(builder.recording().run.steps.len());
         }
     }
@@ -72,15 +72,15 @@ pub fn tell(system: &System, trace: &Trace<System>, about: &About<'_>) -> Run {
         replay: about.replay.to_owned(),
         ..builder.finish().run
     };
-    judge(system, trace, about, hit, &mut run);
+    add_verdict(system, trace, about, hit, &mut run);
     run
 }
 
 /// Adds the verdict, its place and its reason.
-fn judge(
+fn add_verdict(
     system: &System,
     trace: &Trace<System>,
-    about: &About<'_>,
+    about: &Context<'_>,
     hit: Option<usize>,
     run: &mut Run,
 ) {
@@ -103,36 +103,36 @@ fn judge(
         (_, true) => format!("violated at step {at}, after all faults have ended"),
         _ => format!("violated at step {at}"),
     };
-    let (before, after) = around(trace, property, system);
+    let (before, after) = states_around_violation(trace, property, system);
     let setting = system.model.constants();
     let was = View::of(&setting, before.locals.iter().enumerate());
     let view = View::of(&setting, after.locals.iter().enumerate());
-    let restless = || restless(system, after);
-    let culprits = violation::culprits(property.name, &was, &view, restless);
+    let restless = || busy_nodes(system, after);
+    let culprits = violation::explain_violation(property.name, &was, &view, restless);
     if let Some(step) = hit.checked_sub(1).and_then(|index| run.steps.get_mut(index)) {
         step.violates = Some(culprits.first().cloned().unwrap_or_else(|| property.name.to_owned()));
     }
     run.explain = culprits;
     if let Some(mutant) = about.mutant {
-        let Mutant { name, assumption: slip, .. } = mutant;
-        run.explain.push(format!("The seeded bug \"{name}\" rests on a wrong assumption: {slip}."));
+        let Mutant { name, assumption, .. } = mutant;
+        run.explain.push(format!("The seeded bug \"{name}\" rests on a wrong assumption: {assumption}."));
     }
 }
 
-/// Returns the parties that never stop sending, as in a fair continuation without an end.
-fn restless(system: &System, state: &Snapshot) -> Vec<String> {
+/// Returns the nodes that never stop sending, as in a fair continuation without an end.
+fn busy_nodes(system: &System, state: &Snapshot) -> Vec<String> {
     let nodes = state.locals.iter().enumerate();
     let busy = nodes.filter(|(node, local)| !system.fair(*node, local).is_empty());
     busy.map(|(node, _)| system.node_name(node)).collect()
 }
 
 /// The states before and after the step that violates the property; the last one if none does by itself.
-fn around<'t>(
+fn states_around_violation<'t>(
     trace: &'t Trace<System>,
     property: &PropertyInfo,
     system: &System,
 ) -> (&'t Snapshot, &'t Snapshot) {
-    let guilty = trace.steps.iter().find(|step| hits(system, Some(property), &step.after));
+    let guilty = trace.steps.iter().find(|step| is_found_in(system, Some(property), &step.after));
     match guilty.or(trace.steps.last()) {
         Some(step) => (&step.before, &step.after),
         None => (&trace.start, &trace.start),
@@ -140,8 +140,8 @@ fn around<'t>(
 }
 
 /// Does this state by itself violate the property, or show the witness?
-fn hits(system: &System, info: Option<&PropertyInfo>, state: &Snapshot) -> bool {
-    let Some(info) = info.filter(|info| info.bit != SILENCE) else { return false };
+fn is_found_in(system: &System, info: Option<&PropertyInfo>, state: &Snapshot) -> bool {
+    let Some(info) = info.filter(|info| info.bit != TERMINATION) else { return false };
     let Some(property) = PROPERTIES.iter().find(|property| property.name == info.name) else {
         return false;
     };
@@ -159,7 +159,7 @@ fn first_of_loop(trace: &Trace<System>) -> Option<usize> {
     trace.steps.iter().position(|step| step.before == *last)
 }
 
-fn title(system: &System, about: &About<'_>) -> String {
+fn title(system: &System, about: &Context<'_>) -> String {
     let name = system.model.name;
     let purpose = system.model.purpose;
     match (about.mutant, about.property) {
@@ -190,7 +190,7 @@ pub(crate) fn lane(name: String, local: &NodeState) -> Lane {
     Lane { name, kind, start: describe(local) }
 }
 
-/// Returns the legend for the abbreviations in a story.
+/// Returns the legend for the abbreviations in a run.
 pub fn notation(writable: u16) -> String {
     let counts: Vec<_> = (0..writable).map(|rm| u16::from(rm == 0).to_string()).collect();
     format!(
@@ -306,7 +306,7 @@ pub fn describe_script(lines: &[ClientAction]) -> String {
 pub(crate) fn with_change(mut step: RunStep, before: &NodeState, after: &NodeState) -> RunStep {
     if before != after {
         step.state = describe(after);
-        step.changes = named(crate::render::diff(&describe(before), &step.state));
+        step.changes = with_readable_names(crate::render::diff(&describe(before), &step.state));
     }
     step
 }

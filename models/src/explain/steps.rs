@@ -1,4 +1,4 @@
-//! Describes each step of a trace for the renderer: the party, its action, the received message and the
+//! Describes each step of a trace for the renderer: the node, its action, the received message and the
 //! sent ones.
 
 use super::{
@@ -10,7 +10,7 @@ use crate::{
     application::Application,
     engine::{Envelope, PathStep, Receivers, Stage, System as _},
     node::{MembershipEvent, Node},
-    recording::{Moment, RunBuilder},
+    recording::{Frame, RunBuilder},
     render::{RunStep, StepKind},
     system::{NodeEvent, System},
 };
@@ -20,10 +20,10 @@ use chinwag::{
 };
 use serde_json::Value;
 
-type Letter = Envelope<Message<Application>>;
+type MessageEnvelope = Envelope<Message<Application>>;
 
 /// Adds a lane for each node, and the first requests of all clients.
-pub(super) fn add_start(builder: &mut RunBuilder<Letter>, system: &System, start: &Snapshot) {
+pub(super) fn add_start(builder: &mut RunBuilder<MessageEnvelope>, system: &System, start: &Snapshot) {
     let scripts = system.model.client_scripts();
     for (node, local) in start.locals.iter().enumerate() {
         builder.add_lane(lane(system.node_name(node), local), Value::Null);
@@ -35,7 +35,7 @@ pub(super) fn add_start(builder: &mut RunBuilder<Letter>, system: &System, start
 }
 
 /// Adds one step of a path.
-pub(super) fn add_step(builder: &mut RunBuilder<Letter>, system: &System, step: &PathStep<System>) {
+pub(super) fn add_step(builder: &mut RunBuilder<MessageEnvelope>, system: &System, step: &PathStep<System>) {
     let fair = step.stage == Stage::Fair;
     let (kind, received) = match &step.action {
         Action::Deliver { envelope, .. } => (
@@ -51,45 +51,45 @@ pub(super) fn add_step(builder: &mut RunBuilder<Letter>, system: &System, step: 
         Action::Drop(envelope) => return add_losses(builder, [envelope], fair),
         Action::LoseAll => return add_losses(builder, &step.before.in_flight, fair),
     };
-    let (lane, action, sends) = happening(system, &step.action, &step.before);
+    let (lane, action, sends) = describe_action(system, &step.action, &step.before);
     let described = RunStep { lane, action, kind, received, fair, ..RunStep::default() };
     let described = with_change(described, &step.before.locals[lane], &step.after.locals[lane]);
     add_with_sends(builder, described, sends);
 }
 
 fn add_losses<'a>(
-    builder: &mut RunBuilder<Letter>,
-    lost: impl IntoIterator<Item = &'a Letter>,
+    builder: &mut RunBuilder<MessageEnvelope>,
+    lost: impl IntoIterator<Item = &'a MessageEnvelope>,
     fair: bool,
 ) {
     for envelope in lost {
         let to = envelope.to.receivers().start;
         let step = builder.lose(envelope, envelope.src, to, label(&envelope.message));
-        builder.push(RunStep { fair, ..step }, Moment::default());
+        builder.push(RunStep { fair, ..step }, Frame::default());
     }
 }
 
 fn add_with_sends(
-    builder: &mut RunBuilder<Letter>,
+    builder: &mut RunBuilder<MessageEnvelope>,
     mut step: RunStep,
     sends: Vec<(Receivers, Message<Application>)>,
 ) {
     for (to, message) in sends {
         let label = label(&message);
-        step.sent.push(builder.send(Letter { src: step.lane, to, message }, only(to), label));
+        step.sent.push(builder.send(MessageEnvelope { src: step.lane, to, message }, only_receiver(to), label));
     }
-    builder.push(step, Moment::default());
+    builder.push(step, Frame::default());
 }
 
-fn only(to: Receivers) -> Option<usize> {
+fn only_receiver(to: Receivers) -> Option<usize> {
     match to {
         Receivers::Node(node) => Some(node),
         Receivers::Any { first, end } => (end == first + 1).then_some(first),
     }
 }
 
-/// Returns the party, its action as text, and its messages.
-pub fn happening(
+/// Returns the node, its action as text, and its messages.
+pub fn describe_action(
     system: &System,
     action: &Action,
     before: &Snapshot,
@@ -100,32 +100,32 @@ pub fn happening(
             let src = envelope.src;
             let message = &envelope.message;
             let outcome = system.deliver(node, &before.locals[node], src, message);
-            let words = takes(message, &system.node_name(src));
+            let words = describe_receipt(message, &system.node_name(src));
             (node, words, outcome.map_or_else(Vec::new, |outcome| outcome.sends))
         }
         Action::Fire { node, event } => {
             let outcome = system.fire(*node, &before.locals[*node], event);
             let words = match event {
-                NodeEvent::Timer(Timer::Gossip { to }) if outcome.sends.is_empty() => silent(*to),
-                _ => does(event),
+                NodeEvent::Timer(Timer::Gossip { to }) if outcome.sends.is_empty() => describe_idle_gossip(*to),
+                _ => describe_event(event),
             };
             (*node, words, outcome.sends)
         }
-        Action::Drop(letter) => {
-            let words = format!("does not receive {}", label(&letter.message));
-            (letter.to.receivers().start, words, Vec::new())
+        Action::Drop(envelope) => {
+            let words = format!("does not receive {}", label(&envelope.message));
+            (envelope.to.receivers().start, words, Vec::new())
         }
         Action::LoseAll => (0, "all messages in flight are lost".to_owned(), Vec::new()),
     }
 }
 
-pub(crate) fn takes(message: &Message<Application>, from: &str) -> String {
+pub(crate) fn describe_receipt(message: &Message<Application>, from: &str) -> String {
     match message {
         Message::Update(u) => format!("receives update {:?} {:?}", u.id, u.op),
         Message::UpdateReply { id, ts, .. } => {
             format!("learns that {id:?} is recorded at {ts:?}")
         }
-        Message::Sequencing(vote) => sequencing(vote, from),
+        Message::Sequencing(vote) => describe_vote(vote, from),
         Message::Query { id, .. } => format!("receives query {id:?}"),
         Message::QueryReply { id, answer, .. } => format!("reads {answer:?} ({id:?})"),
         Message::Refused { id, reason } => format!("is refused {id:?}: {reason:?}"),
@@ -136,7 +136,7 @@ pub(crate) fn takes(message: &Message<Application>, from: &str) -> String {
 }
 
 /// A step of the vote on ordered updates.
-fn sequencing(vote: &Sequencing<Application>, from: &str) -> String {
+fn describe_vote(vote: &Sequencing<Application>, from: &str) -> String {
     match vote {
         Sequencing::Forward(update) => format!("gets update {:?} from {from}", update.id),
         Sequencing::NewView { view } => format!("hears that {:?} wants to lead", view.leader),
@@ -152,12 +152,12 @@ fn sequencing(vote: &Sequencing<Application>, from: &str) -> String {
 }
 
 /// Describes a timer for gossip that is not due.
-pub(crate) fn silent(to: ReplicaId) -> String {
+pub(crate) fn describe_idle_gossip(to: ReplicaId) -> String {
     format!("has no news for {to:?}")
 }
 
 /// Describes an internal step of a node.
-pub fn does(event: &NodeEvent) -> String {
+pub fn describe_event(event: &NodeEvent) -> String {
     match event {
         NodeEvent::Timer(Timer::Gossip { to }) => format!("gossips to {to:?}"),
         NodeEvent::Timer(Timer::Order) => {

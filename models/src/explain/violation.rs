@@ -2,10 +2,10 @@
 //!
 //! Each property with a detailed explanation has one function here. The others are explained by their name.
 
-mod ends;
+mod final_states;
 mod ordered;
-mod shape;
-mod stamps;
+mod well_formedness;
+mod timestamps;
 
 use super::{capitalised, describe::order};
 use crate::{
@@ -15,26 +15,26 @@ use crate::{
 };
 
 /// Returns the reasons for the violation of this property in the state `view`, after a step from `was`.
-/// `restless` lists the parties that never stop sending.
-pub fn culprits(
-    sentence: &str,
+/// `busy_nodes` lists the nodes that never stop sending.
+pub fn explain_violation(
+    property_name: &str,
     was: &View<'_>,
     view: &View<'_>,
     restless: impl FnOnce() -> Vec<String>,
 ) -> Vec<String> {
-    let mut found = match sentence {
+    let mut found = match property_name {
         "updates are applied in causal order" => against_timestamps(view),
         "updates are applied after everything their clients had seen" => {
-            ran_before(view, |c| c.own.union(c.read).union(c.told), "had written, read or heard of")
+            applied_too_early(view, |c| c.own.union(c.read).union(c.told), "had written, read or heard of")
         }
-        "monotonic writes" => ran_before(view, |c| c.own, "had written"),
-        "writes follow reads" => ran_before(view, |c| c.read, "had read"),
+        "monotonic writes" => applied_too_early(view, |c| c.own, "had written"),
+        "writes follow reads" => applied_too_early(view, |c| c.read, "had read"),
         "read your writes" => unseen(was, view, |c| c.own, "had written"),
         "monotonic reads" => unseen(was, view, |c| c.read, "had read"),
         "a client sees updates that other clients told it about" => {
             unseen(was, view, |c| c.told, "had heard of")
         }
-        "a read reflects everything its session has seen" => older_than_asked(was, view),
+        "a read reflects everything its session has seen" => stale_answer(was, view),
         "an update is applied at most once" => twice(view),
         "no update is mistaken for another" => lost_updates(view),
         "replicas with equal updates give equal answers" => different_answers(view),
@@ -43,54 +43,54 @@ pub fn culprits(
         }
         "ordered updates run in the same order everywhere"
         | "an ordered update has one outcome" => {
-            [ordered::positions(view), shape::newly_broken(was, view)].concat()
+            [ordered::positions(view), well_formedness::step_violations(was, view)].concat()
         }
         "an ordered update survives the loss of a replica" => {
-            [ordered::votes(view), shape::newly_broken(was, view)].concat()
+            [ordered::votes(view), well_formedness::step_violations(was, view)].concat()
         }
         "an immediate update has one place among all updates" => ordered::places(view),
         "the value contains exactly the updates that its timestamp covers" => {
-            stamps::value_and_ts(view)
+            timestamps::value_and_ts(view)
         }
-        "replicas with equal timestamps have equal values" => stamps::equal_timestamps(view),
-        "a replica never overestimates the data of a peer" => stamps::overestimates(view),
+        "replicas with equal timestamps have equal values" => timestamps::equal_timestamps(view),
+        "a replica never overestimates the data of a peer" => timestamps::overestimates(view),
         "a log record is discarded only after every replica has it" => {
-            stamps::discarded_early(view)
+            timestamps::discarded_early(view)
         }
-        "a log record is discarded only after it is applied" => stamps::discarded_unrun(view),
-        "timestamps are unique" => stamps::namesakes(view),
-        "the journal reproduces the replica" => stamps::journals(view),
-        "nothing is sent before it is durable" => stamps::not_durable(view),
-        "a late duplicate is never applied again" => stamps::taken_again(was, view),
-        "a late duplicate is never recorded again" => stamps::remembered_elsewhere(view),
-        "replica state is well-formed" => shape::bad_shape(view),
-        "timestamps refer only to existing updates" => shape::from_the_future(view),
-        "an update's timestamp is its dependencies plus itself" => shape::wrong_stamps(view),
-        "the value contains only received updates" => shape::ahead_of_the_log(view),
-        "the log has no gaps" => shape::holes(view),
-        "timestamps are causally closed" => shape::not_closed(view),
-        "a replica records an update once" => shape::recorded_again(view),
-        "timestamps never decrease" => shape::gone_down(was, view),
-        "a reply covers every record of its update" => shape::replied_too_little(was, view),
-        "a read-only replica records no updates" => shape::took_updates(was, view),
-        "an isolated replica still serves clients" => shape::left_waiting(was, view),
-        "a record is journalled once" => shape::written_again(was, view),
-        "an answer contains the updates that its timestamp covers" => shape::answers_without(view),
-        "nothing stays blocked once its dependencies are met" => ends::idle_waiters(view),
-        "idle replicas are equal" => ends::unequal(view),
-        "every update is eventually applied everywhere" => ends::not_executed(view),
-        "every query is eventually answered" => ends::not_answered(view),
-        "logs are eventually empty" => ends::leftovers(view),
+        "a log record is discarded only after it is applied" => timestamps::discarded_unapplied(view),
+        "timestamps are unique" => timestamps::duplicate_timestamps(view),
+        "the journal reproduces the replica" => timestamps::journals(view),
+        "nothing is sent before it is durable" => timestamps::not_durable(view),
+        "a late duplicate is never applied again" => timestamps::late_duplicate_applied(was, view),
+        "a late duplicate is never recorded again" => timestamps::late_duplicate_recorded(view),
+        "replica state is well-formed" => well_formedness::malformed_state(view),
+        "timestamps refer only to existing updates" => well_formedness::nonexistent_updates(view),
+        "an update's timestamp is its dependencies plus itself" => well_formedness::wrong_timestamps(view),
+        "the value contains only received updates" => well_formedness::ahead_of_the_log(view),
+        "the log has no gaps" => well_formedness::log_gaps(view),
+        "timestamps are causally closed" => well_formedness::not_closed(view),
+        "a replica records an update once" => well_formedness::recorded_again(view),
+        "timestamps never decrease" => well_formedness::decreased_timestamps(was, view),
+        "a reply covers every record of its update" => well_formedness::reply_timestamp_too_small(was, view),
+        "a read-only replica records no updates" => well_formedness::read_only_updates(was, view),
+        "an isolated replica still serves clients" => well_formedness::unanswered_requests(was, view),
+        "a record is journalled once" => well_formedness::journalled_twice(was, view),
+        "an answer contains the updates that its timestamp covers" => well_formedness::answers_without(view),
+        "nothing stays blocked once its dependencies are met" => final_states::blocked_requests(view),
+        "idle replicas are equal" => final_states::unequal(view),
+        "every update is eventually applied everywhere" => final_states::not_applied(view),
+        "every query is eventually answered" => final_states::not_answered(view),
+        "logs are eventually empty" => final_states::remaining_records(view),
         "the deduplication table eventually holds only unacknowledged updates" => {
-            ends::kept_ids(view)
+            final_states::remaining_identifiers(view)
         }
-        "gossip terminates" => ends::restless(&restless()),
-        _ => shape::newly_broken(was, view),
+        "gossip terminates" => final_states::busy_nodes(&restless()),
+        _ => well_formedness::step_violations(was, view),
     };
     // Two pairs can yield the same explanation.
     found.dedup();
     if found.is_empty() {
-        vec![format!("{}: this does not hold here.", capitalised(sentence))]
+        vec![format!("{}: this does not hold here.", capitalised(property_name))]
     } else {
         found
     }
@@ -98,7 +98,7 @@ pub fn culprits(
 
 fn against_timestamps(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for ((id, a), (other, b)) in view.manager_pairs() {
+    for ((id, a), (other, b)) in view.replica_pairs() {
         for (at, tag) in a.order().iter().enumerate() {
             let ran: Tags = a.order()[..at].iter().copied().collect();
             for record in a.records().filter(|r| r.update.op.tag == *tag) {
@@ -123,9 +123,9 @@ fn against_timestamps(view: &View<'_>) -> Vec<String> {
     first_of(found)
 }
 
-fn ran_before(view: &View<'_>, past: fn(&Dependencies) -> Tags, knew: &str) -> Vec<String> {
+fn applied_too_early(view: &View<'_>, past: fn(&Dependencies) -> Tags, knew: &str) -> Vec<String> {
     let mut found = Vec::new();
-    for (client, id, manager) in view.meetings() {
+    for (client, id, manager) in view.client_replica_pairs() {
         for cause in &client.dependencies {
             let ran = manager.order();
             let Some(at) = ran.iter().position(|tag| *tag == cause.tag) else { continue };
@@ -170,7 +170,7 @@ let shown = &seen.answer.order;
     clients(was, view).filter_map(answer).collect()
 }
 
-fn older_than_asked(was: &View<'_>, view: &View<'_>) -> Vec<String> {
+fn stale_answer(was: &View<'_>, view: &View<'_>) -> Vec<String> {
     let answer = |(id, before, now): (usize, &ClientNodeState, &ClientNodeState)| {
         let seen = now.last_answer.as_ref().filter(|_| now.violations != before.violations)?;
         let mut asked = before.state.in_flight.values();
@@ -233,7 +233,7 @@ fn lost_updates(view: &View<'_>) -> Vec<String> {
 
 fn different_answers(view: &View<'_>) -> Vec<String> {
     let show = |m: &ReplicaNodeState| m.state.replica.value().value.show();
-    let mut pairs = view.manager_pairs();
+    let mut pairs = view.replica_pairs();
     let pair = pairs.find(|((_, a), (_, b))| a.applied() == b.applied() && show(a) != show(b));
     let told = |((i, a), (j, b)): ((_, &ReplicaNodeState), (_, &ReplicaNodeState))| {
         format!(

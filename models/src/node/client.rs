@@ -1,4 +1,4 @@
-//! A client of a model: the protocol's front end, its script and its ghosts.
+//! A client of a model: the protocol's front end, its script and its ghost state.
 
 use super::{DriverMutation, Outgoing, client_step::ClientStep, violation};
 use crate::application::{Answer, Application, Operations, Tag, Tags};
@@ -51,7 +51,7 @@ pub struct ClientNode {
     pub gives_up: bool,
     /// Which requests of the protocol the driver ignores.
     pub driver: DriverMutation,
-    /// Is each step judged by itself?
+    /// Is each step checked by itself?
     pub step_properties: bool,
 }
 
@@ -130,7 +130,7 @@ pub struct ClientNodeState {
 }
 
 /// Handles a request of a client, and updates its state.
-type Ask<'a> = &'a mut dyn FnMut(&mut ClientNodeState, Request<Application>);
+type RequestHandler<'a> = &'a mut dyn FnMut(&mut ClientNodeState, Request<Application>);
 
 impl ClientNode {
     /// The first state, and the first requests.
@@ -154,7 +154,7 @@ impl ClientNode {
             violations: 0,
         };
         if self.step_properties && local.state.ts != self.seen {
-            local.violations |= violation::SEEN;
+            local.violations |= violation::SESSION_TS;
         }
         self.begin(local)
     }
@@ -172,7 +172,7 @@ impl ClientNode {
             next.unanswered_retries += u8::from(self.gives_up);
         }
         if let Input::Message(Sender::FrontEnd(from), Message::Tell { body, .. }) = &input {
-            self.hear(&mut next, from.0, body);
+            self.receive_client_message(&mut next, from.0, body);
         }
         self.handle(&mut next, input, &mut fx);
         let events = std::mem::take(&mut fx.events);
@@ -189,7 +189,7 @@ impl ClientNode {
         before: &ClientNodeState,
         next: &mut ClientNodeState,
         events: Vec<Event<Application>>,
-        ask: Ask<'_>,
+        ask: RequestHandler<'_>,
     ) {
         for event in events {
             self.observe(before, next, event);
@@ -197,10 +197,10 @@ impl ClientNode {
         if !next.state.ts.covers(&before.state.ts) {
             next.violations |= violation::MONOTONE;
         }
-        self.go_on(next, ask);
+        self.run_script(next, ask);
     }
 
-    /// One handler of the front end, judged by itself.
+    /// One handler of the front end, checked by itself.
     fn handle(
         &self,
         local: &mut ClientNodeState,
@@ -209,7 +209,7 @@ impl ClientNode {
     ) {
         let before = local.state.clone();
         let mut own = Effects::default();
-        let node = self.node_of(local);
+        let node = self.protocol_node(local);
         node.handle(&mut local.state, input.clone(), &mut own);
         if let DriverMutation::Drops(asked) = self.driver {
             asked.drop_from(&input, &mut own);
@@ -218,14 +218,14 @@ impl ClientNode {
         let before = &before;
         let after = &local.state;
         if self.step_properties {
-            local.violations |= ClientStep { node, before, input: &input, after, fx: &own }.judge();
+            local.violations |= ClientStep { node, before, input: &input, after, fx: &own }.check();
         }
         fx.sends.append(&mut own.sends);
         fx.events.append(&mut own.events);
     }
 
     /// The front end in its present incarnation.
-    fn node_of(&self, local: &ClientNodeState) -> FrontEnd {
+    fn protocol_node(&self, local: &ClientNodeState) -> FrontEnd {
         let mut node = self.node.clone();
         node.incarnation += u128::from(local.restarts);
         node
@@ -261,7 +261,7 @@ impl ClientNode {
     /// Sends the first requests.
     fn begin(&self, mut local: ClientNodeState) -> (ClientNodeState, Vec<Outgoing>) {
         let mut fx = Effects::default();
-        self.go_on(&mut local, &mut |local, request| {
+        self.run_script(&mut local, &mut |local, request| {
             self.handle(local, Input::Request(request), &mut fx);
         });
         (local, self.routed(fx.sends))
@@ -282,7 +282,7 @@ impl ClientNode {
     }
 
     /// Handles a message from another client.
-    pub fn hear(&self, next: &mut ClientNodeState, from: u64, body: &[u8]) {
+    pub fn receive_client_message(&self, next: &mut ClientNodeState, from: u64, body: &[u8]) {
         let word: [u8; 4] = body.try_into().expect("clients of a model tell four bytes");
         next.told = next.told.union(Tags(u32::from_le_bytes(word)));
         if next.heard >> from & 1 == 0 {
@@ -306,16 +306,16 @@ impl ClientNode {
                 }
             }
             Event::Answered { id, answer, ts } => {
-                let must = next.required.take().unwrap_or(NOTHING);
+                let must = next.required.take().unwrap_or(NO_DEPENDENCIES);
                 let order: Tags = answer.order.iter().copied().collect();
                 let asked = &before.state.in_flight[&id.serial.number].prev;
-                for (holds, promise) in [
+                for (holds, invariant) in [
                     (must.own.is_subset(order), violation::OWN_WRITES),
-                    (must.read.is_subset(order), violation::READS),
-                    (must.told.is_subset(order), violation::HEARSAY),
+                    (must.read.is_subset(order), violation::MONOTONIC_READS),
+                    (must.told.is_subset(order), violation::CLIENT_MESSAGE),
                     (ts.covers(asked), violation::FRESH),
                 ] {
-                    next.violations |= if holds { 0 } else { promise };
+                    next.violations |= if holds { 0 } else { invariant };
                 }
                 next.read = next.read.union(order);
                 // The answer must contain only the updates that the client knew when it sent the query.
@@ -330,9 +330,9 @@ impl ClientNode {
     }
 
     /// The client does all that it can do without waiting.
-    fn go_on(&self, local: &mut ClientNodeState, ask: Ask<'_>) {
+    fn run_script(&self, local: &mut ClientNodeState, ask: RequestHandler<'_>) {
         while let Some(line) = self.script.get(local.script_position) {
-            let unheard = local.heard.count_ones() < self.waits_before(local.script_position + 1);
+            let unheard = local.heard.count_ones() < self.waits_until(local.script_position + 1);
             let asks = |line: &ClientAction| {
                 matches!(line, ClientAction::Query | ClientAction::AsyncQuery)
             };
@@ -351,7 +351,7 @@ impl ClientNode {
         }
     }
 
-    fn waits_before(&self, at: usize) -> u32 {
+    fn waits_until(&self, at: usize) -> u32 {
         self.script[..at].iter().filter(|line| **line == ClientAction::Wait).count() as u32
     }
 
@@ -389,9 +389,9 @@ impl ClientNode {
         }
     }
 
-    fn record(&self, local: &mut ClientNodeState, happening: ClientEvent) {
+    fn record(&self, local: &mut ClientNodeState, event: ClientEvent) {
         if self.keeps_history {
-            local.history.push(happening);
+            local.history.push(event);
         }
     }
 }
@@ -404,4 +404,4 @@ fn tag(request: &Request<Application>) -> Option<Tag> {
     }
 }
 
-const NOTHING: Dependencies = Dependencies { tag: 0, own: Tags(0), read: Tags(0), told: Tags(0) };
+const NO_DEPENDENCIES: Dependencies = Dependencies { tag: 0, own: Tags(0), read: Tags(0), told: Tags(0) };

@@ -1,4 +1,4 @@
-//! The duties of a client in each single step. The judgement uses only this step: the state before and
+//! The step properties of a client in each single step. The evaluation uses only this step: the state before and
 //! after it, the input and the effects.
 //!
 //! `ClientNode` keeps the ghost state for properties over time.
@@ -31,18 +31,18 @@ pub struct ClientStep<'a> {
 
 impl ClientStep<'_> {
     /// The properties that the step breaks, as bits of [`broken`].
-    pub fn judge(&self) -> u32 {
-        let promises = [
-            (self.acknowledges_what_is_finished(), violation::ACKNOWLEDGED),
+    pub fn check(&self) -> u32 {
+        let invariants = [
+            (self.acknowledges_finished_requests(), violation::ACKNOWLEDGED),
             (self.requests_stay_the_same(), violation::SAME_REQUEST),
-            (self.sends_what_is_due(), violation::RETRIED),
+            (self.sends_due_requests(), violation::RETRIED),
             (self.reports_each_answer_once(), violation::REPORTED),
             (self.waits_only_for_replies(), violation::NEEDLESS_WAIT),
-            (self.has_seen_its_replies(), violation::SEEN),
+            (self.has_seen_its_replies(), violation::SESSION_TS),
             (self.after.in_flight.len() <= self.node.limits.in_flight, violation::LIMIT),
             (self.timers_run(), violation::TIMERS),
         ];
-        promises.iter().filter(|(holds, _)| !holds).fold(0, |found, (_, promise)| found | promise)
+        invariants.iter().filter(|(holds, _)| !holds).fold(0, |found, (_, invariant)| found | invariant)
     }
 
     /// Requests that this step issued.
@@ -55,12 +55,12 @@ impl ClientStep<'_> {
         Serial { incarnation: self.node.incarnation, number }
     }
 
-    fn is_mine(&self, id: RequestId) -> bool {
+    fn is_own(&self, id: RequestId) -> bool {
         id.front_end == self.node.id && id.serial.incarnation == self.node.incarnation
     }
 
     /// An update acknowledges all requests before the oldest one in progress, and no others.
-    fn acknowledges_what_is_finished(&self) -> bool {
+    fn acknowledges_finished_requests(&self) -> bool {
         let Some(oldest) = self.after.in_flight.keys().next() else { return true };
         self.issued().all(|(_, sent)| sent.acknowledged == self.serial(*oldest))
     }
@@ -72,7 +72,7 @@ impl ClientStep<'_> {
         let unchanged = |(n, sent): (&u64, &_)| is.in_flight.get(n).is_none_or(|same| same == sent);
         let is_sent = |message: &Message<Application>| match message {
             Message::Update(update) => {
-                self.is_mine(update.id) && {
+                self.is_own(update.id) && {
                     is.in_flight.get(&update.id.serial.number).is_some_and(|sent| {
                         let (Request::Update(op) | Request::Independent(op)) = &sent.request else {
                             return false;
@@ -83,7 +83,7 @@ impl ClientStep<'_> {
                 }
             }
             Message::Query { id, prev, .. } => {
-                self.is_mine(*id) && {
+                self.is_own(*id) && {
                     let sent = is.in_flight.get(&id.serial.number);
                     sent.is_some_and(|s| matches!(s.request, Request::Query(())) && s.prev == *prev)
                 }
@@ -98,14 +98,14 @@ impl ClientStep<'_> {
 
     /// A new request goes out in as many copies as it should, to different replicas that can serve it. A
     /// request whose reply is overdue goes out again, from the next replica onwards, and no other one does.
-    fn sends_what_is_due(&self) -> bool {
+    fn sends_due_requests(&self) -> bool {
         let is_open = |number| self.before.in_flight.contains_key(&number);
         let (repeated, copies) = match self.input {
             Input::Timer(Timer::Retry { number }) if is_open(*number) => {
                 (Some(*number), self.node.copies)
             }
             Input::Message(_, Message::Refused { id, reason: Refusal::ReadOnly })
-                if self.is_mine(*id) && is_open(id.serial.number) =>
+                if self.is_own(*id) && is_open(id.serial.number) =>
             {
                 (Some(id.serial.number), 1)
             }
@@ -116,8 +116,8 @@ impl ClientStep<'_> {
             None => self.before.contact,
         };
         let issued = self.issued();
-        let issued = issued.map(|(n, sent)| (n, self.places(sent, contact, self.node.copies)));
-        let again = repeated.map(|n| (n, self.places(&self.before.in_flight[&n], contact, copies)));
+        let issued = issued.map(|(n, sent)| (n, self.destinations(sent, contact, self.node.copies)));
+        let again = repeated.map(|n| (n, self.destinations(&self.before.in_flight[&n], contact, copies)));
         let due = again
             .into_iter()
             .chain(issued)
@@ -131,7 +131,7 @@ impl ClientStep<'_> {
     }
 
     /// Where a request goes.
-    fn places(
+    fn destinations(
         &self,
         sent: &InFlight<Application>,
         contact: ReplicaId,
@@ -155,7 +155,7 @@ impl ClientStep<'_> {
     /// The client is told of the reply that ends its request, once, and a request ends in no other way.
     fn reports_each_answer_once(&self) -> bool {
         let open = |id: &RequestId| {
-            self.is_mine(*id) && self.before.in_flight.contains_key(&id.serial.number)
+            self.is_own(*id) && self.before.in_flight.contains_key(&id.serial.number)
         };
         let answered = match self.input {
             Input::Message(_, Message::UpdateReply { id, .. } | Message::QueryReply { id, .. })
@@ -206,12 +206,12 @@ impl ClientStep<'_> {
             // A late reply counts too, because another replica may have recorded the update under a further
             // timestamp.
             Input::Message(Sender::Replica(_), Message::UpdateReply { id, ts, .. })
-                if self.is_mine(*id) =>
+                if self.is_own(*id) =>
             {
                 seen.merge(ts);
             }
             Input::Message(Sender::Replica(_), Message::QueryReply { id, ts, .. })
-                if self.is_mine(*id) && open(id) =>
+                if self.is_own(*id) && open(id) =>
             {
                 seen.merge(ts);
             }

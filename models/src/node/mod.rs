@@ -1,4 +1,4 @@
-//! The parties of a model: the protocol's own nodes, with a script for the client and ghosts for the judge.
+//! The nodes of a model: the protocol's own nodes, with a script for the client and ghost state for the checker.
 //!
 //! Ghost state is information for properties that no handler reads, such as the updates that a client had
 //! seen. It is part of the state that the checker enumerates, so it is as small as possible.
@@ -18,7 +18,7 @@ pub use replica::{ReplicaNode, ReplicaNodeState, UNLIMITED};
 use crate::application::Application;
 use chinwag::protocol::{Destination, Effects, Input, Message, Rules, Timer};
 
-/// A party of a model.
+/// A node of a model.
 #[derive(Clone, Debug)]
 pub enum Node {
     /// A replica.
@@ -27,7 +27,7 @@ pub enum Node {
     Client(ClientNode),
 }
 
-/// The state of a party.
+/// The state of a node.
 #[expect(clippy::large_enum_variant, reason = "one value a node: a box would only add a step")]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum NodeState {
@@ -64,7 +64,7 @@ impl Node {
         }
     }
 
-    /// Returns the party with other rules.
+    /// Returns the node with other rules.
     pub fn with_rules(self, rules: &'static Rules) -> Self {
         match self {
             Node::Replica(m) => {
@@ -91,17 +91,17 @@ pub mod violation {
     /// A message left that claims more than was durable.
     pub const DURABLE: u32 = 1 << 2;
     /// A record was journalled twice.
-    pub const TWICE: u32 = 1 << 3;
+    pub const JOURNALLED_TWICE: u32 = 1 << 3;
     /// A record of a forgotten identifier came in.
-    pub const FORGOTTEN: u32 = 1 << 4;
+    pub const LATE_DUPLICATE: u32 = 1 << 4;
     /// A replica did not answer a request that it could answer alone.
     pub const AVAILABLE: u32 = 1 << 5;
     /// A client did not read its own write.
     pub const OWN_WRITES: u32 = 1 << 6;
     /// A client saw less than it had seen.
-    pub const READS: u32 = 1 << 7;
+    pub const MONOTONIC_READS: u32 = 1 << 7;
     /// A client did not see an update that another client had mentioned.
-    pub const HEARSAY: u32 = 1 << 8;
+    pub const CLIENT_MESSAGE: u32 = 1 << 8;
     /// The timestamp of an answer does not cover the dependencies of the query.
     pub const FRESH: u32 = 1 << 9;
     /// A read-only replica took an update.
@@ -117,7 +117,7 @@ pub mod violation {
     /// A request was held back without need, or overtook one that it must follow.
     pub const NEEDLESS_WAIT: u32 = 1 << 15;
     /// A session does not cover exactly the replies that its client got.
-    pub const SEEN: u32 = 1 << 16;
+    pub const SESSION_TS: u32 = 1 << 16;
     /// More was kept or sent than the limits allow.
     pub const LIMIT: u32 = 1 << 17;
     /// A timer that is needed does not run, or one runs that nobody needs.
@@ -127,7 +127,7 @@ pub mod violation {
     /// The fragments of a message have another content than the message.
     pub const FRAGMENTS: u32 = 1 << 20;
     /// A replica did not take all that gossip brought.
-    pub const HEARD: u32 = 1 << 21;
+    pub const GOSSIP_ACCEPTED: u32 = 1 << 21;
     /// Lost state was not reported.
     pub const LOSS: u32 = 1 << 22;
     /// A missing update was not requested, or not sent after a request.
@@ -137,13 +137,13 @@ pub mod violation {
     /// A record stayed in a log although everyone was known to hold it.
     pub const COLLECTED: u32 = 1 << 25;
     /// The state of a replica is not one that a replica can have.
-    pub const UNSOUND: u32 = 1 << 26;
+    pub const MALFORMED: u32 = 1 << 26;
     /// A request got another reply than it was due, or none.
     pub const REPLIED: u32 = 1 << 27;
     /// A replica waits for the vote on ordered updates without a timer.
     pub const VOTE_TIMER: u32 = 1 << 28;
     /// The forgotten identifiers differ from those that a discarded record acknowledges.
-    pub const FORGOT: u32 = 1 << 29;
+    pub const DEDUPLICATION: u32 = 1 << 29;
     /// A reply reports another decision or position than the record of its ordered update.
     pub const OUTCOME: u32 = 1 << 30;
     /// A reply reports an ordered update that is not chosen yet.

@@ -75,19 +75,19 @@ pub enum MembershipEvent {
 
 /// The copy for a new replica: the data, and the ghost state of its source.
 #[derive(Serialize, Deserialize)]
-struct Copy {
+struct StateTransfer {
     replica: Replica<Application>,
     received: BTreeMap<RecordKey, Arc<LogRecord<Application>>>,
     forgotten: BTreeSet<RequestId>,
 }
 
-const RECORDED: &[u8] = b"recorded";
-const ASKS: &[u8] = b"recorded?";
-const COPY: &[u8] = b"copy, please";
+const CONFIRMATION: &[u8] = b"recorded";
+const CONFIRMATION_REQUEST: &[u8] = b"recorded?";
+const SNAPSHOT_REQUEST: &[u8] = b"copy, please";
 
 impl ReplicaNode {
     /// Returns the current settings of the replica.
-    pub fn node_of(&self, local: &ReplicaNodeState) -> &ReplicaManager {
+    pub fn protocol_node(&self, local: &ReplicaNodeState) -> &ReplicaManager {
         match (&self.role, local.member_state) {
             (Role::Remaining(after), MemberState::Reconfigured) => after,
             _ => &self.node,
@@ -95,7 +95,7 @@ impl ReplicaNode {
     }
 
     /// Returns the possible events.
-    pub fn turns(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
+    pub fn membership_events(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
         match (&self.role, local.member_state) {
             (Role::Replaced, MemberState::Up) => {
                 let backup = local.backup.is_none().then_some(MembershipEvent::BackedUp);
@@ -121,33 +121,33 @@ impl ReplicaNode {
     }
 
     /// Returns the events that must happen in the end: the lost replica is stopped and replaced.
-    pub fn fair_turns(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
-        let mut turns = self.turns(local);
+    pub fn fair_membership_events(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
+        let mut events = self.membership_events(local);
         if let MemberState::Joining { confirmed, .. } = local.member_state {
-            turns = self.turns(&ReplicaNodeState {
+            events = self.membership_events(&ReplicaNodeState {
                 member_state: MemberState::Joining { confirmed, asked: false },
                 ..local.clone()
             });
-            turns.push(MembershipEvent::RequestConfirmations);
+            events.push(MembershipEvent::RequestConfirmations);
         }
-        turns.retain(|turn| !matches!(turn, MembershipEvent::BackedUp | MembershipEvent::Restored));
-        turns.truncate(1);
-        turns
+        events.retain(|event| !matches!(event, MembershipEvent::BackedUp | MembershipEvent::Restored));
+        events.truncate(1);
+        events
     }
 
     /// Applies a change in the life cycle of the replica.
-    pub fn turn(
+    pub fn apply_event(
         &self,
         local: &ReplicaNodeState,
-        turn: MembershipEvent,
+        event: MembershipEvent,
     ) -> (ReplicaNodeState, Vec<Outgoing>) {
         let mut next = local.clone();
-        match turn {
+        match event {
             MembershipEvent::BackedUp => next.backup = Some(Box::new(local.disk.clone())),
             MembershipEvent::Restored => {
                 let empty = || Replica::empty(self.node.membership.writable.into());
                 next.disk = next.backup.take().map_or_else(empty, |backup| *backup);
-                self.reboot(&mut next);
+                self.restart_from_disk(&mut next);
                 next.member_state = MemberState::Restored;
                 next.gossiped_to = 0;
             }
@@ -159,25 +159,25 @@ impl ReplicaNode {
                 next.member_state = MemberState::Reconfigured;
                 next.gossiped_to = 0;
                 let starts_epoch =
-                    self.node_of(&next).membership.epoch == self.node.membership.epoch + 1;
-                if self.step_properties && !(starts_epoch && widens_faithfully(&local.disk)) {
-                    next.violations |= violation::UNSOUND;
+                    self.protocol_node(&next).membership.epoch == self.node.membership.epoch + 1;
+                if self.step_properties && !(starts_epoch && widening_adds_only_zeros(&local.disk)) {
+                    next.violations |= violation::MALFORMED;
                 }
-                self.reboot(&mut next);
-                let newcomers = self.node_of(&next).membership;
+                self.restart_from_disk(&mut next);
+                let newcomers = self.protocol_node(&next).membership;
                 let newcomer = newcomers.members().filter(|peer| newcomers.is_newcomer(*peer));
-                return (next, newcomer.map(|to| self.says(to, RECORDED.to_vec())).collect());
+                return (next, newcomer.map(|to| self.membership_message(to, CONFIRMATION.to_vec())).collect());
             }
             MembershipEvent::RequestConfirmations => {
                 let peers = self.node.membership.members().filter(|peer| *peer != self.node.id);
-                return (next, peers.map(|to| self.says(to, ASKS.to_vec())).collect());
+                return (next, peers.map(|to| self.membership_message(to, CONFIRMATION_REQUEST.to_vec())).collect());
             }
             MembershipEvent::RequestSnapshot(from) => {
                 let MemberState::Joining { confirmed, .. } = local.member_state else {
                     unreachable!("it waits")
                 };
                 next.member_state = MemberState::Joining { confirmed, asked: true };
-                return (next, vec![self.says(from, COPY.to_vec())]);
+                return (next, vec![self.membership_message(from, SNAPSHOT_REQUEST.to_vec())]);
             }
         }
         (next, Vec::new())
@@ -185,7 +185,7 @@ impl ReplicaNode {
 
     /// Handles messages of the replacement, and messages to a replica that is not a member. Returns `None`
     /// for all others.
-    pub(super) fn apart(
+    pub(super) fn handle_membership_message(
         &self,
         local: &ReplicaNodeState,
         input: &Input<Application>,
@@ -200,7 +200,7 @@ impl ReplicaNode {
             ) => {
                 let mut next = local.clone();
                 match body.as_slice() {
-                    RECORDED => {
+                    CONFIRMATION => {
                         next.member_state =
                             MemberState::Joining { confirmed: confirmed | 1 << from.0, asked };
                     }
@@ -212,39 +212,39 @@ impl ReplicaNode {
             (
                 MemberState::Reconfigured,
                 Input::Message(Sender::Replica(from), Message::Tell { body, .. }),
-            ) if body == COPY => {
+            ) if body == SNAPSHOT_REQUEST => {
                 let ReplicaNodeState { disk, received, forgotten, .. } = local.clone();
-                let copy = Copy { replica: disk, received, forgotten };
+                let copy = StateTransfer { replica: disk, received, forgotten };
                 let body = postcard::to_allocvec(&copy).expect("a replica can be encoded");
-                Some((local.clone(), vec![self.says(*from, body)]))
+                Some((local.clone(), vec![self.membership_message(*from, body)]))
             }
             (
                 MemberState::Reconfigured,
                 Input::Message(Sender::Replica(from), Message::Tell { body, .. }),
-            ) if body == ASKS => Some((local.clone(), vec![self.says(*from, RECORDED.to_vec())])),
+            ) if body == CONFIRMATION_REQUEST => Some((local.clone(), vec![self.membership_message(*from, CONFIRMATION.to_vec())])),
             _ => None,
         }
     }
 
     /// Installs the copy, which is durable before any further message is sent.
     fn install(&self, next: &mut ReplicaNodeState, copy: &[u8]) {
-        let Copy { replica, received, forgotten } =
+        let StateTransfer { replica, received, forgotten } =
             postcard::from_bytes(copy).expect("only copies and confirmations are sent to it");
         next.disk = replica;
         next.received = received;
         next.forgotten = forgotten;
         next.member_state = MemberState::Reconfigured;
-        self.reboot(next);
+        self.restart_from_disk(next);
     }
 
     /// Starts the replica from its disk in its present role.
-    fn reboot(&self, next: &mut ReplicaNodeState) {
-        let (state, broken) = self.boot(self.node_of(next), next.disk.clone());
+    fn restart_from_disk(&self, next: &mut ReplicaNodeState) {
+        let (state, broken) = self.recover(self.protocol_node(next), next.disk.clone());
         next.state = state;
         next.violations |= broken;
     }
 
-    fn says(&self, to: ReplicaId, body: Vec<u8>) -> Outgoing {
+    fn membership_message(&self, to: ReplicaId, body: Vec<u8>) -> Outgoing {
         let ts = self.node.membership.zero();
         (Destination::Replica(to), Message::Tell { ts, body })
     }
@@ -269,7 +269,7 @@ impl ReplicaNodeState {
 
 /// Returns whether a further entry in the timestamps of a replica adds only zeros. In the models, the entry
 /// exists from the start. A deployed replica adds it when it records a replacement.
-fn widens_faithfully(replica: &Replica<Application>) -> bool {
+fn widening_adds_only_zeros(replica: &Replica<Application>) -> bool {
     let entries = replica.replica_ts().len() + 1;
     let wide = replica.widened(entries);
     let mut value = replica.value().clone();
@@ -295,9 +295,9 @@ fn widens_faithfully(replica: &Replica<Application>) -> bool {
 /// Returns the printed name of a message of the replacement.
 pub fn word(body: &[u8]) -> &'static str {
     match body {
-        RECORDED => "the replacement that it has recorded",
-        ASKS => "its question whether it is recorded",
-        COPY => "its want of a copy",
+        CONFIRMATION => "the replacement that it has recorded",
+        CONFIRMATION_REQUEST => "its question whether it is recorded",
+        SNAPSHOT_REQUEST => "its want of a copy",
         _ => "its whole replica",
     }
 }

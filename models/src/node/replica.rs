@@ -1,8 +1,8 @@
-//! A replica of a model: the protocol's node, its disk and its ghosts.
+//! A replica of a model: the protocol's node, its disk and its ghost state.
 
 use super::{
     DriverMutation, EffectKind, MemberState, Outgoing, Role,
-    replica_step::{ManagerStep, starts_its_timers},
+    replica_step::{ReplicaStep, check_start_timers},
     violation,
 };
 use crate::application::Application;
@@ -33,7 +33,7 @@ pub struct ReplicaNode {
     pub driver: DriverMutation,
     /// The role in a replacement.
     pub role: Role,
-    /// Is each step judged by itself?
+    /// Is each step checked by itself?
     pub step_properties: bool,
 }
 
@@ -83,7 +83,7 @@ impl ReplicaNodeState {
         }
     }
 
-    /// Brings the ghosts up to date after a step from `before` that journalled these changes.
+    /// Brings the ghost state up to date after a step from `before` that journalled these changes.
     pub fn observe<'a>(
         &mut self,
         before: &Self,
@@ -93,10 +93,10 @@ impl ReplicaNodeState {
             let Change::Log { records, .. } = change else { continue };
             for record in records {
                 if before.forgotten.contains(&record.update.id) {
-                    self.violations |= violation::FORGOTTEN;
+                    self.violations |= violation::LATE_DUPLICATE;
                 }
                 if self.received.insert(record.key(), Arc::clone(record)).is_some() {
-                    self.violations |= violation::TWICE;
+                    self.violations |= violation::JOURNALLED_TWICE;
                 }
             }
         }
@@ -118,7 +118,7 @@ impl ReplicaNode {
     /// The first state.
     pub fn start(&self) -> ReplicaNodeState {
         let empty = Replica::empty(self.node.membership.writable.into());
-        let (state, broken) = self.boot(&self.node, empty.clone());
+        let (state, broken) = self.recover(&self.node, empty.clone());
         ReplicaNodeState {
             state,
             disk: empty,
@@ -144,13 +144,13 @@ impl ReplicaNode {
         local: &ReplicaNodeState,
         input: Input<Application>,
     ) -> (ReplicaNodeState, Vec<Outgoing>) {
-        if let Some(done) = self.apart(local, &input) {
+        if let Some(done) = self.handle_membership_message(local, &input) {
             return done;
         }
         let mut next = local.clone();
         let mut fx = Effects::default();
-        next.late |= self.tracks_late_duplicates && is_late(local, &input);
-        let node = self.node_of(local);
+        next.late |= self.tracks_late_duplicates && is_late_duplicate(local, &input);
+        let node = self.protocol_node(local);
         node.handle(&mut next.state, input.clone(), &mut fx);
         fx.assert_no_panic();
         if let DriverMutation::Drops(asked) = self.driver {
@@ -162,7 +162,7 @@ impl ReplicaNode {
         let before = &local.state;
         let after = &next.state;
         if self.step_properties {
-            next.violations |= ManagerStep { node, before, input: &input, after, fx: &fx }.judge();
+            next.violations |= ReplicaStep { node, before, input: &input, after, fx: &fx }.check();
         }
         let found_out = fx.events.iter().any(|event| matches!(event, Event::StateLost { .. }));
         if local.member_state == MemberState::Restored && found_out {
@@ -172,15 +172,15 @@ impl ReplicaNode {
         if local.member_state == MemberState::Restored {
             fx.sends.retain(|(_, message)| !matches!(message, Message::Gossip(_)));
         }
-        let sends = self.cut(fx.sends, &mut next.violations);
+        let sends = self.fragment(fx.sends, &mut next.violations);
         next.observe(local, &fx.journal);
-        next.violations |= self.judge_sends(local, &next, &input, &sends);
-        next.gossiped_to = self.said(local, &next, &input, &sends);
+        next.violations |= self.check_sends(local, &next, &input, &sends);
+        next.gossiped_to = self.gossiped_to(local, &next, &input, &sends);
         (next, sends)
     }
 
-    /// Starts the replica from its disk. Returns the violated duties, too.
-    pub(super) fn boot(
+    /// Starts the replica from its disk. Returns the violated step properties, too.
+    pub(super) fn recover(
         &self,
         node: &ReplicaManager,
         saved: Replica<Application>,
@@ -190,7 +190,7 @@ impl ReplicaNode {
         if self.driver == DriverMutation::Drops(EffectKind::Timers) {
             fx.start_timers.clear();
         }
-        let broken = if self.step_properties { starts_its_timers(node, &state, &fx) } else { 0 };
+        let broken = if self.step_properties { check_start_timers(node, &state, &fx) } else { 0 };
         (state, broken)
     }
 
@@ -201,7 +201,7 @@ impl ReplicaNode {
         let mut next = local.clone();
         next.unwritten.clear();
         next.gossiped_to = 0;
-        let (state, broken) = self.boot(self.node_of(local), local.disk.clone());
+        let (state, broken) = self.recover(self.protocol_node(local), local.disk.clone());
         next.state = state;
         next.violations |= broken;
         if local.crashes != UNLIMITED {
@@ -210,7 +210,7 @@ impl ReplicaNode {
         next
     }
 
-    fn said(
+    fn gossiped_to(
         &self,
         before: &ReplicaNodeState,
         next: &ReplicaNodeState,
@@ -267,7 +267,7 @@ impl ReplicaNode {
         }
     }
 
-    fn cut(&self, sends: Vec<Outgoing>, broken: &mut u32) -> Vec<Outgoing> {
+    fn fragment(&self, sends: Vec<Outgoing>, broken: &mut u32) -> Vec<Outgoing> {
         let mut whole = |(to, message)| match message {
             Message::Gossip(gossip) => {
                 let mut cut = gossip.clone().fragments(self.records_per_gossip_max, |_| 1);
@@ -275,7 +275,7 @@ impl ReplicaNode {
                     cut.truncate(1);
                 }
                 if self.step_properties {
-                    *broken |= fragments_are_faithful(&gossip, &cut);
+                    *broken |= check_fragments(&gossip, &cut);
                 }
                 cut.into_iter().map(|g| (to, Message::Gossip(g))).collect()
             }
@@ -284,7 +284,7 @@ impl ReplicaNode {
         sends.into_iter().flat_map(&mut whole).collect()
     }
 
-    fn judge_sends(
+    fn check_sends(
         &self,
         before: &ReplicaNodeState,
         next: &ReplicaNodeState,
@@ -363,7 +363,7 @@ fn reply_to_proposals(sends: &mut Vec<Outgoing>) {
     }
 }
 
-fn is_late(local: &ReplicaNodeState, input: &Input<Application>) -> bool {
+fn is_late_duplicate(local: &ReplicaNodeState, input: &Input<Application>) -> bool {
     match input {
         Input::Message(_, Message::Update(update)) => local.forgotten.contains(&update.id),
         _ => false,
@@ -372,7 +372,7 @@ fn is_late(local: &ReplicaNodeState, input: &Input<Application>) -> bool {
 
 /// Returns whether the fragments have the same content as their message, and none claims more than it
 /// carries.
-fn fragments_are_faithful(whole: &Gossip<Application>, cut: &[Gossip<Application>]) -> u32 {
+fn check_fragments(whole: &Gossip<Application>, cut: &[Gossip<Application>]) -> u32 {
     let Some((last, others)) = cut.split_last() else { return violation::FRAGMENTS };
     let carries = |g: &Gossip<Application>| {
         let mut ts = Timestamp::zero(whole.ts.len());

@@ -1,4 +1,4 @@
-//! The duties of a replica in each single step. The judgement uses only this step: the state before and
+//! The step properties of a replica in each single step. The evaluation uses only this step: the state before and
 //! after it, the input and the effects.
 //!
 //! `ReplicaNode` keeps the ghost state for properties over time.
@@ -20,7 +20,7 @@ use std::{
 type State = ManagerState<Application>;
 
 /// One step of a replica.
-pub struct ManagerStep<'a> {
+pub struct ReplicaStep<'a> {
     /// The replica.
     pub node: &'a ReplicaManager,
     /// The state before the step.
@@ -33,24 +33,24 @@ pub struct ManagerStep<'a> {
     pub fx: &'a Effects<Application>,
 }
 
-impl ManagerStep<'_> {
+impl ReplicaStep<'_> {
     /// The properties that the step breaks, as bits of [`broken`].
-    pub fn judge(&self) -> u32 {
-        let promises = [
-            (self.gives_due_replies() && self.keeps_queries(), violation::REPLIED),
-            (self.is_sound() && self.computes_its_value(), violation::UNSOUND),
-            (self.forgets_what_is_acknowledged(), violation::FORGOT),
+    pub fn check(&self) -> u32 {
+        let invariants = [
+            (self.replies_correctly() && self.keeps_queries(), violation::REPLIED),
+            (self.is_well_formed() && self.computes_its_value(), violation::MALFORMED),
+            (self.drops_acknowledged_identifiers(), violation::DEDUPLICATION),
             (self.keeps_limits(), violation::LIMIT),
             (self.gossip_is_exact(), violation::GOSSIP),
-            (self.hears_all(), violation::HEARD),
+            (self.accepts_gossip(), violation::GOSSIP_ACCEPTED),
             (self.reports_loss(), violation::LOSS),
-            (self.asks_for_what_it_lacks(), violation::PULL),
+            (self.pulls_missing_updates(), violation::PULL),
             (self.sends_full_batches(), violation::BATCH),
-            (self.collects_all(), violation::COLLECTED),
+            (self.discards_all_it_can(), violation::COLLECTED),
             (self.timers_run(), violation::TIMERS),
             (self.vote_timer_runs(), violation::VOTE_TIMER),
         ];
-        promises.iter().filter(|(holds, _)| !holds).fold(0, |found, (_, promise)| found | promise)
+        invariants.iter().filter(|(holds, _)| !holds).fold(0, |found, (_, invariant)| found | invariant)
     }
 
     fn peers(&self) -> impl Iterator<Item = ReplicaId> + use<> {
@@ -83,7 +83,7 @@ impl ManagerStep<'_> {
 
     /// A replica replies to every update, also to one that it knows already, and answers every query that its
     /// value is new enough for. It refuses a request only for a reason.
-    fn gives_due_replies(&self) -> bool {
+    fn replies_correctly(&self) -> bool {
         let replies = |id: RequestId| {
             self.fx.sends.iter().filter_map(move |(to, message)| match message {
                 Message::UpdateReply { id: of, .. } | Message::QueryReply { id: of, .. }
@@ -139,7 +139,7 @@ impl ManagerStep<'_> {
     }
 
     /// Is the state one that a replica can have, with its index of waiting updates?
-    fn is_sound(&self) -> bool {
+    fn is_well_formed(&self) -> bool {
         self.after.replica.is_sound(self.node.membership.writable.into())
     }
 
@@ -154,7 +154,7 @@ impl ManagerStep<'_> {
 
     /// Identifiers leave the deduplication table only when a log record that acknowledges them is
     /// discarded. Before that, a replica without this record could still record a late duplicate.
-    fn forgets_what_is_acknowledged(&self) -> bool {
+    fn drops_acknowledged_identifiers(&self) -> bool {
         let was = &self.before.replica;
         let is = &self.after.replica;
         let gone = |r: &&Arc<LogRecord<_>>| is.record(r.key()).is_none();
@@ -171,7 +171,7 @@ impl ManagerStep<'_> {
     }
 
     /// The value comes from the one before by the operations that ran, each with the dependencies and the
-    /// timestamp of its record. Not judged where an update has several records.
+    /// timestamp of its record. Not checked where an update has several records.
     fn computes_its_value(&self) -> bool {
         let was = self.before.replica.value();
         let is = self.after.replica.value();
@@ -256,7 +256,7 @@ impl ManagerStep<'_> {
     }
 
     /// Gossip from a peer of the same epoch, unless it shows that state was lost.
-    fn heard(&self) -> Option<(ReplicaId, &Gossip<Application>)> {
+    fn accepted_gossip(&self) -> Option<(ReplicaId, &Gossip<Application>)> {
         match self.input {
             Input::Message(Sender::Replica(from), Message::Gossip(gossip))
                 if gossip.epoch == self.node.membership.epoch && !self.is_beyond(&gossip.ts) =>
@@ -269,8 +269,8 @@ impl ManagerStep<'_> {
 
     /// The replica accepts all records of gossip up to the first gap. A complete message without a gap also
     /// shows the updates that its sender and others have. Requested acknowledgements are sent.
-    fn hears_all(&self) -> bool {
-        let Some((from, gossip)) = self.heard() else {
+    fn accepts_gossip(&self) -> bool {
+        let Some((from, gossip)) = self.accepted_gossip() else {
             return self.after.known_by_peer == self.before.known_by_peer;
         };
         let mut reached = self.before.replica.replica_ts().clone();
@@ -314,7 +314,7 @@ impl ManagerStep<'_> {
 
     /// A replica requests the first missing dependency of a request from the replica that accepted it, and
     /// answers such requests.
-    fn asks_for_what_it_lacks(&self) -> bool {
+    fn pulls_missing_updates(&self) -> bool {
         // The vote on ordered updates requests more.
         let is_vote = matches!(self.input, Input::Message(_, Message::Sequencing(_)));
         if is_vote
@@ -378,7 +378,7 @@ impl ManagerStep<'_> {
 
     /// Each record that is left in the log still waits here, or some peer is not known to hold it. A
     /// read-only replica keeps nothing for another one.
-    fn collects_all(&self) -> bool {
+    fn discards_all_it_can(&self) -> bool {
         let replica = &self.after.replica;
         let matters =
             |peer: &ReplicaId| self.is_writable() || self.node.membership.is_writable(*peer);
@@ -415,7 +415,7 @@ fn starts_vote_timer(node: &ReplicaManager, state: &State, fx: &Effects<Applicat
 }
 
 /// Does a replica that starts begin to gossip to every peer, and to wait for an unfinished vote?
-pub fn starts_its_timers(node: &ReplicaManager, state: &State, fx: &Effects<Application>) -> u32 {
+pub fn check_start_timers(node: &ReplicaManager, state: &State, fx: &Effects<Application>) -> u32 {
     if !starts_vote_timer(node, state, fx) {
         return violation::VOTE_TIMER;
     }

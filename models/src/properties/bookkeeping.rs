@@ -1,6 +1,6 @@
 //! Timestamps, logs, tables and the journal.
 
-use super::step_properties::kept;
+use super::step_properties::holds_in_steps;
 use crate::{
     node::{ReplicaNodeState, violation},
     view::View,
@@ -10,9 +10,9 @@ use chinwag::{ReplicaId, Timestamp, protocol::RecordKey};
 /// This also holds after timestamps have grown: they have one entry for each writable replica, tables have
 /// one row for each member, and the value agrees with the deduplication table.
 /// See `docs/properties.md#replica-state-is-well-formed`.
-pub fn is_in_good_shape(view: &View<'_>) -> bool {
+pub fn is_well_formed(view: &View<'_>) -> bool {
     let entries = usize::from(view.constants.membership.writable);
-    kept(view, violation::UNSOUND)
+    holds_in_steps(view, violation::MALFORMED)
         && view.replicas.iter().all(|(_, m)| {
             let replica = &m.state.replica;
             let table = &m.state.known_by_peer;
@@ -26,13 +26,13 @@ pub fn is_in_good_shape(view: &View<'_>) -> bool {
 
 /// No timestamp counts updates that its replica has not recorded.
 /// See `docs/properties.md#timestamps-refer-only-to-existing-updates`.
-pub fn nothing_from_the_future(view: &View<'_>) -> bool {
+pub fn timestamps_count_existing_updates(view: &View<'_>) -> bool {
     let issued = |k: ReplicaId, m: &ReplicaNodeState, ts: &Timestamp| {
         !view.constants.membership.is_writable(k)
             || ts.get(k) <= m.state.replica.replica_ts().get(k)
     };
     let honest = view.constants.honest_clients;
-    let replicas = view.manager_pairs().all(|((_, a), (k, m))| {
+    let replicas = view.replica_pairs().all(|((_, a), (k, m))| {
         let replica = &a.state.replica;
         let log = replica.log().all(|r| !honest || issued(k, m, &r.update.prev));
         issued(k, m, replica.replica_ts())
@@ -40,14 +40,14 @@ pub fn nothing_from_the_future(view: &View<'_>) -> bool {
             && a.state.known_by_peer.iter().all(|row| issued(k, m, row))
             && log
     });
-    let clients = view.meetings().all(|(c, k, m)| !honest || issued(k, m, &c.state.ts));
+    let clients = view.client_replica_pairs().all(|(c, k, m)| !honest || issued(k, m, &c.state.ts));
     replicas && clients
 }
 
 /// The timestamp of a record contains the updates that its client had seen, and the record itself. It
 /// contains nothing else, except for ordered updates if a barrier was raised.
 /// See `docs/properties.md#an-updates-timestamp-is-its-dependencies-plus-itself`.
-pub fn stamps_are_the_past_plus_one(view: &View<'_>) -> bool {
+pub fn timestamp_is_dependencies_plus_itself(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, m)| {
         m.records().all(|r| {
             let RecordKey { origin, seq } = r.key();
@@ -59,7 +59,7 @@ pub fn stamps_are_the_past_plus_one(view: &View<'_>) -> bool {
 /// No two records have the same key or the same timestamp. This includes lost records, because a client may
 /// have seen their numbers.
 /// See `docs/properties.md#timestamps-are-unique`.
-pub fn stamps_are_unique(view: &View<'_>) -> bool {
+pub fn timestamps_are_unique(view: &View<'_>) -> bool {
     view.all_pairs().all(|(a, b)| {
         // Equal timestamps have equal weights, which are faster to compare.
         let others: Vec<_> = b.records().map(|s| (s.ts.weight(), s)).collect();
@@ -82,7 +82,7 @@ pub fn value_within_log(view: &View<'_>) -> bool {
 /// A replica has received exactly the updates in its replica timestamp. Its log contains those that
 /// collection has not passed, and the blocked ones.
 /// See `docs/properties.md#the-log-has-no-gaps`.
-pub fn log_has_no_holes(view: &View<'_>) -> bool {
+pub fn log_has_no_gaps(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, m)| {
         let replica = &m.state.replica;
         let held = replica.replica_ts();
@@ -101,14 +101,14 @@ pub fn log_has_no_holes(view: &View<'_>) -> bool {
 
 /// No timestamp decreases, except after a crash.
 /// See `docs/properties.md#timestamps-never-decrease`.
-pub fn timestamps_grow(view: &View<'_>) -> bool {
-    kept(view, violation::MONOTONE)
+pub fn timestamps_are_monotonic(view: &View<'_>) -> bool {
+    holds_in_steps(view, violation::MONOTONE)
 }
 
 /// A peer has all updates that the timestamp table lists for it, and this replica has them, too.
 /// See `docs/properties.md#a-replica-never-overestimates-the-data-of-a-peer`.
-pub fn knowledge_is_true(view: &View<'_>) -> bool {
-    view.manager_pairs().all(|((_, a), (j, b))| {
+pub fn timestamp_table_is_sound(view: &View<'_>) -> bool {
+    view.replica_pairs().all(|((_, a), (j, b))| {
         let known = &a.state.known_by_peer[j.index()];
         b.state.replica.replica_ts().covers(known) && a.state.replica.replica_ts().covers(known)
     })
@@ -119,7 +119,7 @@ pub fn knowledge_is_true(view: &View<'_>) -> bool {
 /// See `docs/properties.md#a-log-record-is-discarded-only-after-every-replica-has-it`.
 pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
     let membership = view.constants.membership;
-    view.manager_pairs().all(|((i, a), (j, b))| {
+    view.replica_pairs().all(|((i, a), (j, b))| {
         let matters = membership.is_writable(i) || membership.is_writable(j);
         !matters || b.state.replica.replica_ts().covers(a.state.replica.discarded())
     })
@@ -127,7 +127,7 @@ pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
 
 /// Discarded records are applied.
 /// See `docs/properties.md#a-log-record-is-discarded-only-after-it-is-applied`.
-pub fn discarded_has_run(view: &View<'_>) -> bool {
+pub fn discarded_is_applied(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, m)| {
         let ran = m.applied();
         let replica = &m.state.replica;
@@ -141,32 +141,32 @@ pub fn discarded_has_run(view: &View<'_>) -> bool {
 /// A reply covers every record of its update that the replying replica holds.
 /// See `docs/properties.md#a-reply-covers-every-record-of-its-update`.
 pub fn replies_cover(view: &View<'_>) -> bool {
-    kept(view, violation::REPLY)
+    holds_in_steps(view, violation::REPLY)
 }
 
 /// A read-only replica takes no update: it has no entry to count it in.
 /// See `docs/properties.md#a-read-only-replica-records-no-updates`.
 pub fn read_only_makes_no_record(view: &View<'_>) -> bool {
-    kept(view, violation::READ_ONLY)
+    holds_in_steps(view, violation::READ_ONLY)
 }
 
 /// All updates in a sent message are on disk.
 /// See `docs/properties.md#nothing-is-sent-before-it-is-durable`.
 pub fn durable_before_sent(view: &View<'_>) -> bool {
-    kept(view, violation::DURABLE)
+    holds_in_steps(view, violation::DURABLE)
 }
 
 /// The journal reproduces the replica from an empty one.
 /// See `docs/properties.md#the-journal-reproduces-the-replica`.
-pub fn journal_accounts(view: &View<'_>) -> bool {
+pub fn journal_reproduces_replica(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, m)| m.disk == m.state.replica)
 }
 
 /// The replica replies to every update, and to every query whose dependencies it has applied, without
 /// contact to others.
 /// See `docs/properties.md#an-isolated-replica-still-serves-clients`.
-pub fn alone_it_serves(view: &View<'_>) -> bool {
-    kept(view, violation::AVAILABLE)
+pub fn isolated_replica_serves(view: &View<'_>) -> bool {
+    holds_in_steps(view, violation::AVAILABLE)
 }
 
 /// However often an update is requested of one replica, it makes one record of it.
@@ -181,19 +181,19 @@ pub fn one_record_each(view: &View<'_>) -> bool {
 /// The log is a set: nothing is written twice.
 /// See `docs/properties.md#a-record-is-journalled-once`.
 pub fn journalled_once(view: &View<'_>) -> bool {
-    kept(view, violation::TWICE)
+    holds_in_steps(view, violation::JOURNALLED_TWICE)
 }
 
 /// No record of a forgotten identifier comes in.
 /// See `docs/properties.md#a-late-duplicate-is-never-applied-again`.
-pub fn forgotten_stays_away(view: &View<'_>) -> bool {
-    kept(view, violation::FORGOTTEN)
+pub fn late_duplicate_is_not_applied(view: &View<'_>) -> bool {
+    holds_in_steps(view, violation::LATE_DUPLICATE)
 }
 
 /// When a replica forgets an identifier, it has received every record of that update.
 /// See `docs/properties.md#a-late-duplicate-is-never-recorded-again`.
-pub fn forgotten_everywhere(view: &View<'_>) -> bool {
-    view.manager_pairs().all(|((_, a), (_, b))| {
+pub fn late_duplicate_is_not_recorded(view: &View<'_>) -> bool {
+    view.replica_pairs().all(|((_, a), (_, b))| {
         let known = |r: &crate::view::Record| a.received.contains_key(&r.key());
         a.forgotten.is_empty()
             || b.records().all(|r| !a.forgotten.contains(&r.update.id) || known(r))

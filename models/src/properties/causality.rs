@@ -9,7 +9,7 @@ use chinwag::{ReplicaId, Timestamp};
 
 /// An executed record is covered, a covered record is executed, and nothing else is in the timestamp.
 /// See `docs/properties.md#the-value-contains-exactly-the-updates-that-its-timestamp-covers`.
-pub fn value_is_what_its_timestamp_covers(view: &View<'_>) -> bool {
+pub fn value_matches_timestamp(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, m)| {
         let replica = &m.state.replica;
         let ran = m.applied();
@@ -31,17 +31,17 @@ pub fn timestamps_are_closed(view: &View<'_>) -> bool {
     let is_causal = |r: &&Record| r.origin != ReplicaId::SEQUENCER;
     !view.constants.honest_clients
         || view
-            .manager_pairs()
+            .replica_pairs()
             .all(|((_, a), (_, b))| b.records().all(|r| closed(a.state.replica.value_ts(), r)))
             && view
-                .meetings()
+                .client_replica_pairs()
                 .all(|(c, _, m)| m.records().filter(is_causal).all(|r| closed(&c.state.ts, r)))
 }
 
 /// A replica applies an update after all updates in its dependencies.
 /// See `docs/properties.md#updates-are-applied-in-causal-order`.
 pub fn execution_respects_causality(view: &View<'_>) -> bool {
-    view.manager_pairs().all(|((_, a), (_, b))| {
+    view.replica_pairs().all(|((_, a), (_, b))| {
         let own: Vec<_> = a.records().collect();
         let further =
             b.records().filter(|r| a.received.get(&r.key()).is_none_or(|same| **same != **r));
@@ -58,15 +58,15 @@ pub fn execution_respects_causality(view: &View<'_>) -> bool {
     })
 }
 
-/// Causal order, judged by the actions of the clients and without timestamps.
+/// Causal order, checked by the actions of the clients and without timestamps.
 /// See `docs/properties.md#updates-are-applied-after-everything-their-clients-had-seen`.
-pub fn execution_respects_what_clients_saw(view: &View<'_>) -> bool {
-    ran_after(view, |cause| cause.own.union(cause.read).union(cause.told))
+pub fn execution_respects_client_dependencies(view: &View<'_>) -> bool {
+    applied_after(view, |cause| cause.own.union(cause.read).union(cause.told))
 }
 
 /// Returns whether every replica applied the updates of each client after the updates in `past`.
-pub(super) fn ran_after(view: &View<'_>, past: fn(&Dependencies) -> Tags) -> bool {
-    view.meetings().all(|(client, _, manager)| {
+pub(super) fn applied_after(view: &View<'_>, past: fn(&Dependencies) -> Tags) -> bool {
+    view.client_replica_pairs().all(|(client, _, manager)| {
         client.dependencies.iter().all(|cause| {
             let order = manager.order();
             let Some(at) = order.iter().position(|tag| *tag == cause.tag) else { return true };

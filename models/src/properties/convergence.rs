@@ -13,7 +13,7 @@ use chinwag::{
 
 /// After a step, no update or query with met dependencies is still blocked.
 /// See `docs/properties.md#nothing-stays-blocked-once-its-dependencies-are-met`.
-pub fn nothing_ready_waits(view: &View<'_>) -> bool {
+pub fn nothing_ready_is_blocked(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, m)| {
         let replica = &m.state.replica;
         let value_ts = m.state.replica.value_ts();
@@ -28,7 +28,7 @@ pub fn nothing_ready_waits(view: &View<'_>) -> bool {
 /// Two replicas with one value timestamp have executed the same updates, and have the same value.
 /// See `docs/properties.md#replicas-with-equal-timestamps-have-equal-values`.
 pub fn equal_timestamps_equal_values(view: &View<'_>) -> bool {
-    view.manager_pairs().all(|((_, a), (_, b))| {
+    view.replica_pairs().all(|((_, a), (_, b))| {
         let x = &a.state.replica;
         let y = &b.state.replica;
         let same = || x.value().value == y.value().value || !view.constants.commutative;
@@ -39,7 +39,7 @@ pub fn equal_timestamps_equal_values(view: &View<'_>) -> bool {
 /// Two replicas with the same updates give the same answers, independent of the order.
 /// See `docs/properties.md#replicas-with-equal-updates-give-equal-answers`.
 pub fn equal_updates_equal_answers(view: &View<'_>) -> bool {
-    view.manager_pairs().all(|((_, a), (_, b))| {
+    view.replica_pairs().all(|((_, a), (_, b))| {
         let show = |m: &ReplicaNodeState| m.state.replica.value().value.show();
         a.applied() != b.applied() || show(a) == show(b)
     })
@@ -47,7 +47,7 @@ pub fn equal_updates_equal_answers(view: &View<'_>) -> bool {
 
 /// The value of each replica has the properties that the service itself demands.
 /// See `docs/properties.md#values-have-the-properties-of-their-service`.
-pub fn services_own(view: &View<'_>) -> bool {
+pub fn service_invariants_hold(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, m)| m.state.replica.value().value.violated().is_none())
 }
 
@@ -55,7 +55,7 @@ pub fn services_own(view: &View<'_>) -> bool {
 /// the same updates.
 /// See `docs/properties.md#idle-replicas-are-equal`.
 pub fn idle_is_equal(view: &View<'_>) -> bool {
-    view.manager_pairs().all(|((_, a), (_, b))| {
+    view.replica_pairs().all(|((_, a), (_, b))| {
         let x = &a.state.replica;
         let y = &b.state.replica;
         x.replica_ts() == y.replica_ts()
@@ -66,7 +66,7 @@ pub fn idle_is_equal(view: &View<'_>) -> bool {
 
 /// Every replica has applied every update, except lost updates and those that depend on them.
 /// See `docs/properties.md#every-update-is-eventually-applied-everywhere`.
-pub fn all_executed_everywhere(view: &View<'_>) -> bool {
+pub fn all_applied_everywhere(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, m)| {
         let replica = &m.state.replica;
         let waiting: Tags = replica.pending().map(|r| r.update.op.tag).collect();
@@ -114,7 +114,7 @@ pub fn all_answered(view: &View<'_>) -> bool {
 
 /// All logs are empty, except for records that depend on a lost update.
 /// See `docs/properties.md#logs-are-eventually-empty`.
-pub fn logs_drain(view: &View<'_>) -> bool {
+pub fn logs_become_empty(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, m)| {
         let replica = &m.state.replica;
         let stuck = replica.pending().filter(|r| view.waits_for_lost(&r.update.prev));
@@ -125,11 +125,11 @@ pub fn logs_drain(view: &View<'_>) -> bool {
 /// The deduplication table contains only updates without a later acknowledgement, unless the acknowledging
 /// record cannot leave a log.
 /// See `docs/properties.md#the-deduplication-table-eventually-holds-only-unacknowledged-updates`.
-pub fn executed_table_drains(view: &View<'_>) -> bool {
+pub fn deduplication_table_empties(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, m)| {
         let replica = &m.state.replica;
         let is_stuck = |client| replica.waiting_of(client).next().is_some();
-        needless(replica).all(|id| is_stuck(id.front_end))
+        count_acknowledged(replica).all(|id| is_stuck(id.front_end))
     })
 }
 
@@ -138,10 +138,10 @@ pub fn executed_table_drains(view: &View<'_>) -> bool {
 /// A leader can complete an ordered update after its client has restarted and acknowledged it. Such an
 /// identifier stays until the next update of this client, and does not count.
 pub fn acknowledged_identifiers<S: Service>(replica: &Replica<S>) -> usize {
-    needless(replica).count()
+    count_acknowledged(replica).count()
 }
 
-fn needless<S: Service>(replica: &Replica<S>) -> impl Iterator<Item = &RequestId> {
+fn count_acknowledged<S: Service>(replica: &Replica<S>) -> impl Iterator<Item = &RequestId> {
     let is_needless = |id: &&RequestId| {
         let finished = replica.finished(id.front_end);
         let is_abandoned =

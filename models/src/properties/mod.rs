@@ -1,7 +1,7 @@
 //! The properties of the protocol, one line each: scope, name and predicate. `docs/properties.md` explains
 //! them.
 //!
-//! The checker, the simulator and the trace checker judge the same properties.
+//! The checker, the simulator and the trace checker check the same properties.
 
 mod bookkeeping;
 mod causality;
@@ -66,16 +66,16 @@ macro_rules! properties {
 /// All invariants and reachability checks.
 #[rustfmt::skip]
 pub const PROPERTIES: &[Property] = properties! {
-    Always Node "replica state is well-formed"                                                   => bookkeeping::is_in_good_shape;
-    Always Pair "timestamps refer only to existing updates"                                      => bookkeeping::nothing_from_the_future;
-    Always Node "an update's timestamp is its dependencies plus itself"                          => bookkeeping::stamps_are_the_past_plus_one;
-    Always Pair "timestamps are unique"                                                          => bookkeeping::stamps_are_unique;
+    Always Node "replica state is well-formed"                                                   => bookkeeping::is_well_formed;
+    Always Pair "timestamps refer only to existing updates"                                      => bookkeeping::timestamps_count_existing_updates;
+    Always Node "an update's timestamp is its dependencies plus itself"                          => bookkeeping::timestamp_is_dependencies_plus_itself;
+    Always Pair "timestamps are unique"                                                          => bookkeeping::timestamps_are_unique;
     Always Node "the value contains only received updates"                                       => bookkeeping::value_within_log;
-    Always Node "the log has no gaps"                                                            => bookkeeping::log_has_no_holes;
-    Always Node "the value contains exactly the updates that its timestamp covers"               => causality::value_is_what_its_timestamp_covers;
+    Always Node "the log has no gaps"                                                            => bookkeeping::log_has_no_gaps;
+    Always Node "the value contains exactly the updates that its timestamp covers"               => causality::value_matches_timestamp;
     Always Pair "timestamps are causally closed"                                                 => causality::timestamps_are_closed;
     Always Pair "updates are applied in causal order"                                            => causality::execution_respects_causality;
-    Always Pair "updates are applied after everything their clients had seen"                    => causality::execution_respects_what_clients_saw;
+    Always Pair "updates are applied after everything their clients had seen"                    => causality::execution_respects_client_dependencies;
     Always Pair "ordered updates run in the same order everywhere"                               => ordered::same_order;
     Always Pair "an ordered update has one outcome"                                              => ordered::one_outcome;
     Always Node "an ordered update survives the loss of a replica"                               => ordered::survive_a_loss;
@@ -86,30 +86,30 @@ pub const PROPERTIES: &[Property] = properties! {
     Always Node "a replica records an update once"                                               => bookkeeping::one_record_each;
     Always Node "read your writes"                                                               => sessions::reads_own_writes;
     Always Node "monotonic reads"                                                                => sessions::reads_are_monotonic;
-    Always Node "a client sees updates that other clients told it about"                         => sessions::sees_what_it_was_told;
+    Always Node "a client sees updates that other clients told it about"                         => sessions::sees_updates_from_client_messages;
     Always Pair "monotonic writes"                                                               => sessions::writes_are_monotonic;
     Always Pair "writes follow reads"                                                            => sessions::writes_follow_reads;
     Always Node "a read reflects everything its session has seen"                                => sessions::answers_are_fresh;
     Always Pair "an answer contains the updates that its timestamp covers"                       => sessions::answers_reflect_their_timestamp;
-    Always Node "timestamps never decrease"                                                      => bookkeeping::timestamps_grow;
-    Always Pair "a replica never overestimates the data of a peer"                               => bookkeeping::knowledge_is_true;
+    Always Node "timestamps never decrease"                                                      => bookkeeping::timestamps_are_monotonic;
+    Always Pair "a replica never overestimates the data of a peer"                               => bookkeeping::timestamp_table_is_sound;
     Always Pair "a log record is discarded only after every replica has it"                      => bookkeeping::discarded_is_everywhere;
-    Always Node "a log record is discarded only after it is applied"                             => bookkeeping::discarded_has_run;
-    Always Node "nothing stays blocked once its dependencies are met"                            => convergence::nothing_ready_waits;
+    Always Node "a log record is discarded only after it is applied"                             => bookkeeping::discarded_is_applied;
+    Always Node "nothing stays blocked once its dependencies are met"                            => convergence::nothing_ready_is_blocked;
     Always Pair "replicas with equal timestamps have equal values"                               => convergence::equal_timestamps_equal_values;
     Always Pair "replicas with equal updates give equal answers"                                 => convergence::equal_updates_equal_answers;
-    Always Node "values have the properties of their service"                                    => convergence::services_own;
+    Always Node "values have the properties of their service"                                    => convergence::service_invariants_hold;
     Always Node "a reply covers every record of its update"                                      => bookkeeping::replies_cover;
     Always Node "a read-only replica records no updates"                                         => bookkeeping::read_only_makes_no_record;
     Always Node "nothing is sent before it is durable"                                           => bookkeeping::durable_before_sent;
-    Always Node "the journal reproduces the replica"                                             => bookkeeping::journal_accounts;
-    Always Node "an isolated replica still serves clients"                                       => bookkeeping::alone_it_serves;
+    Always Node "the journal reproduces the replica"                                             => bookkeeping::journal_reproduces_replica;
+    Always Node "an isolated replica still serves clients"                                       => bookkeeping::isolated_replica_serves;
     Always Node "a record is journalled once"                                                    => bookkeeping::journalled_once;
-    Always Node "a late duplicate is never applied again"                                        => bookkeeping::forgotten_stays_away;
-    Always Pair "a late duplicate is never recorded again"                                       => bookkeeping::forgotten_everywhere;
+    Always Node "a late duplicate is never applied again"                                        => bookkeeping::late_duplicate_is_not_applied;
+    Always Pair "a late duplicate is never recorded again"                                       => bookkeeping::late_duplicate_is_not_recorded;
     Always Node "an update acknowledges exactly the finished requests"                           => step_properties::acknowledges_exactly;
     Always Node "a request stays the same until it is answered"                                  => step_properties::requests_stay_the_same;
-    Always Node "an open request goes to the next replica"                                       => step_properties::requests_go_where_they_should;
+    Always Node "an open request goes to the next replica"                                       => step_properties::requests_reach_the_right_replicas;
     Always Node "a client gets each reply once"                                                  => step_properties::replies_are_reported_once;
     Always Node "a request waits only for the replies that it depends on"                        => step_properties::requests_wait_for_replies_only;
     Always Node "a session's timestamp covers exactly its replies"                               => step_properties::sessions_cover_their_replies;
@@ -117,49 +117,49 @@ pub const PROPERTIES: &[Property] = properties! {
     Always Node "a timer runs for each peer and each open request"                               => step_properties::timers_run;
     Always Node "a timer runs while a replica waits for the vote"                                => step_properties::vote_timer_runs;
     Always Node "gossip carries exactly the records that a peer may lack"                        => step_properties::gossip_is_exact;
-    Always Node "fragments have the same content as their message"                               => step_properties::fragments_are_faithful;
-    Always Node "a replica accepts gossip up to the first gap"                                   => step_properties::gossip_is_heard;
+    Always Node "fragments have the same content as their message"                               => step_properties::fragments_match_their_message;
+    Always Node "a replica accepts gossip up to the first gap"                                   => step_properties::gossip_is_accepted;
     Always Node "a replica that lost updates reports it"                                         => step_properties::loss_is_reported;
     Always Node "a replica requests missing updates at once"                                     => step_properties::missing_updates_are_fetched;
     Always Node "a full batch goes to every partner at once"                                     => step_properties::batches_are_sent;
     Always Node "a log record is discarded once every replica is known to have it"               => step_properties::logs_are_collected;
-    Always Node "discarding a record removes the identifiers that it acknowledges"               => step_properties::acknowledged_ids_are_forgotten;
-    Always Node "each request gets the correct reply"                                            => step_properties::replies_are_due;
+    Always Node "discarding a record removes the identifiers that it acknowledges"               => step_properties::acknowledged_identifiers_are_dropped;
+    Always Node "each request gets the correct reply"                                            => step_properties::replies_are_correct;
     Always Idle "idle replicas are equal"                                                        => convergence::idle_is_equal;
-    Always End  "every update is eventually applied everywhere"                                  => convergence::all_executed_everywhere;
+    Always End  "every update is eventually applied everywhere"                                  => convergence::all_applied_everywhere;
     Always End  "client histories are causally consistent"                                       => crate::histories::histories_are_causal;
     Always End  "every query is eventually answered"                                             => convergence::all_answered;
-    Always End  "logs are eventually empty"                                                      => convergence::logs_drain;
-    Always End  "the deduplication table eventually holds only unacknowledged updates"           => convergence::executed_table_drains;
+    Always End  "logs are eventually empty"                                                      => convergence::logs_become_empty;
+    Always End  "the deduplication table eventually holds only unacknowledged updates"           => convergence::deduplication_table_empties;
 
-    Sometimes Node "an update is applied"                                                           => witnesses::an_update_ran;
-    Sometimes Pair "an update is applied at two replicas"                                           => witnesses::an_update_ran_at_two;
-    Sometimes Pair "an ordered update is applied at two replicas"                                   => witnesses::an_ordered_update_ran_at_two;
-    Sometimes Pair "an immediate update is applied at two replicas"                                 => witnesses::an_immediate_update_ran_at_two;
+    Sometimes Node "an update is applied"                                                           => witnesses::an_update_is_applied;
+    Sometimes Pair "an update is applied at two replicas"                                           => witnesses::an_update_is_applied_at_two;
+    Sometimes Pair "an ordered update is applied at two replicas"                                   => witnesses::an_ordered_update_is_applied_at_two;
+    Sometimes Pair "an immediate update is applied at two replicas"                                 => witnesses::an_immediate_update_is_applied_at_two;
     Sometimes Pair "a replica knows that a peer has an update"                                      => witnesses::a_peer_is_known_to_hold;
-    Sometimes Node "a client reads its own write"                                                   => witnesses::reads_what_it_wrote;
+    Sometimes Node "a client reads its own write"                                                   => witnesses::reads_own_write;
     Sometimes Node "a client reads twice"                                                           => witnesses::reads_again;
-    Sometimes Node "a client reads after it was told about an update"                               => witnesses::asks_after_hearsay;
+    Sometimes Node "a client reads after it was told about an update"                               => witnesses::reads_after_a_client_message;
     Sometimes Node "a client writes twice"                                                          => witnesses::writes_twice;
-    Sometimes Node "a client writes after a read"                                                   => witnesses::writes_after_it_read;
+    Sometimes Node "a client writes after a read"                                                   => witnesses::writes_after_a_read;
     Sometimes Node "an answer contains an update"                                                   => witnesses::an_answer_shows_an_update;
     Sometimes Node "an update waits for its dependencies"                                           => witnesses::an_update_waits;
     Sometimes Node "a query waits"                                                                  => witnesses::a_query_waits;
     Sometimes Pair "replicas apply concurrent updates in different orders"                          => witnesses::orders_differ;
     Sometimes Pair "one update is recorded twice"                                                   => witnesses::recorded_twice;
     Sometimes Node "a log record is discarded"                                                      => witnesses::a_record_is_discarded;
-    Sometimes Node "an identifier leaves the deduplication table"                                   => witnesses::an_identifier_is_forgotten;
+    Sometimes Node "an identifier leaves the deduplication table"                                   => witnesses::an_identifier_is_dropped;
     Sometimes Node "a late duplicate arrives"                                                       => witnesses::a_late_duplicate;
-    Sometimes Node "a client is told about an update before it has read it"                         => witnesses::told_before_read;
+    Sometimes Node "a client is told about an update before it has read it"                         => witnesses::client_message_before_read;
     Sometimes Pair "a value timestamp covers an update that is not applied yet"                     => witnesses::covered_out_of_order;
     Sometimes Idle "two updates are applied everywhere"                                             => witnesses::two_updates_are_everywhere;
 };
 
-/// The property that the engine judges itself, because a run that violates it has no final state.
-pub const SILENCE: Invariant = Invariant { name: "gossip terminates" };
+/// The property that the engine checks itself, because a run that violates it has no final state.
+pub const TERMINATION: Invariant = Invariant { name: "gossip terminates" };
 
-/// The property that judges the `always(..)` of users' models.
-pub const OF_THE_SERVICE: &str = "values have the properties of their service";
+/// The property that checks the `always(..)` of users' models.
+pub const SERVICE_INVARIANTS: &str = "values have the properties of their service";
 
 /// A property and its explanation.
 #[derive(Clone, Copy, Debug)]
@@ -168,21 +168,21 @@ pub struct Invariant {
     pub name: &'static str,
 }
 
-/// Everything that is promised, [`SILENCE`] last.
-pub fn promises() -> impl Iterator<Item = Invariant> {
+/// Everything that is promised, [`TERMINATION`] last.
+pub fn invariants() -> impl Iterator<Item = Invariant> {
     let table = PROPERTIES.iter().filter(|property| property.kind == Kind::Always);
     let table = table.map(|p| Invariant { name: p.name });
-    table.chain([SILENCE])
+    table.chain([TERMINATION])
 }
 
-/// Is the property judged for each step by itself, by the handler's input and effects?
-pub fn is_step_property(sentence: &str) -> bool {
+/// Is the property checked for each step by itself, by the handler's input and effects?
+pub fn is_step_property(property_name: &str) -> bool {
     let first = index_of("an update acknowledges exactly the finished requests");
     let last = index_of("each request gets the correct reply");
-    index_of(sentence).is_some_and(|at| first <= Some(at) && Some(at) <= last)
+    index_of(property_name).is_some_and(|at| first <= Some(at) && Some(at) <= last)
 }
 
 /// The place of a property in the table.
-pub fn index_of(sentence: &str) -> Option<usize> {
-    PROPERTIES.iter().position(|p| p.name == sentence)
+pub fn index_of(property_name: &str) -> Option<usize> {
+    PROPERTIES.iter().position(|p| p.name == property_name)
 }

@@ -1,6 +1,6 @@
 //! Properties of forced and immediate updates.
 
-use super::step_properties::kept;
+use super::step_properties::holds_in_steps;
 use crate::{
     application::{Application, Tag, Tags, Value},
     node::{ReplicaNodeState, violation},
@@ -12,7 +12,7 @@ use chinwag::{Order, ReplicaId, Service};
 /// See `docs/properties.md#an-ordered-update-has-one-outcome`.
 pub fn one_outcome(view: &View<'_>) -> bool {
     let agree = |a, b| ordered(a).all(|r| ordered(b).all(|s| r.update.id != s.update.id || r == s));
-    kept(view, violation::OUTCOME) && view.all_pairs().all(|(a, b)| agree(a, a) && agree(a, b))
+    holds_in_steps(view, violation::OUTCOME) && view.all_pairs().all(|(a, b)| agree(a, a) && agree(a, b))
 }
 
 /// A client hears only of chosen updates, and each voter holds the dependencies of its vote.
@@ -21,11 +21,11 @@ pub fn survive_a_loss(view: &View<'_>) -> bool {
     // A replacement replica takes over the votes of others, and gets their dependencies by gossip.
     let mut voters =
         view.replicas.iter().filter(|(id, _)| !view.constants.membership.is_newcomer(*id));
-    kept(view, violation::UNCHOSEN) && voters.all(|(_, m)| unfounded_vote(m).is_none())
+    holds_in_steps(view, violation::UNCHOSEN) && voters.all(|(_, m)| vote_without_dependencies(m).is_none())
 }
 
 /// Returns the update that a replica has accepted without holding its dependencies.
-pub fn unfounded_vote(manager: &ReplicaNodeState) -> Option<&Record> {
+pub fn vote_without_dependencies(manager: &ReplicaNodeState) -> Option<&Record> {
     let replica = &manager.state.replica;
     let first = replica.votes().accepted.as_ref()?.records.first()?;
     (!replica.replica_ts().covers(&first.update.prev)).then_some(first)
@@ -51,7 +51,7 @@ pub fn same_order(view: &View<'_>) -> bool {
         let places: Vec<_> = positions.flatten().collect();
         places.is_sorted()
     };
-    view.manager_pairs().all(|((_, a), (_, b))| alike(a, b) && in_order(a) && in_order(b))
+    view.replica_pairs().all(|((_, a), (_, b))| alike(a, b) && in_order(a) && in_order(b))
 }
 
 /// The same updates run before an immediate one on every replica.
@@ -61,7 +61,7 @@ pub fn immediate_updates_have_one_place(view: &View<'_>) -> bool {
         let place = m.order().iter().position(|other| *other == tag)?;
         Some(Tags::from_iter(m.order()[..place].iter().copied()))
     };
-    view.manager_pairs().all(|((_, a), (_, b))| {
+    view.replica_pairs().all(|((_, a), (_, b))| {
         immediate(a).all(|tag| {
             let places = before(a, tag).zip(before(b, tag));
             places.is_none_or(|(in_a, in_b)| in_a == in_b)

@@ -4,19 +4,19 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Premise {
     /// This witness occurs.
-    Seen(&'static str),
+    Witness(&'static str),
     /// An action of this kind.
-    Happens(&'static str),
+    Action(&'static str),
 }
 
 /// Returns the premise of a property. Witnesses have none.
-pub fn premise_of(promise: &str) -> Option<Premise> {
-    PREMISES.iter().find(|(_, promises)| promises.contains(&promise)).map(|(premise, _)| *premise)
+pub fn premise_of(invariant: &str) -> Option<Premise> {
+    PREMISES.iter().find(|(_, invariants)| invariants.contains(&invariant)).map(|(premise, _)| *premise)
 }
 
 const PREMISES: &[(Premise, &[&str])] = &[
     (
-        Premise::Seen("an update is applied"),
+        Premise::Witness("an update is applied"),
         &[
             "replica state is well-formed",
             "an update's timestamp is its dependencies plus itself",
@@ -26,7 +26,7 @@ const PREMISES: &[(Premise, &[&str])] = &[
         ],
     ),
     (
-        Premise::Seen("an update is applied at two replicas"),
+        Premise::Witness("an update is applied at two replicas"),
         &[
             "timestamps refer only to existing updates",
             "timestamps are unique",
@@ -36,7 +36,7 @@ const PREMISES: &[(Premise, &[&str])] = &[
         ],
     ),
     (
-        Premise::Seen("an ordered update is applied at two replicas"),
+        Premise::Witness("an ordered update is applied at two replicas"),
         &[
             "ordered updates run in the same order everywhere",
             "an ordered update has one outcome",
@@ -45,18 +45,18 @@ const PREMISES: &[(Premise, &[&str])] = &[
         ],
     ),
     (
-        Premise::Seen("an immediate update is applied at two replicas"),
+        Premise::Witness("an immediate update is applied at two replicas"),
         &["an immediate update has one place among all updates"],
     ),
     (
-        Premise::Seen("an update waits for its dependencies"),
+        Premise::Witness("an update waits for its dependencies"),
         &[
             "updates are applied in causal order",
             "nothing stays blocked once its dependencies are met",
         ],
     ),
     (
-        Premise::Seen("one update is recorded twice"),
+        Premise::Witness("one update is recorded twice"),
         &[
             "an update is applied at most once",
             "no update is mistaken for another",
@@ -64,7 +64,7 @@ const PREMISES: &[(Premise, &[&str])] = &[
         ],
     ),
     (
-        Premise::Happens("retry"),
+        Premise::Action("retry"),
         &[
             "a replica records an update once",
             "a request stays the same until it is answered",
@@ -73,7 +73,7 @@ const PREMISES: &[(Premise, &[&str])] = &[
         ],
     ),
     (
-        Premise::Happens("update reply"),
+        Premise::Action("update reply"),
         &[
             "a client gets each reply once",
             "a session's timestamp covers exactly its replies",
@@ -81,16 +81,16 @@ const PREMISES: &[(Premise, &[&str])] = &[
         ],
     ),
     (
-        Premise::Seen("a client reads its own write"),
+        Premise::Witness("a client reads its own write"),
         &["read your writes", "client histories are causally consistent"],
     ),
-    (Premise::Seen("a client reads twice"), &["monotonic reads"]),
+    (Premise::Witness("a client reads twice"), &["monotonic reads"]),
     (
-        Premise::Seen("a client reads after it was told about an update"),
+        Premise::Witness("a client reads after it was told about an update"),
         &["a client sees updates that other clients told it about"],
     ),
     (
-        Premise::Seen("a client writes twice"),
+        Premise::Witness("a client writes twice"),
         &[
             "monotonic writes",
             "an update acknowledges exactly the finished requests",
@@ -98,23 +98,23 @@ const PREMISES: &[(Premise, &[&str])] = &[
         ],
     ),
     (
-        Premise::Seen("a client writes after a read"),
+        Premise::Witness("a client writes after a read"),
         &["updates are applied after everything their clients had seen", "writes follow reads"],
     ),
     (
-        Premise::Seen("a query waits"),
+        Premise::Witness("a query waits"),
         &["a read reflects everything its session has seen", "every query is eventually answered"],
     ),
     (
-        Premise::Seen("an answer contains an update"),
+        Premise::Witness("an answer contains an update"),
         &["an answer contains the updates that its timestamp covers"],
     ),
     (
-        Premise::Seen("a replica knows that a peer has an update"),
+        Premise::Witness("a replica knows that a peer has an update"),
         &["a replica never overestimates the data of a peer"],
     ),
     (
-        Premise::Seen("a log record is discarded"),
+        Premise::Witness("a log record is discarded"),
         &[
             "a log record is discarded only after every replica has it",
             "a log record is discarded only after it is applied",
@@ -123,40 +123,40 @@ const PREMISES: &[(Premise, &[&str])] = &[
         ],
     ),
     (
-        Premise::Seen("an identifier leaves the deduplication table"),
+        Premise::Witness("an identifier leaves the deduplication table"),
         &[
             "a late duplicate is never recorded again",
             "discarding a record removes the identifiers that it acknowledges",
             "the deduplication table eventually holds only unacknowledged updates",
         ],
     ),
-    (Premise::Seen("a late duplicate arrives"), &["a late duplicate is never applied again"]),
+    (Premise::Witness("a late duplicate arrives"), &["a late duplicate is never applied again"]),
     (
-        Premise::Seen("replicas apply concurrent updates in different orders"),
+        Premise::Witness("replicas apply concurrent updates in different orders"),
         &["replicas with equal updates give equal answers"],
     ),
     (
-        Premise::Seen("two updates are applied everywhere"),
+        Premise::Witness("two updates are applied everywhere"),
         &["idle replicas are equal", "every update is eventually applied everywhere"],
     ),
     (
-        Premise::Happens("refused"),
+        Premise::Action("refused"),
         &["a read-only replica records no updates", "client requests never exceed a limit"],
     ),
-    (Premise::Happens("vote timer"), &["a timer runs while a replica waits for the vote"]),
-    (Premise::Happens("restored"), &["a replica that lost updates reports it"]),
-    (Premise::Happens("pull"), &["a replica requests missing updates at once"]),
+    (Premise::Action("vote timer"), &["a timer runs while a replica waits for the vote"]),
+    (Premise::Action("restored"), &["a replica that lost updates reports it"]),
+    (Premise::Action("pull"), &["a replica requests missing updates at once"]),
     (
-        Premise::Happens("crash"),
+        Premise::Action("crash"),
         &[
             "timestamps never decrease",
             "nothing is sent before it is durable",
             "the journal reproduces the replica",
         ],
     ),
-    (Premise::Happens("query reply"), &["an isolated replica still serves clients"]),
+    (Premise::Action("query reply"), &["an isolated replica still serves clients"]),
     (
-        Premise::Happens("gossip"),
+        Premise::Action("gossip"),
         &[
             "a record is journalled once",
             "gossip carries exactly the records that a peer may lack",
@@ -174,13 +174,13 @@ mod tests {
 
     /// Every property that is not in the table, or more than once, and every premise that is no witness.
     fn misplaced() -> Vec<&'static str> {
-        let times = |promise: &str| {
-            PREMISES.iter().flat_map(|(_, promises)| *promises).filter(|p| **p == promise).count()
+        let times = |invariant: &str| {
+            PREMISES.iter().flat_map(|(_, invariants)| *invariants).filter(|p| **p == invariant).count()
         };
         let of = |kind| PROPERTIES.iter().filter(move |p| p.kind == kind).map(|p| p.name);
-        let unplaced = of(Kind::Always).filter(|promise| times(promise) != 1);
+        let unplaced = of(Kind::Always).filter(|invariant| times(invariant) != 1);
         let unknown = PREMISES.iter().filter_map(|(premise, _)| match premise {
-            Premise::Seen(witness) if of(Kind::Sometimes).all(|known| known != *witness) => {
+            Premise::Witness(witness) if of(Kind::Sometimes).all(|known| known != *witness) => {
                 Some(*witness)
             }
             _ => None,

@@ -1,49 +1,49 @@
-//! The session guarantees. Most are judged when an answer arrives, by the actions of the client and without
+//! The session guarantees. Most are checked when an answer arrives, by the actions of the client and without
 //! timestamps.
 
-use super::{causality::ran_after, step_properties::kept};
+use super::{causality::applied_after, step_properties::holds_in_steps};
 use crate::{application::Tags, node::violation, view::View};
 
 /// Every answer contains the client's earlier updates.
 /// See `docs/properties.md#read-your-writes`.
 pub fn reads_own_writes(view: &View<'_>) -> bool {
-    kept(view, violation::OWN_WRITES)
+    holds_in_steps(view, violation::OWN_WRITES)
 }
 
 /// Every answer contains all updates of earlier answers.
 /// See `docs/properties.md#monotonic-reads`.
 pub fn reads_are_monotonic(view: &View<'_>) -> bool {
-    kept(view, violation::READS)
+    holds_in_steps(view, violation::MONOTONIC_READS)
 }
 
 /// Every answer contains the updates that other clients had mentioned.
 /// See `docs/properties.md#a-client-sees-updates-that-other-clients-told-it-about`.
-pub fn sees_what_it_was_told(view: &View<'_>) -> bool {
-    kept(view, violation::HEARSAY)
+pub fn sees_updates_from_client_messages(view: &View<'_>) -> bool {
+    holds_in_steps(view, violation::CLIENT_MESSAGE)
 }
 
 /// A client's updates run in its order, everywhere.
 /// See `docs/properties.md#monotonic-writes`.
 pub fn writes_are_monotonic(view: &View<'_>) -> bool {
-    ran_after(view, |cause| cause.own)
+    applied_after(view, |cause| cause.own)
 }
 
 /// Every replica applies the updates that a client had read before the client's next update.
 /// See `docs/properties.md#writes-follow-reads`.
 pub fn writes_follow_reads(view: &View<'_>) -> bool {
-    ran_after(view, |cause| cause.read)
+    applied_after(view, |cause| cause.read)
 }
 
 /// The timestamp of an answer covers the dependencies of the query.
 /// See `docs/properties.md#a-read-reflects-everything-its-session-has-seen`.
 pub fn answers_are_fresh(view: &View<'_>) -> bool {
-    kept(view, violation::FRESH)
+    holds_in_steps(view, violation::FRESH)
 }
 
 /// An answer contains all updates in its timestamp.
 /// See `docs/properties.md#an-answer-contains-the-updates-that-its-timestamp-covers`.
 pub fn answers_reflect_their_timestamp(view: &View<'_>) -> bool {
-    view.meetings().all(|(client, _, manager)| {
+    view.client_replica_pairs().all(|(client, _, manager)| {
         client.last_answer.as_ref().is_none_or(|seen| {
             let shown: Tags = seen.answer.order.iter().copied().collect();
             let covered = manager.records().filter(|r| seen.ts.covers(&r.ts));

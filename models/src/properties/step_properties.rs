@@ -1,15 +1,15 @@
-//! Properties of a single step: each is judged where the step is taken (`node/client_step.rs`,
+//! Properties of a single step: each is checked where the step is taken (`node/client_step.rs`,
 //! `node/replica_step.rs`), and a node remembers that it broke one.
 
 use crate::{node::violation, view::View};
 
-macro_rules! kept {
+macro_rules! holds_in_steps {
     ($($(#[$doc:meta])* $name:ident => $promise:ident;)*) => {
-        $($(#[$doc])* pub fn $name(view: &View<'_>) -> bool { kept_by_all(view, violation::$promise) })*
+        $($(#[$doc])* pub fn $name(view: &View<'_>) -> bool { holds_for_all(view, violation::$promise) })*
     };
 }
 
-kept! {
+holds_in_steps! {
     /// A client acknowledges all requests before its oldest open one, and no others.
     /// See `docs/properties.md#an-update-acknowledges-exactly-the-finished-requests`.
     acknowledges_exactly => ACKNOWLEDGED;
@@ -18,7 +18,7 @@ kept! {
     requests_stay_the_same => SAME_REQUEST;
     /// A request goes to as many replicas as it should, and to the next ones if no reply comes.
     /// See `docs/properties.md#an-open-request-goes-to-the-next-replica`.
-    requests_go_where_they_should => RETRIED;
+    requests_reach_the_right_replicas => RETRIED;
     /// Each reply reaches the client once.
     /// See `docs/properties.md#a-client-gets-each-reply-once`.
     replies_are_reported_once => REPORTED;
@@ -27,14 +27,14 @@ kept! {
     requests_wait_for_replies_only => NEEDLESS_WAIT;
     /// The timestamp of a session contains exactly the timestamps of its replies.
     /// See `docs/properties.md#a-sessions-timestamp-covers-exactly-its-replies`.
-    sessions_cover_their_replies => SEEN;
+    sessions_cover_their_replies => SESSION_TS;
     /// A request is answered at once, waits, or is refused for the reason that is true.
     /// See `docs/properties.md#each-request-gets-the-correct-reply`.
-    replies_are_due => REPLIED;
+    replies_are_correct => REPLIED;
     /// An identifier leaves the deduplication table when a record that acknowledges it is discarded, and only
     /// then.
     /// See `docs/properties.md#discarding-a-record-removes-the-identifiers-that-it-acknowledges`.
-    acknowledged_ids_are_forgotten => FORGOT;
+    acknowledged_identifiers_are_dropped => DEDUPLICATION;
     /// Client requests never exceed a limit.
     /// See `docs/properties.md#client-requests-never-exceed-a-limit`.
     limits_are_kept => LIMIT;
@@ -49,10 +49,10 @@ kept! {
     gossip_is_exact => GOSSIP;
     /// A message that is too long for a datagram loses nothing when it is cut.
     /// See `docs/properties.md#fragments-have-the-same-content-as-their-message`.
-    fragments_are_faithful => FRAGMENTS;
+    fragments_match_their_message => FRAGMENTS;
     /// A replica accepts gossip up to the first gap.
     /// See `docs/properties.md#a-replica-accepts-gossip-up-to-the-first-gap`.
-    gossip_is_heard => HEARD;
+    gossip_is_accepted => GOSSIP_ACCEPTED;
     /// A replica whose peers or clients know more of its updates than it does says so.
     /// See `docs/properties.md#a-replica-that-lost-updates-reports-it`.
     loss_is_reported => LOSS;
@@ -67,13 +67,13 @@ kept! {
     logs_are_collected => COLLECTED;
 }
 
-/// Returns whether no node has violated this duty, including replicas that have lost their state since.
-fn kept_by_all(view: &View<'_>, promise: u32) -> bool {
-    kept(view, promise) && view.lost.iter().all(|(_, m)| m.violations & promise == 0)
+/// Returns whether no node has violated this step property, including replicas that have lost their state since.
+fn holds_for_all(view: &View<'_>, invariant: u32) -> bool {
+    holds_in_steps(view, invariant) && view.lost.iter().all(|(_, m)| m.violations & invariant == 0)
 }
 
-/// Returns whether no client or serving replica has violated this duty.
-pub(super) fn kept(view: &View<'_>, promise: u32) -> bool {
+/// Returns whether no client or serving replica has violated this step property.
+pub(super) fn holds_in_steps(view: &View<'_>, invariant: u32) -> bool {
     let replicas = view.replicas.iter().map(|(_, m)| m.violations);
-    replicas.chain(view.clients.iter().map(|c| c.violations)).all(|broken| broken & promise == 0)
+    replicas.chain(view.clients.iter().map(|c| c.violations)).all(|broken| broken & invariant == 0)
 }

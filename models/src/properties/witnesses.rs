@@ -9,24 +9,24 @@ use crate::{
 use chinwag::protocol::RecordKey;
 
 /// A replica has applied an update.
-pub fn an_update_ran(view: &View<'_>) -> bool {
+pub fn an_update_is_applied(view: &View<'_>) -> bool {
     view.replicas.iter().any(|(_, m)| !m.order().is_empty())
 }
 
 /// Two replicas have executed one update.
-pub fn an_update_ran_at_two(view: &View<'_>) -> bool {
+pub fn an_update_is_applied_at_two(view: &View<'_>) -> bool {
     let both = |a: Tags, b: Tags| a.0 & b.0 != 0;
-    view.manager_pairs().any(|((_, a), (_, b))| both(a.applied(), b.applied()))
+    view.replica_pairs().any(|((_, a), (_, b))| both(a.applied(), b.applied()))
 }
 
 /// A timestamp table is not empty.
 pub fn a_peer_is_known_to_hold(view: &View<'_>) -> bool {
     let zero = view.constants.membership.zero();
-    view.manager_pairs().any(|((_, a), (j, _))| a.state.known_by_peer[j.index()] != zero)
+    view.replica_pairs().any(|((_, a), (j, _))| a.state.known_by_peer[j.index()] != zero)
 }
 
 /// An answer showed a client its own update.
-pub fn reads_what_it_wrote(view: &View<'_>) -> bool {
+pub fn reads_own_write(view: &View<'_>) -> bool {
     view.clients.iter().any(|c| c.own.0 & c.read.0 != 0)
 }
 
@@ -37,7 +37,7 @@ pub fn reads_again(view: &View<'_>) -> bool {
 }
 
 /// A client waits for an answer that must contain an update which another client mentioned.
-pub fn asks_after_hearsay(view: &View<'_>) -> bool {
+pub fn reads_after_a_client_message(view: &View<'_>) -> bool {
     let told = |cause: &Dependencies| cause.told != Tags::default();
     view.clients.iter().any(|c| c.required.as_ref().is_some_and(told))
 }
@@ -48,7 +48,7 @@ pub fn writes_twice(view: &View<'_>) -> bool {
 }
 
 /// A client asked for an update after it had read another.
-pub fn writes_after_it_read(view: &View<'_>) -> bool {
+pub fn writes_after_a_read(view: &View<'_>) -> bool {
     view.clients.iter().any(|c| c.dependencies.iter().any(|cause| cause.read != Tags::default()))
 }
 
@@ -71,28 +71,28 @@ pub fn a_query_waits(view: &View<'_>) -> bool {
 
 /// Two replicas reflect the same updates and ran them in different orders.
 pub fn orders_differ(view: &View<'_>) -> bool {
-    view.manager_pairs()
+    view.replica_pairs()
         .any(|((_, a), (_, b))| a.applied() == b.applied() && a.order() != b.order())
 }
 
 /// Two replicas have applied the update at one position of the total order.
-pub fn an_ordered_update_ran_at_two(view: &View<'_>) -> bool {
-    view.manager_pairs().any(|((_, a), (_, b))| {
+pub fn an_ordered_update_is_applied_at_two(view: &View<'_>) -> bool {
+    view.replica_pairs().any(|((_, a), (_, b))| {
         let has_run = |m: &ReplicaNodeState, r: &Record| m.applied().contains(r.update.op.tag);
         ordered(a).any(|r| has_run(a, r) && has_run(b, r))
     })
 }
 
 /// Two replicas have applied an immediate update.
-pub fn an_immediate_update_ran_at_two(view: &View<'_>) -> bool {
-    view.manager_pairs().any(|((_, a), (_, b))| {
+pub fn an_immediate_update_is_applied_at_two(view: &View<'_>) -> bool {
+    view.replica_pairs().any(|((_, a), (_, b))| {
         immediate(a).any(|tag| a.applied().contains(tag) && b.applied().contains(tag))
     })
 }
 
 /// Two replicas have each made a record of one update.
 pub fn recorded_twice(view: &View<'_>) -> bool {
-    view.manager_pairs().any(|((_, a), (_, b))| {
+    view.replica_pairs().any(|((_, a), (_, b))| {
         let twin = |r: &crate::view::Record| {
             b.records().any(|s| s.update.id == r.update.id && s.key() != r.key())
         };
@@ -108,7 +108,7 @@ pub fn a_record_is_discarded(view: &View<'_>) -> bool {
 }
 
 /// An identifier has left a deduplication table.
-pub fn an_identifier_is_forgotten(view: &View<'_>) -> bool {
+pub fn an_identifier_is_dropped(view: &View<'_>) -> bool {
     view.replicas.iter().any(|(_, m)| !m.forgotten.is_empty())
 }
 
@@ -118,13 +118,13 @@ pub fn a_late_duplicate(view: &View<'_>) -> bool {
 }
 
 /// A client was told about an update that it has not read.
-pub fn told_before_read(view: &View<'_>) -> bool {
+pub fn client_message_before_read(view: &View<'_>) -> bool {
     view.clients.iter().any(|c| !c.told.is_subset(c.read.union(c.own)))
 }
 
 /// A value timestamp counts n updates of a replica, and one of the first n has not run.
 pub fn covered_out_of_order(view: &View<'_>) -> bool {
-    view.manager_pairs().any(|((_, a), (_, b))| {
+    view.replica_pairs().any(|((_, a), (_, b))| {
         let value_ts = a.state.replica.value_ts();
         let ran = a.applied();
         value_ts.entries().any(|(origin, count)| {

@@ -51,7 +51,7 @@ pub enum Command {
         /// The client.
         client: String,
         /// The request.
-        asked: Asked,
+        asked: ClientRequest,
         /// The replica that the client uses from now on.
         via: Option<u16>,
         /// Is the exchange over before the next command? Otherwise the request stays in flight.
@@ -80,9 +80,9 @@ pub enum Command {
     /// The timer of the vote on ordered updates fires at this replica.
     Vote(u16),
     /// Messages in flight arrive.
-    Deliver(Pick),
+    Deliver(MessageSelector),
     /// Messages in flight are lost.
-    Drop(Pick),
+    Drop(MessageSelector),
     /// Delivers all messages, and the replies to them.
     DeliverAll,
     /// Everything in flight is lost.
@@ -114,7 +114,7 @@ pub enum Command {
 
 /// A request of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum ClientRequest {
     /// An update.
     Update(Tag),
     /// An update that does not depend on requests in progress.
@@ -129,7 +129,7 @@ pub enum Asked {
 
 /// A message in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pick {
+pub struct MessageSelector {
     /// The kind.
     pub kind: Kind,
     /// The sender.
@@ -137,20 +137,20 @@ pub struct Pick {
     /// The receiver.
     pub to: String,
     /// Selects among several matching messages.
-    pub which: Which,
+    pub which: Selector,
     /// Does a copy stay in flight?
     pub again: bool,
 }
 
-impl Pick {
+impl MessageSelector {
     /// Returns the text in the scenario language.
     pub fn written(&self) -> String {
         let which = match self.which {
-            Which::Oldest => String::new(),
-            Which::Newest => "newest ".into(),
-            Which::After(1) => "2nd ".into(),
-            Which::After(2) => "3rd ".into(),
-            Which::After(others) => format!("{}th ", others + 1),
+            Selector::Oldest => String::new(),
+            Selector::Newest => "newest ".into(),
+            Selector::After(1) => "2nd ".into(),
+            Selector::After(2) => "3rd ".into(),
+            Selector::After(others) => format!("{}th ", others + 1),
         };
         let kind = self.kind.word();
         let again = if self.again { " again" } else { "" };
@@ -196,7 +196,7 @@ impl Kind {
 
 /// Which of several messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Which {
+pub enum Selector {
     /// The one that was sent first.
     Oldest,
     /// The one that was sent last.
@@ -225,7 +225,7 @@ impl Command {
             ["service", "bank", letters] => Self::Service(bank(letters)?),
             ["service", name] => Self::Service(service(name)?),
             ["bug", ref name @ ..] => Self::Bug(name.join(" ")),
-            ["claim", ref sentence @ ..] => Self::Claim(sentence.join(" ")),
+            ["claim", ref property_name @ ..] => Self::Claim(property_name.join(" ")),
             ["client", name, "at", "any", ref rest @ ..] => client(name, None, rest)?,
             ["client", name, "at", home, ref rest @ ..] => client(name, Some(number(home)?), rest)?,
             ["retry", request] => retry(request, None)?,
@@ -348,13 +348,13 @@ fn gossip(from: &str, to: &str, whole: bool) -> Result<Command, String> {
     Ok(Command::Gossip { from: number(from)?, to: number(to)?, whole })
 }
 
-fn pick(words: &[&str]) -> Result<Pick, String> {
+fn pick(words: &[&str]) -> Result<MessageSelector, String> {
     let (which, words) = match words {
-        ["newest", rest @ ..] => (Which::Newest, rest),
+        ["newest", rest @ ..] => (Selector::Newest, rest),
         [word, rest @ ..] if nth(word).is_some() => {
-            (nth(word).map_or(Which::Oldest, Which::After), rest)
+            (nth(word).map_or(Selector::Oldest, Selector::After), rest)
         }
-        rest => (Which::Oldest, rest),
+        rest => (Selector::Oldest, rest),
     };
     let (again, words) = match words {
         [rest @ .., "again"] => (true, rest),
@@ -368,7 +368,7 @@ fn pick(words: &[&str]) -> Result<Pick, String> {
     let known = Kind::ALL.into_iter().find(|known| known.word() == kind);
     let kind =
         known.ok_or("the message kinds are update, query, reply, gossip, pull, tell, vote")?;
-    Ok(Pick { kind, from: from.into(), to: to.into(), which, again })
+    Ok(MessageSelector { kind, from: from.into(), to: to.into(), which, again })
 }
 
 /// Parses an ordinal such as `2nd` into an index from 0.
@@ -384,11 +384,11 @@ fn ask(client: &str, words: &[&str], whole: bool) -> Result<Command, String> {
         rest => (None, rest),
     };
     let asked = match *words {
-        ["update", name] => Asked::Update(tag(name)?),
-        ["independent", name] => Asked::Independent(tag(name)?),
-        ["query"] => Asked::Query,
-        ["waits"] if whole => Asked::Wait,
-        ["tell", other] => Asked::Tell(other.into()),
+        ["update", name] => ClientRequest::Update(tag(name)?),
+        ["independent", name] => ClientRequest::Independent(tag(name)?),
+        ["query"] => ClientRequest::Query,
+        ["waits"] if whole => ClientRequest::Wait,
+        ["tell", other] => ClientRequest::Tell(other.into()),
         _ => return Err(USAGE.into()),
     };
     Ok(Command::Ask { client: client.into(), asked, via, whole })

@@ -8,7 +8,7 @@ const PAIRS_MAX: usize = 4_000_000;
 
 /// The texts that contain a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Whose {
+pub enum DiffSide {
     /// The line is in both texts.
     Both,
     /// Only expected.
@@ -19,30 +19,30 @@ pub enum Whose {
 
 impl Mismatch {
     /// Returns all lines in order, each with the texts that contain it. As many as possible are common lines.
-    pub fn lines(&self) -> Vec<(Whose, &str)> {
+    pub fn lines(&self) -> Vec<(DiffSide, &str)> {
         let texts = [&self.expected, &self.printed];
         let [a, b] = texts.map(|of| of.iter().map(String::as_str).collect::<Vec<_>>());
         if a.len().saturating_mul(b.len()) > PAIRS_MAX {
-            let expected = a.into_iter().map(|line| (Whose::Expected, line));
-            return expected.chain(b.into_iter().map(|line| (Whose::Printed, line))).collect();
+            let expected = a.into_iter().map(|line| (DiffSide::Expected, line));
+            return expected.chain(b.into_iter().map(|line| (DiffSide::Printed, line))).collect();
         }
         let differences = similar::capture_diff_slices(Algorithm::Myers, &a, &b);
         let changes = differences.iter().flat_map(|difference| difference.iter_changes(&a, &b));
         let whose = |tag| match tag {
-            ChangeTag::Equal => Whose::Both,
-            ChangeTag::Delete => Whose::Expected,
-            ChangeTag::Insert => Whose::Printed,
+            ChangeTag::Equal => DiffSide::Both,
+            ChangeTag::Delete => DiffSide::Expected,
+            ChangeTag::Insert => DiffSide::Printed,
         };
         changes.map(|change| (whose(change.tag()), change.value())).collect()
     }
 
     /// Returns the different lines in two columns. `…` stands for equal lines.
     pub fn columns(&self) -> [String; 2] {
-        [Whose::Expected, Whose::Printed].map(|own| {
+        [DiffSide::Expected, DiffSide::Printed].map(|own| {
             let mut shown: Vec<&str> = Vec::new();
             for (whose, line) in self.lines() {
                 match whose {
-                    Whose::Both if shown.last() != Some(&"…") => shown.push("…"),
+                    DiffSide::Both if shown.last() != Some(&"…") => shown.push("…"),
                     whose if whose == own => shown.push(line),
                     _ => {}
                 }
@@ -66,7 +66,7 @@ mod tests {
     #[test]
     fn diff_pairs_common_lines_and_separates_the_rest() {
         let differs = mismatch(&["a", "b", "c"], &["a", "x", "c", "d"]);
-        use Whose::{Both, Expected, Printed};
+        use DiffSide::{Both, Expected, Printed};
         let lines = [(Both, "a"), (Expected, "b"), (Printed, "x"), (Both, "c"), (Printed, "d")];
         assert_eq!(differs.lines(), lines);
         assert_eq!(differs.columns(), ["…\nb\n…", "…\nx\n…\nd"]);

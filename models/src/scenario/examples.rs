@@ -1,7 +1,7 @@
 //! The scenarios of `models/scenarios`. They are in the program, so that it needs no files.
 
 /// A scenario: its name, and its text.
-pub type Named = (&'static str, &'static str);
+pub type NamedScenario = (&'static str, &'static str);
 
 macro_rules! scenarios {
     ($($name:literal)*) => {
@@ -10,7 +10,7 @@ macro_rules! scenarios {
 }
 
 /// All scenarios. `tests/scenarios.rs` compares this list with the directory.
-pub const SCENARIOS: &[Named] = scenarios!(
+pub const SCENARIOS: &[NamedScenario] = scenarios!(
     "c01_covered_is_not_counted"
     "c02_deduplication_table"
     "c03_single_pass"

@@ -1,10 +1,10 @@
 //! A path of a model of the catalogue as the text of a scenario, which takes the same steps.
 //!
-//! Each command is executed at once, and all parties are compared with those of the model. Steps that the
+//! Each command is executed at once, and all nodes are compared with those of the model. Steps that the
 //! language cannot express are an error, so no exported text leads to another state.
 
 use super::{
-    Block, Command, PROTOCOL, Pick, Run, Script, StopReason, Which, flight::kind_of, stage::Packet,
+    Block, Command, PROTOCOL, MessageSelector, Run, Script, StopReason, Selector, network::kind_of, cluster::Packet,
 };
 use crate::{
     application::{Application, name},
@@ -20,7 +20,7 @@ use chinwag::{
     protocol::{Limits, Message, Timer},
 };
 
-type Letter = Envelope<Message<Application>>;
+type MessageEnvelope = Envelope<Message<Application>>;
 
 /// Returns the path as the text of a scenario. The error names the first step that the language cannot
 /// express.
@@ -31,14 +31,14 @@ pub fn export(
     property: Option<&PropertyInfo>,
 ) -> Result<String, String> {
     let model = &system.model;
-    if !is_sayable(model) {
+    if !is_exportable(model) {
         return Err("the language cannot describe this cluster or its clients".to_owned());
     }
     let claim = property.filter(|p| p.expectation != Expectation::Sometimes);
     let mut writer =
         Writer { system, run: Run::new(PROTOCOL, ()), script: Script::default(), stop: None };
-    writer.say(set_up(model, mutant, claim))?;
-    writer.say(requests(system))?;
+    writer.add_paragraph(set_up(model, mutant, claim))?;
+    writer.add_paragraph(requests(system))?;
     writer.compare(&trace.start, "the first requests")?;
     let mut taken = 0;
     for step in &trace.steps {
@@ -57,7 +57,7 @@ pub fn export(
 }
 
 /// Can a scenario describe the cluster and the clients of this model?
-pub fn is_sayable(model: &Model) -> bool {
+pub fn is_exportable(model: &Model) -> bool {
     let waits = |script: &&str| !script.contains('a');
     model.replaced_before.is_empty()
         && model.restarts == 0
@@ -169,16 +169,16 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     /// Adds a paragraph with commands and their output.
-    fn say(&mut self, lines: Vec<String>) -> Result<(), String> {
+    fn add_paragraph(&mut self, lines: Vec<String>) -> Result<(), String> {
         let mut block = block(lines);
         for (_, line) in &block.lines {
             let command = Command::read(line).map_err(|why| format!("`{line}`: {why}"))?;
             let stop = self.run.execute(&command, &mut block.expected).err();
             match stop {
                 None => continue,
-                Some(StopReason::Violated(sentences)) => {
-                    block.expected.extend(sentences.iter().map(|s| format!("VIOLATED: {s}")));
-                    self.stop = Some(StopReason::Violated(sentences));
+                Some(StopReason::Violated(property_names)) => {
+                    block.expected.extend(property_names.iter().map(|s| format!("VIOLATED: {s}")));
+                    self.stop = Some(StopReason::Violated(property_names));
                 }
                 Some(StopReason::Diverged(why) | StopReason::InvalidCommand(why)) => {
                     return Err(format!("`{line}`: {why}"));
@@ -193,14 +193,14 @@ impl Writer<'_> {
     /// A step of the path.
     fn take(&mut self, step: &engine::PathStep<System>) -> Result<(), String> {
         if let Some(line) = self.command(step)? {
-            self.say(vec![line])?;
+            self.add_paragraph(vec![line])?;
         }
         self.compare(&step.after, "it")
     }
 
     /// Returns the command for this step, or nothing if its message is no longer in flight.
     fn command(&self, step: &engine::PathStep<System>) -> Result<Option<String>, String> {
-        let node_name = |node: usize| self.run.stage.node_name(node);
+        let node_name = |node: usize| self.run.cluster.node_name(node);
         Ok(Some(match &step.action {
             Action::Deliver { envelope, node } => {
                 let stays = count(envelope, &step.after) >= count(envelope, &step.before);
@@ -216,7 +216,7 @@ impl Writer<'_> {
             }
             Action::Fire { node, event: NodeEvent::Timer(Timer::Order) } => format!("vote {node}"),
             Action::Fire { node, event: NodeEvent::Crash } => format!("crash {node}"),
-            Action::Fire { node, event: NodeEvent::Membership(turn) } => match turn {
+            Action::Fire { node, event: NodeEvent::Membership(event) } => match event {
                 MembershipEvent::BackedUp => format!("backup {node}"),
                 MembershipEvent::Restored => format!("restore {node}"),
                 MembershipEvent::Lost => format!("lose {node}"),
@@ -228,7 +228,7 @@ impl Writer<'_> {
             },
             Action::Drop(envelope) => match self.find(envelope, envelope.to.receivers().start) {
                 Ok(packet) => {
-                    format!("drop {}", self.pick(packet, self.run.stage.flight[packet].to))
+                    format!("drop {}", self.pick(packet, self.run.cluster.in_flight[packet].to))
                 }
                 Err(_) => return Ok(None),
             },
@@ -236,44 +236,44 @@ impl Writer<'_> {
         }))
     }
 
-    /// The place of a message in flight that this party may take.
-    fn find(&self, envelope: &Letter, node: usize) -> Result<usize, String> {
-        let flight = &self.run.stage.flight;
-        let is = |p: &Packet| is_this(p, envelope) && p.may.contains(&node);
+    /// The place of a message in flight that this node may take.
+    fn find(&self, envelope: &MessageEnvelope, node: usize) -> Result<usize, String> {
+        let flight = &self.run.cluster.in_flight;
+        let is = |p: &Packet| is_same_message(p, envelope) && p.possible_receivers.contains(&node);
         let receivers = envelope.to.receivers();
-        let exact = flight.iter().position(|p| is(p) && p.may == receivers);
+        let exact = flight.iter().position(|p| is(p) && p.possible_receivers == receivers);
         let place = exact.or_else(|| flight.iter().position(is));
         place.ok_or_else(|| format!("{} is not in flight", explain::label(&envelope.message)))
     }
 
     /// How a scenario says which message it means.
     fn pick(&self, place: usize, to: usize) -> String {
-        let stage = &self.run.stage;
-        let packet = &stage.flight[place];
-        let alike: Vec<_> = stage.fitting(kind_of(&packet.message), packet.from, to).collect();
+        let cluster = &self.run.cluster;
+        let packet = &cluster.in_flight[place];
+        let alike: Vec<_> = cluster.matching(kind_of(&packet.message), packet.from, to).collect();
         let number = alike.iter().position(|one| *one == place).unwrap_or_default();
         let which = match number {
-            0 => Which::Oldest,
-            last if last + 1 == alike.len() => Which::Newest,
-            others => Which::After(others),
+            0 => Selector::Oldest,
+            last if last + 1 == alike.len() => Selector::Newest,
+            others => Selector::After(others),
         };
-        let from = stage.node_name(packet.from);
-        let to = stage.node_name(to);
+        let from = cluster.node_name(packet.from);
+        let to = cluster.node_name(to);
         let kind = kind_of(&packet.message);
         let again = false;
-        Pick { kind, from, to, which, again }.written()
+        MessageSelector { kind, from, to, which, again }.written()
     }
 
-    /// Checks that the parties and the messages in flight equal those of the model.
+    /// Checks that the nodes and the messages in flight equal those of the model.
     ///
     /// Other messages here are useless or are lost in this step: second copies, which the network of the
     /// model does not have.
     fn compare(&mut self, model: &Snapshot, what: &str) -> Result<(), String> {
-        let pairs = self.run.stage.locals.iter().zip(&model.locals).enumerate();
+        let pairs = self.run.cluster.locals.iter().zip(&model.locals).enumerate();
         let differs =
             pairs.filter(|(_, (here, there))| !is_same(here, there)).map(|(node, _)| node);
         if let Some(node) = differs.min() {
-            let name = self.run.stage.node_name(node);
+            let name = self.run.cluster.node_name(node);
             return Err(format!(
                 "a scenario cannot express this: {what} leaves {name} in another state"
             ));
@@ -281,11 +281,11 @@ impl Writer<'_> {
         if self.stop.is_some() {
             return Ok(()); // Nothing can be said any more.
         }
-        let mut beyond: Vec<_> = self.run.stage.flight.iter().collect();
+        let mut beyond: Vec<_> = self.run.cluster.in_flight.iter().collect();
         for envelope in &model.in_flight {
             let receivers = envelope.to.receivers();
             let fits = |p: &&Packet| {
-                is_this(p, envelope) && p.may.start <= receivers.start && receivers.end <= p.may.end
+                is_same_message(p, envelope) && p.possible_receivers.start <= receivers.start && receivers.end <= p.possible_receivers.end
             };
             let place = beyond.iter().position(fits);
             let missing = || format!("{} is not in flight", explain::label(&envelope.message));
@@ -294,9 +294,9 @@ impl Writer<'_> {
         let unwanted = |p: &&Packet| !self.is_unwanted(p, model);
         let lost: Vec<_> = beyond.into_iter().filter(unwanted).map(|p| (p.id, p.to)).collect();
         for (id, to) in lost {
-            let place = self.run.stage.flight.iter().position(|p| p.id == id);
+            let place = self.run.cluster.in_flight.iter().position(|p| p.id == id);
             let line = format!("drop {}", self.pick(place.expect("it was just there"), to));
-            self.say(vec![line])?;
+            self.add_paragraph(vec![line])?;
         }
         Ok(())
     }
@@ -306,17 +306,17 @@ impl Writer<'_> {
         let message = &packet.message;
         let local = |node: usize| &model.locals[node];
         let is_dead = |node| self.system.is_dead(node, local(node), from, message);
-        let may_be_moot = self.system.may_be_moot(message);
-        packet.may.clone().all(is_dead)
-            || may_be_moot && self.system.is_moot(from, local(from), message)
+        let may_be_moot = self.system.may_be_obsolete(message);
+        packet.possible_receivers.clone().all(is_dead)
+            || may_be_moot && self.system.is_obsolete(from, local(from), message)
     }
 
-    /// The end of a fair continuation, where the rest is judged.
+    /// The end of a fair continuation, where the rest is checked.
     fn end(&mut self, claim: &PropertyInfo) -> Result<(), String> {
         let patiently = if self.system.model.retries_forever() { "" } else { " patiently" };
-        self.say(vec![format!("settle{patiently}")])?;
+        self.add_paragraph(vec![format!("settle{patiently}")])?;
         match &self.stop {
-            Some(StopReason::Violated(sentences)) if sentences.contains(&claim.name) => Ok(()),
+            Some(StopReason::Violated(property_names)) if property_names.contains(&claim.name) => Ok(()),
             _ => {
                 Err(format!("a scenario cannot express this: at its end, \"{}\" holds", claim.name))
             }
@@ -336,20 +336,20 @@ fn block(lines: Vec<String>) -> Block {
     Block { lines: lines.into_iter().map(|line| (0, line)).collect(), expected: Vec::new() }
 }
 
-fn is_this(packet: &Packet, envelope: &Letter) -> bool {
+fn is_same_message(packet: &Packet, envelope: &MessageEnvelope) -> bool {
     packet.from == envelope.src && packet.message == envelope.message
 }
 
 /// How many copies of a message are in flight. A repeating message can have fewer receivers after its first
 /// delivery.
-fn count(letter: &Letter, model: &Snapshot) -> usize {
-    let all = letter.to.receivers();
-    let within = |other: &Letter| {
+fn count(envelope: &MessageEnvelope, model: &Snapshot) -> usize {
+    let all = envelope.to.receivers();
+    let within = |other: &MessageEnvelope| {
         let receivers = other.to.receivers();
         all.start <= receivers.start && receivers.end <= all.end
     };
-    let is = |other: &&Letter| {
-        other.src == letter.src && other.message == letter.message && within(other)
+    let is = |other: &&MessageEnvelope| {
+        other.src == envelope.src && other.message == envelope.message && within(other)
     };
     model.in_flight.iter().filter(is).count()
 }

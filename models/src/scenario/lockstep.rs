@@ -20,7 +20,7 @@ pub const STEP: Duration = Duration::from_secs(1);
 /// peer that has been silent for several intervals, and a scenario says itself when gossip is sent.
 pub const GOSSIP_INTERVAL: Duration = GRACE;
 
-/// One host for each replica, and the network between them. Parties have positions: replicas by their
+/// One host for each replica, and the network between them. Nodes have positions: replicas by their
 /// numbers, then clients.
 pub trait HostCluster {
     /// The storage of the hosts.
@@ -35,7 +35,7 @@ pub trait HostCluster {
     /// Returns the host of this replica.
     fn host(&mut self, id: ReplicaId) -> &mut Host<Application, Self::Storage>;
 
-    /// Carries a datagram from a party to a host. Returns the received bytes and their source address.
+    /// Carries a datagram from a node to a host. Returns the received bytes and their source address.
     fn deliver_to_host(
         &mut self,
         to: ReplicaId,
@@ -138,7 +138,7 @@ pub fn lost<B: HostCluster>(
 ) -> Result<(), String> {
     let now = hosts.advance_clock();
     let Input::Message(from, message) = input else { return Err("only gossip tells that".into()) };
-    let (bytes, from) = carried(hosts, id, *from, message)?;
+    let (bytes, from) = encode_for_host(hosts, id, *from, message)?;
     let input = HostInput::Datagram { from, bytes: &bytes };
     match hosts.host(id).handle_input(now, input) {
         Err(HostError::StateLost { .. }) => Ok(()),
@@ -153,7 +153,7 @@ fn arrive<B: HostCluster>(
     from: Sender,
     message: &Message<Application>,
 ) -> Result<Output, String> {
-    let (bytes, from) = carried(hosts, id, from, message)?;
+    let (bytes, from) = encode_for_host(hosts, id, from, message)?;
     let host = hosts.host(id);
     host.handle_input(now, HostInput::Datagram { from, bytes: &bytes })
         .map_err(context("a datagram"))?;
@@ -161,7 +161,7 @@ fn arrive<B: HostCluster>(
 }
 
 /// Returns the message as the host receives it, with its source.
-fn carried<B: HostCluster>(
+fn encode_for_host<B: HostCluster>(
     hosts: &mut B,
     id: ReplicaId,
     from: Sender,

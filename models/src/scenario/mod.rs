@@ -1,31 +1,31 @@
-//! Scenarios as text: commands and their output. Every safety property is judged after each step.
+//! Scenarios as text: commands and their output. Every safety property is checked after each step.
 //!
 //! A scenario runs on the nodes of the models. A [`SystemUnderTest`], such as the simulator's hosts, may take the
 //! same steps and must reach the same states. `models/scenarios/README.md` has the language. Nothing is left
 //! to chance: no message moves and no timer fires unless the scenario says so.
 
-mod chronicle;
+mod record;
 mod command;
 mod diff;
 mod examples;
 mod export;
 mod fault;
-mod flight;
+mod network;
 pub mod lockstep;
 mod run;
 mod script;
 mod settle;
 mod show;
-mod stage;
-mod verdict;
+mod cluster;
+mod result;
 
-pub use command::{Asked, Command, Kind, Pick, Which};
-pub use diff::Whose;
-pub use examples::{Named, SCENARIOS};
-pub use export::{export, is_sayable};
+pub use command::{ClientRequest, Command, Kind, MessageSelector, Selector};
+pub use diff::DiffSide;
+pub use examples::{NamedScenario, SCENARIOS};
+pub use export::{export, is_exportable};
 pub use run::Run;
 pub use script::{Block, Mismatch, Script};
-pub use verdict::Played;
+pub use result::ScenarioResult;
 
 use crate::{
     application::Application,
@@ -112,7 +112,7 @@ impl SystemUnderTest for () {
     }
 }
 
-/// The rules and disks of the parties in a scenario.
+/// The rules and disks of the nodes in a scenario.
 #[derive(Clone, Copy, Debug)]
 pub struct ProtocolVariant {
     /// The rules.
@@ -130,9 +130,9 @@ pub const PROTOCOL: ProtocolVariant =
 impl ProtocolVariant {
     /// Returns the seeded bug of a host with this name, if scenarios can show it.
     pub fn of_host(name: &str) -> Option<(&'static str, Self)> {
-        let (name, slip) = mutants::simulated().find(|(known, _)| *known == name)?;
+        let (name, assumption) = mutants::simulated().find(|(known, _)| *known == name)?;
         let by = Self { waits_for_peers: false, ..PROTOCOL };
-        matches!(slip, Mutation::Host(HostMutation::NoGracePeriod)).then_some((name, by))
+        matches!(assumption, Mutation::Host(HostMutation::NoGracePeriod)).then_some((name, by))
     }
 }
 

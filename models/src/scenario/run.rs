@@ -1,8 +1,8 @@
 //! Executes the commands of a scenario in order.
 
 use super::{
-    Asked, Command, Pick, ProtocolVariant, StopReason, SystemUnderTest, show,
-    stage::{Packet, Stage},
+    ClientRequest, Command, MessageSelector, ProtocolVariant, StopReason, SystemUnderTest, show,
+    cluster::{Packet, Cluster},
 };
 use crate::{
     application::{Tag, name},
@@ -21,31 +21,31 @@ pub(super) const NOTHING: &str = "no such message in flight";
 /// A running scenario.
 #[derive(Debug)]
 pub struct Run<F> {
-    pub(super) stage: Stage<F>,
+    pub(super) cluster: Cluster<F>,
 }
 
 impl<F: SystemUnderTest> Run<F> {
     /// Creates a run without replicas or clients.
-    pub fn new(by: ProtocolVariant, follower: F) -> Self {
-        Self { stage: Stage::new(by, follower) }
+    pub fn new(by: ProtocolVariant, system_under_test: F) -> Self {
+        Self { cluster: Cluster::new(by, system_under_test) }
     }
 
     /// Records each further step.
     pub(super) fn recorded(mut self) -> Self {
-        self.stage.builder = Some(RunBuilder::truncating());
+        self.cluster.builder = Some(RunBuilder::truncating());
         self
     }
 
     /// Sets the line to which the next recorded steps belong.
     pub(super) fn line(&mut self, line: &str) {
-        self.stage.line = line.into();
+        self.cluster.line = line.into();
     }
 
     /// Returns the recording.
     pub(super) fn recording(self) -> Recording {
-        let model = self.stage.in_short();
-        let writable = self.stage.model.writable;
-        let mut recording = self.stage.builder.map(RunBuilder::finish).unwrap_or_default();
+        let model = self.cluster.summary();
+        let writable = self.cluster.model.writable;
+        let mut recording = self.cluster.builder.map(RunBuilder::finish).unwrap_or_default();
         recording.run.model = model;
         recording.run.notation = explain::notation(writable);
         recording
@@ -53,23 +53,23 @@ impl<F: SystemUnderTest> Run<F> {
 
     /// Executes a command, and adds its output.
     pub fn execute(&mut self, command: &Command, out: &mut Vec<String>) -> Result<(), StopReason> {
-        let stage = &mut self.stage;
+        let cluster = &mut self.cluster;
         match command {
-            Command::Replicas(n) => stage.set_up(|s| s.model.writable = *n),
-            Command::ReadOnly(n) => stage.set_up(|s| s.model.read_only = *n),
-            Command::Fragments => stage.set_up(|s| s.fragments = true),
-            Command::Pulls => stage.set_up(|s| s.model.pulls = true),
-            Command::Ring => stage.set_up(Stage::set_ring),
+            Command::Replicas(n) => cluster.set_up(|s| s.model.writable = *n),
+            Command::ReadOnly(n) => cluster.set_up(|s| s.model.read_only = *n),
+            Command::Fragments => cluster.set_up(|s| s.fragments = true),
+            Command::Pulls => cluster.set_up(|s| s.model.pulls = true),
+            Command::Ring => cluster.set_up(Cluster::set_ring),
             Command::Link(from, to) => {
-                stage.set_up(|s| s.links.get_or_insert_default().push((*from, *to)))
+                cluster.set_up(|s| s.links.get_or_insert_default().push((*from, *to)))
             }
-            Command::NoLinks => stage.set_up(|s| s.links = Some(Vec::new())),
-            Command::Batch(n) => stage.set_up(|s| s.model.batch = *n),
-            Command::Service(service) => stage.set_up(|s| s.serve(*service)),
-            Command::Bug(name) => stage.break_by(name),
-            Command::Claim(sentence) => stage.claim(sentence),
+            Command::NoLinks => cluster.set_up(|s| s.links = Some(Vec::new())),
+            Command::Batch(n) => cluster.set_up(|s| s.model.batch = *n),
+            Command::Service(service) => cluster.set_up(|s| s.set_service(*service)),
+            Command::Bug(name) => cluster.enable_bug(name),
+            Command::Claim(property_name) => cluster.claim(property_name),
             Command::Client { name, home, copies, claims } => {
-                stage.add_client(name, *home, *copies, claims.clone())
+                cluster.add_client(name, *home, *copies, claims.clone())
             }
             Command::Ask { client, asked, via, whole } => {
                 self.ask(client, asked, *via, *whole, out)
@@ -80,12 +80,12 @@ impl<F: SystemUnderTest> Run<F> {
             Command::Vote(n) => self.vote(*n, out),
             Command::Deliver(pick) => self.deliver(pick, out),
             Command::Drop(pick) => self.lose(pick, out),
-            Command::DeliverAll => stage.deliver_all(out),
+            Command::DeliverAll => cluster.deliver_all(out),
             Command::DropAll => {
-                out.push(format!("{} lost", stage.flight.len()));
-                while !stage.flight.is_empty() {
-                    let packet = stage.flight.remove(0);
-                    stage.lost(&packet);
+                out.push(format!("{} lost", cluster.in_flight.len()));
+                while !cluster.in_flight.is_empty() {
+                    let packet = cluster.in_flight.remove(0);
+                    cluster.record_loss(&packet);
                 }
                 Ok(())
             }
@@ -94,24 +94,24 @@ impl<F: SystemUnderTest> Run<F> {
             Command::Crash(n) => self.start(*n, false),
             Command::BackUp(n) => self.back_up(*n),
             Command::Restore(n) => self.restore(*n, out),
-            Command::Replaces => stage.may_replace(),
-            Command::Membership(n, turn) => {
-                stage.begin()?;
-                let node = stage.node(&n.to_string())?;
-                stage.takes_turn(node, *turn)
+            Command::Replaces => cluster.allow_replacement(),
+            Command::Membership(n, event) => {
+                cluster.begin()?;
+                let node = cluster.node(&n.to_string())?;
+                cluster.step_replacement(node, *event)
             }
             Command::Show(name) => {
-                stage.begin()?;
-                let node = stage.node(name)?;
-                show::node(stage, node, out);
+                cluster.begin()?;
+                let node = cluster.node(name)?;
+                show::node(cluster, node, out);
                 Ok(())
             }
             Command::Flight => {
-                out.extend(stage.flight.iter().map(|packet| show::message_line(stage, packet)));
+                out.extend(cluster.in_flight.iter().map(|packet| show::message_line(cluster, packet)));
                 Ok(())
             }
             Command::Settle { patiently } => {
-                stage.settle(*patiently)?;
+                cluster.settle(*patiently)?;
                 out.push("all is quiet".into());
                 Ok(())
             }
@@ -123,29 +123,29 @@ impl<F: SystemUnderTest> Run<F> {
     fn ask(
         &mut self,
         client: &str,
-        asked: &Asked,
+        asked: &ClientRequest,
         via: Option<u16>,
         whole: bool,
         out: &mut Vec<String>,
     ) -> Result<(), StopReason> {
-        let stage = &mut self.stage;
-        let node = stage.node(client)?;
+        let cluster = &mut self.cluster;
+        let node = cluster.node(client)?;
         let line = match asked {
-            Asked::Update(tag) => ClientAction::Update(fresh(stage, *tag)?),
-            Asked::Independent(tag) => ClientAction::Independent(fresh(stage, *tag)?),
-            Asked::Query => ClientAction::Query,
-            Asked::Wait => ClientAction::Wait,
-            Asked::Tell(other) => {
-                let client = stage.node(other)?.checked_sub(stage.replicas());
+            ClientRequest::Update(tag) => ClientAction::Update(fresh(cluster, *tag)?),
+            ClientRequest::Independent(tag) => ClientAction::Independent(fresh(cluster, *tag)?),
+            ClientRequest::Query => ClientAction::Query,
+            ClientRequest::Wait => ClientAction::Wait,
+            ClientRequest::Tell(other) => {
+                let client = cluster.node(other)?.checked_sub(cluster.replicas());
                 let none = || StopReason::InvalidCommand(format!("{other:?} is not a client"));
                 ClientAction::Tell(client.ok_or_else(none)? as u64)
             }
         };
         let via = self.contact(via, 0)?;
         let sent = self
-            .stage
+            .cluster
             .act(node, &words(asked), |client, local| ask_line(client, local, via, line))?;
-        if sent.is_empty() && *asked != Asked::Wait {
+        if sent.is_empty() && *asked != ClientRequest::Wait {
             out.push("the request is queued".into());
         }
         if whole { self.exchange(sent, out) } else { Ok(()) }
@@ -158,13 +158,13 @@ impl<F: SystemUnderTest> Run<F> {
         via: Option<u16>,
         out: &mut Vec<String>,
     ) -> Result<(), StopReason> {
-        let node = self.stage.node(client)?;
+        let node = self.cluster.node(client)?;
         // After a timeout, a client turns to the next replica by itself.
-        let before = self.contact(via, self.stage.model.membership().replicas - 1)?;
-        if let (Some(contact), NodeState::Client(local)) = (before, &mut self.stage.locals[node]) {
+        let before = self.contact(via, self.cluster.model.membership().replicas - 1)?;
+        if let (Some(contact), NodeState::Client(local)) = (before, &mut self.cluster.locals[node]) {
             local.state.contact = contact;
         }
-        let numbers: Vec<_> = match &self.stage.locals[node] {
+        let numbers: Vec<_> = match &self.cluster.locals[node] {
             NodeState::Client(local) => local.state.in_flight.keys().copied().collect(),
             NodeState::Replica(_) => Vec::new(),
         };
@@ -172,15 +172,15 @@ impl<F: SystemUnderTest> Run<F> {
             return Err(StopReason::InvalidCommand("there is no such unanswered request".into()));
         }
         for number in numbers.into_iter().filter(|one| number.is_none_or(|only| only == *one)) {
-            let sent = self.stage.step(node, Input::Timer(Timer::Retry { number }))?;
-            out.extend(sent.iter().map(|packet| show::message_line(&self.stage, packet)));
+            let sent = self.cluster.step(node, Input::Timer(Timer::Retry { number }))?;
+            out.extend(sent.iter().map(|packet| show::message_line(&self.cluster, packet)));
         }
         Ok(())
     }
 
     /// Returns the replica at this distance from the named one.
     fn contact(&self, via: Option<u16>, later: u16) -> Result<Option<ReplicaId>, StopReason> {
-        let replicas = self.stage.model.membership().replicas;
+        let replicas = self.cluster.model.membership().replicas;
         if via.is_some_and(|via| via >= replicas) {
             return Err(StopReason::InvalidCommand(format!("there are {replicas} replicas")));
         }
@@ -188,8 +188,8 @@ impl<F: SystemUnderTest> Run<F> {
     }
 
     fn restart_client(&mut self, client: &str) -> Result<(), StopReason> {
-        let node = self.stage.node(client)?;
-        self.stage.act(node, "loses its state and restarts", anew).map(drop)
+        let node = self.cluster.node(client)?;
+        self.cluster.act(node, "loses its state and restarts", restarted_client).map(drop)
     }
 
     // ---- replicas ----
@@ -201,71 +201,71 @@ impl<F: SystemUnderTest> Run<F> {
         whole: bool,
         out: &mut Vec<String>,
     ) -> Result<(), StopReason> {
-        let stage = &mut self.stage;
+        let cluster = &mut self.cluster;
         if from == to {
             return Err(StopReason::InvalidCommand("a replica does not gossip to itself".into()));
         }
-        stage.begin()?;
-        let from = stage.node(&from.to_string())?;
-        let to = stage.node(&to.to_string())?;
-        stage.has_its_own(from)?;
-        if stage.halted[from] {
-            out.push(format!("{} is down", stage.node_name(from)));
+        cluster.begin()?;
+        let from = cluster.node(&from.to_string())?;
+        let to = cluster.node(&to.to_string())?;
+        cluster.require_not_restored(from)?;
+        if cluster.halted[from] {
+            out.push(format!("{} is down", cluster.node_name(from)));
             return Ok(());
         }
-        let sent = stage.gossip(from, to)?;
+        let sent = cluster.gossip(from, to)?;
         if sent.is_empty() {
-            out.push(format!("{} has nothing to send", stage.node_name(from)));
+            out.push(format!("{} has nothing to send", cluster.node_name(from)));
         }
         for packet in sent.iter().filter(|_| whole) {
-            stage.take(packet);
-            stage.arrive(packet, out)?;
+            cluster.take(packet);
+            cluster.arrive(packet, out)?;
         }
         Ok(())
     }
 
     fn vote(&mut self, manager: u16, out: &mut Vec<String>) -> Result<(), StopReason> {
-        let stage = &mut self.stage;
-        stage.begin()?;
-        let node = stage.node(&manager.to_string())?;
-        stage.has_its_own(node)?;
-        if stage.halted[node] {
-            out.push(format!("{} is down", stage.node_name(node)));
+        let cluster = &mut self.cluster;
+        cluster.begin()?;
+        let node = cluster.node(&manager.to_string())?;
+        cluster.require_not_restored(node)?;
+        if cluster.halted[node] {
+            out.push(format!("{} is down", cluster.node_name(node)));
             return Ok(());
         }
-        let sent = stage.step(node, Input::Timer(Timer::Order))?;
-        out.extend(sent.iter().map(|packet| show::message_line(stage, packet)));
+        let sent = cluster.step(node, Input::Timer(Timer::Order))?;
+        out.extend(sent.iter().map(|packet| show::message_line(cluster, packet)));
         Ok(())
     }
 
     fn halt(&mut self, manager: u16) -> Result<(), StopReason> {
-        self.stage.begin()?;
-        let node = self.stage.node(&manager.to_string())?;
-        self.stage.halted[node] = true;
-        self.stage.stops(node);
+        self.cluster.begin()?;
+        let node = self.cluster.node(&manager.to_string())?;
+        self.cluster.halted[node] = true;
+        self.cluster.record_stop(node);
         Ok(())
     }
 
     fn start(&mut self, manager: u16, was_down: bool) -> Result<(), StopReason> {
-        self.stage.begin()?;
-        let node = self.stage.node(&manager.to_string())?;
-        if self.stage.halted[node] != was_down {
+        self.cluster.begin()?;
+        let node = self.cluster.node(&manager.to_string())?;
+        if self.cluster.halted[node] != was_down {
             return Err(StopReason::InvalidCommand(format!("rm{manager} is up or down already")));
         }
-        self.stage.restart(node)
+        self.cluster.restart(node)
     }
 
     fn back_up(&mut self, manager: u16) -> Result<(), StopReason> {
-        self.stage.begin()?;
-        let node = self.stage.node(&manager.to_string())?;
-        self.stage.back_up(node)
+        self.cluster.begin()?;
+        let node = self.cluster.node(&manager.to_string())?;
+        self.cluster.back_up(node)
     }
 
     fn restore(&mut self, manager: u16, out: &mut Vec<String>) -> Result<(), StopReason> {
-        self.stage.begin()?;
-        let node = self.stage.node(&manager.to_string())?;
-        self.stage.restore(node)?;
-        let name = self.stage.node_name(node);
+        self.cluster.begin()?;
+        let node = self.cluster.node(&manager.to_string())?;
+        self.cluster.restore(node)?;
+        let name = self.cluster.node_name(node);
         out.push(format!(
             "{name} accepts no updates until its peers report which of its updates they have"
         ));
@@ -277,10 +277,10 @@ impl<F: SystemUnderTest> Run<F> {
     /// Delivers these messages and the replies to them. Other messages stay in flight.
     fn exchange(&mut self, sent: Vec<Packet>, out: &mut Vec<String>) -> Result<(), StopReason> {
         for packet in sent {
-            self.stage.take(&packet);
+            self.cluster.take(&packet);
             let id = request(&packet.message);
             let shown = out.len();
-            let comes = self.stage.arrive(&packet, out)?;
+            let comes = self.cluster.arrive(&packet, out)?;
             let replies: Vec<_> =
                 comes.into_iter().filter(|c| request(&c.message) == id && id.is_some()).collect();
             if !replies.is_empty() {
@@ -288,32 +288,32 @@ impl<F: SystemUnderTest> Run<F> {
                 out.truncate(shown);
             }
             for reply in replies {
-                self.stage.take(&reply);
-                self.stage.arrive(&reply, out)?;
+                self.cluster.take(&reply);
+                self.cluster.arrive(&reply, out)?;
             }
         }
         Ok(())
     }
 
-    fn deliver(&mut self, pick: &Pick, out: &mut Vec<String>) -> Result<(), StopReason> {
-        let Some(place) = self.stage.find(pick)? else {
+    fn deliver(&mut self, pick: &MessageSelector, out: &mut Vec<String>) -> Result<(), StopReason> {
+        let Some(place) = self.cluster.find(pick)? else {
             out.push(NOTHING.into());
             return Ok(());
         };
         let mut packet = if pick.again {
-            self.stage.flight[place].clone()
+            self.cluster.in_flight[place].clone()
         } else {
-            self.stage.flight.remove(place)
+            self.cluster.in_flight.remove(place)
         };
-        packet.to = self.stage.node(&pick.to)?;
-        self.stage.arrive(&packet, out).map(drop)
+        packet.to = self.cluster.node(&pick.to)?;
+        self.cluster.arrive(&packet, out).map(drop)
     }
 
-    fn lose(&mut self, pick: &Pick, out: &mut Vec<String>) -> Result<(), StopReason> {
-        match self.stage.find(pick)? {
+    fn lose(&mut self, pick: &MessageSelector, out: &mut Vec<String>) -> Result<(), StopReason> {
+        match self.cluster.find(pick)? {
             Some(place) => {
-                let packet = self.stage.flight.remove(place);
-                self.stage.lost(&packet);
+                let packet = self.cluster.in_flight.remove(place);
+                self.cluster.record_loss(&packet);
             }
             None => out.push(NOTHING.into()),
         }
@@ -322,21 +322,21 @@ impl<F: SystemUnderTest> Run<F> {
 }
 
 /// Describes a request of a client.
-fn words(asked: &Asked) -> String {
+fn words(asked: &ClientRequest) -> String {
     match asked {
-        Asked::Update(tag) => format!("requests update {}", name(*tag)),
-        Asked::Independent(tag) => format!("requests update {}, without waiting", name(*tag)),
-        Asked::Query => "requests a query".into(),
-        Asked::Tell(other) => format!("sends its timestamp to {other}"),
-        Asked::Wait => "waits for a message from another client".into(),
+        ClientRequest::Update(tag) => format!("requests update {}", name(*tag)),
+        ClientRequest::Independent(tag) => format!("requests update {}, without waiting", name(*tag)),
+        ClientRequest::Query => "requests a query".into(),
+        ClientRequest::Tell(other) => format!("sends its timestamp to {other}"),
+        ClientRequest::Wait => "waits for a message from another client".into(),
     }
 }
 
-fn fresh<F: SystemUnderTest>(stage: &mut Stage<F>, tag: Tag) -> Result<Tag, StopReason> {
-    if stage.asked.contains(tag) {
+fn fresh<F: SystemUnderTest>(cluster: &mut Cluster<F>, tag: Tag) -> Result<Tag, StopReason> {
+    if cluster.asked.contains(tag) {
         return Err(StopReason::InvalidCommand("an update with this name exists already".into()));
     }
-    stage.asked = stage.asked.with(tag);
+    cluster.asked = cluster.asked.with(tag);
     Ok(tag)
 }
 
@@ -356,7 +356,7 @@ fn ask_line(
 }
 
 /// Returns the client after a restart, without its state.
-fn anew(client: &mut ClientNode, local: &NodeState) -> (NodeState, Vec<Outgoing>) {
+fn restarted_client(client: &mut ClientNode, local: &NodeState) -> (NodeState, Vec<Outgoing>) {
     let NodeState::Client(before) = local else {
         unreachable!("a party's state has the party's kind")
     };

@@ -41,7 +41,7 @@ pub struct Mismatch {
 const MUTANT: &str = "# mutant: ";
 
 /// The separator between commands and their output.
-const RULE: &str = "----";
+const SEPARATOR: &str = "----";
 
 impl Script {
     /// Reads a scenario. An error names the line and the remedy.
@@ -61,7 +61,7 @@ impl Script {
                     block = Block::default();
                     printed = false;
                 }
-                RULE => printed = true,
+                SEPARATOR => printed = true,
                 line if printed => block.expected.push(line.into()),
                 line => block.lines.push((number, line.into())),
             }
@@ -82,9 +82,9 @@ impl Script {
     pub fn run(
         &self,
         by: ProtocolVariant,
-        follower: impl SystemUnderTest,
+        system_under_test: impl SystemUnderTest,
     ) -> Result<(Self, Option<StopReason>), String> {
-        self.play(&mut Run::new(by, follower))
+        self.execute(&mut Run::new(by, system_under_test))
     }
 
     /// Returns whether the scenario has no command.
@@ -93,13 +93,13 @@ impl Script {
     }
 
     /// Returns whether the scenario itself enables a seeded bug.
-    pub fn has_its_own_bug(&self) -> bool {
+    pub fn enables_bug(&self) -> bool {
         let mut lines = self.blocks.iter().flat_map(|block| &block.lines);
         lines.any(|(_, line)| line.starts_with("bug "))
     }
 
     /// Returns the comment before the first command.
-    pub fn about(&self) -> Vec<String> {
+    pub fn description(&self) -> Vec<String> {
         let lines =
             self.blocks.iter().flat_map(|block| &block.lines).map(|(_, line)| line.as_str());
         let comments = lines.take_while(|line| line.starts_with('#'));
@@ -108,7 +108,7 @@ impl Script {
         Some(words.join(" ")).filter(|words| !words.is_empty()).into_iter().collect()
     }
 
-    pub(super) fn play<F: SystemUnderTest>(
+    pub(super) fn execute<F: SystemUnderTest>(
         &self,
         run: &mut Run<F>,
     ) -> Result<(Self, Option<StopReason>), String> {
@@ -122,8 +122,8 @@ impl Script {
                 let command = Command::read(line).map_err(at)?;
                 run.line(line);
                 let stop = run.execute(&command, output).err();
-                if let Some(StopReason::Violated(sentences)) = &stop {
-                    output.extend(sentences.iter().map(|s| format!("VIOLATED: {s}")));
+                if let Some(StopReason::Violated(property_names)) = &stop {
+                    output.extend(property_names.iter().map(|s| format!("VIOLATED: {s}")));
                 }
                 match stop {
                     Some(StopReason::InvalidCommand(why)) => return Err(at(why)),
@@ -163,7 +163,7 @@ impl Script {
     }
 
     /// Returns whether the text contains any expected output.
-    pub fn expects(&self) -> bool {
+    pub fn has_expected_output(&self) -> bool {
         self.blocks.iter().any(|block| !block.expected.is_empty())
     }
 
@@ -187,7 +187,7 @@ impl Block {
     fn write(&self) -> String {
         let mut lines: Vec<_> = self.lines.iter().map(|(_, line)| line.as_str()).collect();
         if !self.expected.is_empty() {
-            lines.push(RULE);
+            lines.push(SEPARATOR);
             lines.extend(self.expected.iter().map(String::as_str));
         }
         lines.join("\n") + "\n"

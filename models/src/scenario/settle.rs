@@ -2,69 +2,69 @@
 
 use super::{
     StopReason, SystemUnderTest,
-    stage::{SILENCE, Stage},
+    cluster::{TERMINATION, Cluster},
 };
 use crate::{
     node::{MembershipEvent, Node, NodeState},
     properties::Scope,
-    system::TRIES_IN_VAIN,
+    system::UNANSWERED_RETRIES_MAX,
 };
 use chinwag::{
     ReplicaId,
     protocol::{Input, Timer},
 };
 
-/// Maximum number of rounds in which every party sends its messages. The longest scenario needs a few.
+/// Maximum number of rounds in which every node sends its messages. The longest scenario needs a few.
 const ROUNDS_MAX: usize = 50;
 
 /// Maximum number of deliveries without a timer in between.
 const DELIVERIES_MAX: usize = 2_000;
 
-impl<F: SystemUnderTest> Stage<F> {
+impl<F: SystemUnderTest> Cluster<F> {
     /// Delivers all messages, the oldest first, and the replies to them.
     pub(super) fn deliver_all(&mut self, out: &mut Vec<String>) -> Result<(), StopReason> {
         for _ in 0..DELIVERIES_MAX {
-            if self.flight.is_empty() {
+            if self.in_flight.is_empty() {
                 return Ok(());
             }
-            let packet = self.flight.remove(0);
+            let packet = self.in_flight.remove(0);
             self.arrive(&packet, out)?;
         }
-        Err(StopReason::Violated(vec![SILENCE]))
+        Err(StopReason::Violated(vec![TERMINATION]))
     }
 
-    /// Delivers all messages and fires all needed timers until the cluster is idle. Then judges the final
+    /// Delivers all messages and fires all needed timers until the cluster is idle. Then checks the final
     /// state.
     ///
     /// Clients repeat unanswered requests, unless they are patient.
     pub(super) fn settle(&mut self, patiently: bool) -> Result<usize, StopReason> {
         if !self.model.replaces {
-            (0..self.replicas()).try_for_each(|node| self.has_its_own(node))?;
+            (0..self.replicas()).try_for_each(|node| self.require_not_restored(node))?;
         }
         for round in 0..ROUNDS_MAX {
             self.deliver_all(&mut Vec::new())?;
             let due = self.due(patiently);
-            let turns = self.turns_due();
-            if due.is_empty() && turns.is_empty() {
-                self.judge(&[Scope::Idle, Scope::End])?;
+            let events = self.due_membership_events();
+            if due.is_empty() && events.is_empty() {
+                self.check(&[Scope::Idle, Scope::End])?;
                 return Ok(round);
             }
             for (node, timer) in due {
                 self.step(node, Input::Timer(timer))?;
             }
-            for (node, turn) in turns {
-                self.takes_turn(node, turn)?;
+            for (node, event) in events {
+                self.step_replacement(node, event)?;
             }
         }
-        Err(StopReason::Violated(vec![SILENCE]))
+        Err(StopReason::Violated(vec![TERMINATION]))
     }
 
     pub(super) fn due(&self, patiently: bool) -> Vec<(usize, Timer)> {
         let mut due = Vec::new();
-        for (node, (party, local)) in self.parties.iter().zip(&self.locals).enumerate() {
-            match (party, local) {
-                (Node::Replica(party), NodeState::Replica(local)) => {
-                    let speaker = party.node_of(local);
+        for (node, (actor, local)) in self.nodes.iter().zip(&self.locals).enumerate() {
+            match (actor, local) {
+                (Node::Replica(actor), NodeState::Replica(local)) => {
+                    let speaker = actor.protocol_node(local);
                     let is_peer = |to: &ReplicaId| *to != speaker.id && local.is_active();
                     let peers = speaker.membership.members().filter(is_peer);
                     let due_to = |to: &ReplicaId| speaker.has_reason(&local.state, *to);
@@ -72,7 +72,7 @@ impl<F: SystemUnderTest> Stage<F> {
                     due.extend(speaker.awaits_order(&local.state).then_some((node, Timer::Order)));
                 }
                 (_, NodeState::Client(_)) if patiently => {}
-                (_, NodeState::Client(local)) if local.unanswered_retries >= TRIES_IN_VAIN => {}
+                (_, NodeState::Client(local)) if local.unanswered_retries >= UNANSWERED_RETRIES_MAX => {}
                 (_, NodeState::Client(local)) => {
                     let numbers = local.state.in_flight.keys();
                     due.extend(numbers.map(|n| (node, Timer::Retry { number: *n })));
@@ -84,11 +84,11 @@ impl<F: SystemUnderTest> Stage<F> {
     }
 
     /// Returns the remaining steps of a replacement.
-    fn turns_due(&self) -> Vec<(usize, MembershipEvent)> {
+    fn due_membership_events(&self) -> Vec<(usize, MembershipEvent)> {
         let mut due = Vec::new();
-        for (node, (party, local)) in self.parties.iter().zip(&self.locals).enumerate() {
-            if let (Node::Replica(party), NodeState::Replica(local)) = (party, local) {
-                due.extend(party.fair_turns(local).into_iter().map(|turn| (node, turn)));
+        for (node, (actor, local)) in self.nodes.iter().zip(&self.locals).enumerate() {
+            if let (Node::Replica(actor), NodeState::Replica(local)) = (actor, local) {
+                due.extend(actor.fair_membership_events(local).into_iter().map(|event| (node, event)));
             }
         }
         due

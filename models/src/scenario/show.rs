@@ -2,7 +2,7 @@
 
 use super::{
     SystemUnderTest,
-    stage::{Packet, Stage},
+    cluster::{Packet, Cluster},
 };
 use crate::{
     application::{Application, Tags, name, names},
@@ -16,23 +16,23 @@ use chinwag::{
 
 /// Describes the effect of a received message.
 pub(super) fn arrival<F: SystemUnderTest>(
-    stage: &Stage<F>,
+    cluster: &Cluster<F>,
     packet: &Packet,
     before: &NodeState,
     sent: &[Packet],
 ) -> String {
-    let to = stage.node_name(packet.to);
+    let to = cluster.node_name(packet.to);
     match (before, &packet.message) {
-        (NodeState::Client(before), message) => heard(stage, &to, before, message),
-        (NodeState::Replica(before), Message::Gossip(gossip)) if has_lost(stage, packet.to) => {
+        (NodeState::Client(before), message) => heard(cluster, &to, before, message),
+        (NodeState::Replica(before), Message::Gossip(gossip)) if has_lost(cluster, packet.to) => {
             let id = ReplicaId(packet.to as u16);
-            let from = stage.node_name(packet.from);
+            let from = cluster.node_name(packet.from);
             let known = gossip.ts.get(id);
             let own = before.state.replica.count_of(id);
             format!("{to} stops: {from} has seen {known} of its updates, but it has only {own}")
         }
         (NodeState::Replica(_), Message::Query { id, prev, .. }) if sent.is_empty() => {
-            let waits = stage.manager(packet.to).is_some_and(|m| m.state.waiting.contains_key(id));
+            let waits = cluster.manager(packet.to).is_some_and(|m| m.state.waiting.contains_key(id));
             if waits {
                 format!("{to} blocks it until its value covers {prev:?}")
             } else {
@@ -43,20 +43,20 @@ pub(super) fn arrival<F: SystemUnderTest>(
             format!("{to} does not reply")
         }
         (NodeState::Replica(_), message) => {
-            let sent: Vec<_> = sent.iter().map(|packet| message_line(stage, packet)).collect();
+            let sent: Vec<_> = sent.iter().map(|packet| message_line(cluster, packet)).collect();
             let comes =
                 if sent.is_empty() { String::new() } else { format!(": {}", sent.join("; ")) };
-            format!("{to} receives {}{comes}", words(stage, message))
+            format!("{to} receives {}{comes}", words(cluster, message))
         }
     }
 }
 
-fn has_lost<F: SystemUnderTest>(stage: &Stage<F>, node: usize) -> bool {
-    stage.manager(node).is_some_and(|manager| manager.member_state == MemberState::Lost)
+fn has_lost<F: SystemUnderTest>(cluster: &Cluster<F>, node: usize) -> bool {
+    cluster.manager(node).is_some_and(|manager| manager.member_state == MemberState::Lost)
 }
 
 fn heard<F: SystemUnderTest>(
-    stage: &Stage<F>,
+    cluster: &Cluster<F>,
     to: &str,
     before: &ClientNodeState,
     message: &Message<Application>,
@@ -67,10 +67,10 @@ fn heard<F: SystemUnderTest>(
         Message::QueryReply { ts, answer, .. } => format!("{to} reads {answer:?} at {ts:?}"),
         Message::UpdateReply { id, ts, .. } => {
             let again = if open(id) { "" } else { " as well" };
-            format!("{to}: {} is recorded at {ts:?}{again}", stage.request_name(*id))
+            format!("{to}: {} is recorded at {ts:?}{again}", cluster.request_name(*id))
         }
         Message::Refused { id, reason } => {
-            format!("{to}: {} is refused: {reason:?}", stage.request_name(*id))
+            format!("{to}: {} is refused: {reason:?}", cluster.request_name(*id))
         }
         Message::Tell { ts, body } => {
             let tags = <[u8; 4]>::try_from(&body[..]).map(u32::from_le_bytes).unwrap_or_default();
@@ -81,22 +81,22 @@ fn heard<F: SystemUnderTest>(
 }
 
 /// A message in a few words.
-fn words<F: SystemUnderTest>(stage: &Stage<F>, message: &Message<Application>) -> String {
+fn words<F: SystemUnderTest>(cluster: &Cluster<F>, message: &Message<Application>) -> String {
     match message {
         Message::Update(u) => {
-            format!("update {} {} after {:?}", name(u.op.tag), stage.request_name(u.id), u.prev)
+            format!("update {} {} after {:?}", name(u.op.tag), cluster.request_name(u.id), u.prev)
         }
         Message::Query { id, prev, .. } => {
-            format!("query {} after {prev:?}", stage.request_name(*id))
+            format!("query {} after {prev:?}", cluster.request_name(*id))
         }
         Message::UpdateReply { id, ts, .. } => {
-            format!("reply {} at {ts:?}", stage.request_name(*id))
+            format!("reply {} at {ts:?}", cluster.request_name(*id))
         }
         Message::QueryReply { id, ts, answer } => {
-            format!("answer {} {answer:?} at {ts:?}", stage.request_name(*id))
+            format!("answer {} {answer:?} at {ts:?}", cluster.request_name(*id))
         }
         Message::Refused { id, reason } => {
-            format!("refusal {} {reason:?}", stage.request_name(*id))
+            format!("refusal {} {reason:?}", cluster.request_name(*id))
         }
         // The printed form of the protocol, without the operations.
         Message::Gossip(_) | Message::Pull { .. } | Message::Sequencing(_) => {
@@ -107,21 +107,21 @@ fn words<F: SystemUnderTest>(stage: &Stage<F>, message: &Message<Application>) -
 }
 
 /// A message in flight.
-pub(super) fn message_line<F: SystemUnderTest>(stage: &Stage<F>, packet: &Packet) -> String {
-    let from = stage.node_name(packet.from);
-    let to = stage.receiver_name(packet);
-    format!("{from} -> {to} {}", words(stage, &packet.message))
+pub(super) fn message_line<F: SystemUnderTest>(cluster: &Cluster<F>, packet: &Packet) -> String {
+    let from = cluster.node_name(packet.from);
+    let to = cluster.receiver_name(packet);
+    format!("{from} -> {to} {}", words(cluster, &packet.message))
 }
 
 /// Prints the state of a node.
-pub(super) fn node<F: SystemUnderTest>(stage: &Stage<F>, node: usize, out: &mut Vec<String>) {
-    match &stage.locals[node] {
-        NodeState::Replica(local) => manager(stage, local, out),
-        NodeState::Client(local) => client(stage, node, local, out),
+pub(super) fn node<F: SystemUnderTest>(cluster: &Cluster<F>, node: usize, out: &mut Vec<String>) {
+    match &cluster.locals[node] {
+        NodeState::Replica(local) => manager(cluster, local, out),
+        NodeState::Client(local) => client(cluster, node, local, out),
     }
 }
 
-fn manager<F: SystemUnderTest>(stage: &Stage<F>, local: &ReplicaNodeState, out: &mut Vec<String>) {
+fn manager<F: SystemUnderTest>(cluster: &Cluster<F>, local: &ReplicaNodeState, out: &mut Vec<String>) {
     let replica = &local.state.replica;
     let shown = replica.value().value.show();
     let value = format!("value {} {shown}", names(local.order()));
@@ -129,7 +129,7 @@ fn manager<F: SystemUnderTest>(stage: &Stage<F>, local: &ReplicaNodeState, out: 
     out.push(format!("value timestamp {:?}", replica.value_ts()));
     out.push(format!("replica timestamp {:?}", replica.replica_ts()));
     let gone = replica.discarded();
-    if *gone != stage.model.membership().zero() {
+    if *gone != cluster.model.membership().zero() {
         out.push(format!("discarded up to {gone:?}"));
     }
     let waiting: Vec<_> = replica.pending().map(|record| record.key()).collect();
@@ -137,13 +137,13 @@ fn manager<F: SystemUnderTest>(stage: &Stage<F>, local: &ReplicaNodeState, out: 
         let waits = waiting.contains(&record.key());
         let awaited =
             waits.then(|| first_beyond(&record.update.prev, replica.value_ts())).flatten();
-        out.push(log_line(stage, record, awaited));
+        out.push(log_line(cluster, record, awaited));
     }
     for (id, ts) in replica.executed() {
-        out.push(format!("applied {} at {ts:?}", stage.request_name(*id)));
+        out.push(format!("applied {} at {ts:?}", cluster.request_name(*id)));
     }
     for (id, query) in &local.state.waiting {
-        let id = stage.request_name(*id);
+        let id = cluster.request_name(*id);
         out.push(format!("query {id} waits until the value covers {:?}", query.prev));
     }
     let rows: Vec<_> = table(&local.state.known_by_peer);
@@ -151,7 +151,7 @@ fn manager<F: SystemUnderTest>(stage: &Stage<F>, local: &ReplicaNodeState, out: 
 }
 
 fn log_line<F: SystemUnderTest>(
-    stage: &Stage<F>,
+    cluster: &Cluster<F>,
     record: &Record,
     awaited: Option<chinwag::protocol::RecordKey>,
 ) -> String {
@@ -163,7 +163,7 @@ fn log_line<F: SystemUnderTest>(
         Some(awaited) => format!("waits for {awaited:?}"),
     };
     let name = name(update.op.tag);
-    let id = stage.request_name(update.id);
+    let id = cluster.request_name(update.id);
     format!("log {key:?} {name} {id} {ts:?} after {:?}, {state}", update.prev)
 }
 
@@ -172,13 +172,13 @@ fn table(rows: &[Timestamp]) -> Vec<String> {
 }
 
 fn client<F: SystemUnderTest>(
-    stage: &Stage<F>,
+    cluster: &Cluster<F>,
     node: usize,
     local: &ClientNodeState,
     out: &mut Vec<String>,
 ) {
     out.push(format!("has seen {:?}", local.state.ts));
-    let name = stage.node_name(node);
+    let name = cluster.node_name(node);
     for (number, request) in &local.state.in_flight {
         out.push(format!("{name}#{number} is unanswered, after {:?}", request.prev));
     }

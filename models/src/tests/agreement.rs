@@ -56,7 +56,7 @@ fn stateright_s_stronger_testers_accept_no_more() {
     }
 }
 
-/// The fast checker's messages, as operations on an object that the exact tester can judge.
+/// The fast checker's messages, as operations on an object that the exact tester can check.
 #[test]
 fn they_agree_on_all_small_histories_with_a_message() {
     let mut causal = 0;

@@ -4,7 +4,7 @@
 
 use super::small;
 use chinwag_models::{
-    actor_model::Plain,
+    actor_model::UnreducedModel,
     engine::{Interned, Report},
     model::Model,
 };
@@ -19,8 +19,8 @@ fn opinion(report: &Report) -> Opinion {
     Opinion { unique, generated, depth, verdicts: verdicts(report) }
 }
 
-fn plain(model: &Model, (_, rules, disk): Bug) -> Plain {
-    Plain::new(model, rules, disk)
+fn plain(model: &Model, (_, rules, disk): Bug) -> UnreducedModel {
+    UnreducedModel::new(model, rules, disk)
 }
 
 /// Checks that a checker of stateright agrees, except for the lengths of paths (see `explore`).

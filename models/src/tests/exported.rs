@@ -6,12 +6,12 @@ use chinwag_models::{
     engine::{
         self, Expectation, Interned, Options, PropertyInfo, System as _, Tables, Target, Trace,
     },
-    explain::{Action, Snapshot, portrait},
+    explain::{Action, Snapshot, state_view},
     model::Model,
     mutants::{Expected, MUTANTS, Mutant},
     node::DriverMutation,
     recording::Recording,
-    scenario::{PROTOCOL, Script, StopReason, export, is_sayable},
+    scenario::{PROTOCOL, Script, StopReason, export, is_exportable},
     system::System,
 };
 use serde_json::Value;
@@ -27,26 +27,26 @@ const LONGEST: usize = 500;
 
 fn tables(model: &Model, mutant: Option<&'static Mutant>) -> Arc<Tables<System>> {
     let (rules, disk) = mutant.map_or((&STANDARD, DriverMutation::None), |m| (m.rules, m.driver));
-    let model = mutant.map_or_else(|| model.clone(), |mutant| mutant.studied_in(model));
+    let model = mutant.map_or_else(|| model.clone(), |mutant| mutant.adapt_model(model));
     let system = Arc::new(System::new(&model, rules, disk));
     let rules = system.rules();
     Arc::new(Tables::new(system, rules))
 }
 
-/// The shown state of all parties, without the remaining budgets of a model.
-fn shown(parties: &[&Value]) -> Vec<Value> {
-    let party = |party: &&Value| {
-        let mut party = (*party).clone();
-        if let Some(notes) = party["notes"].as_array_mut() {
+/// The shown state of all nodes, without the remaining budgets of a model.
+fn shown(nodes: &[&Value]) -> Vec<Value> {
+    let node = |node: &&Value| {
+        let mut node = (*node).clone();
+        if let Some(notes) = node["notes"].as_array_mut() {
             notes.retain(|note| note.as_str().is_none_or(|note| !note.contains("s left: ")));
         }
-        party
+        node
     };
-    parties.iter().map(party).collect()
+    nodes.iter().map(node).collect()
 }
 
 fn of_model(state: &Snapshot) -> Vec<Value> {
-    let portraits: Vec<_> = state.locals.iter().map(portrait).collect();
+    let portraits: Vec<_> = state.locals.iter().map(state_view).collect();
     shown(&portraits.iter().collect::<Vec<_>>())
 }
 
@@ -59,7 +59,7 @@ fn played(text: &str, path: &Trace<System>) -> Result<Recording, String> {
         return Err(difference);
     }
     let recording = script.record(PROTOCOL, "exported")?;
-    let mut scenes = (0..=recording.moments.len()).map(|at| shown(&recording.parties(at)));
+    let mut scenes = (0..=recording.frames.len()).map(|at| shown(&recording.nodes(at)));
     let states = [&path.start].into_iter().chain(path.steps.iter().map(|step| &step.after));
     let states = states.take(1 + path.steps.len() - left_out(text));
     let mut last = Vec::new();
@@ -139,7 +139,7 @@ fn silence() -> PropertyInfo {
     PropertyInfo {
         name: "gossip terminates",
         expectation: Expectation::Finally,
-        bit: engine::SILENCE,
+        bit: engine::TERMINATION,
     }
 }
 
@@ -177,7 +177,7 @@ fn walk(tables: &Arc<Tables<System>>, seed: u64, steps: usize) -> Trace<System> 
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn exported_walk_visits_the_same_states() {
     let mut complaints = Vec::new();
-    for model in CATALOGUE.iter().filter(|model| is_sayable(model)) {
+    for model in CATALOGUE.iter().filter(|model| is_exportable(model)) {
         let tables = tables(model, None);
         for seed in 0..WALKS {
             let path = walk(&tables, seed, STEPS);

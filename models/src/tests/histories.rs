@@ -3,10 +3,10 @@
 
 use super::small;
 use chinwag_models::{
-    actor_model::Plain,
+    actor_model::UnreducedModel,
     application::Tag,
     consistency::sessions::{self, History},
-    histories::{Word, histories_are_causal, history, is_explained},
+    histories::{ClientMessage, histories_are_causal, history, is_explained},
     model::{DEFAULTS, Model, ReplicaChoice},
     view::View,
 };
@@ -23,12 +23,12 @@ const TOLD: &[Model] = &[
     Model { name: "retries", scripts: &["uq"], retries: 1, histories: true, ..DEFAULTS },
 ];
 
-/// How many different histories there are, and how many of them are refuted. Panics where the judges differ.
+/// How many different histories there are, and how many of them are refuted. Panics where the checkers differ.
 fn judged(model: &Model, name: &str) -> (usize, usize) {
     let (_, rules, disk) = bug(name);
-    let plain = Plain::new(model, rules, disk);
+    let plain = UnreducedModel::new(model, rules, disk);
     let setting = model.constants();
-    let mut verdicts: HashMap<History<Tag, Word>, bool> = HashMap::new();
+    let mut verdicts: HashMap<History<Tag, ClientMessage>, bool> = HashMap::new();
     explore(&plain, |state| {
         let locals = plain.locals(state);
         let view = View::of(&setting, locals.iter().copied().enumerate());

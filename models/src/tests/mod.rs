@@ -10,6 +10,6 @@ mod consistency;
 mod engines;
 mod exported;
 mod histories;
-mod judges;
+mod decomposition;
 mod reductions;
 mod user;

@@ -89,7 +89,7 @@ fn service_property_is_judged_at_every_replica() {
     };
     // The second client marks the item without having seen it.
     let report = searched(model(), None);
-    assert!(violated(&report).contains(&chinwag_models::properties::OF_THE_SERVICE));
+    assert!(violated(&report).contains(&chinwag_models::properties::SERVICE_INVARIANTS));
     let told =
         |clients: [Vec<Request<Todo<false>>>; 1]| Model { clients: clients.into(), ..model() };
     let add = Request::Update(Op::Add("milk".into()));

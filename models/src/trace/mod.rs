@@ -3,30 +3,30 @@
 //! | file | task |
 //! |---|---|
 //! | `read.rs` | files into starts and steps; rejects invalid traces |
-//! | `sound.rs` | applies the same checks as the decoder |
-//! | `play.rs` | computes each step again, and compares |
-//! | `chronicle.rs` | describes the steps in words |
-//! | `merge.rs` | finds an order in which every message is sent before it arrives |
+//! | `validate.rs` | applies the same checks as the decoder |
+//! | `replay.rs` | computes each step again, and compares |
+//! | `record.rs` | describes the steps in words |
+//! | `interleave.rs` | finds an order in which every message is sent before it arrives |
 //! | `sent.rs` | the possible senders of an arriving message |
-//! | `judge.rs` | the properties, for any number of updates |
+//! | `checker.rs` | the properties, for any number of updates |
 //! | `shadow.rs` | all properties of `models/properties`, if there are few updates |
 //!
 //! An accepted trace is an execution of the model: the same handlers gave the same effects and states, and
 //! every message between replicas was sent before it arrived, with gossip perhaps in parts. Clients can
 //! send any requests, but one identifier must have one content.
 
-mod chronicle;
-mod judge;
-mod merge;
-mod play;
+mod record;
+mod checker;
+mod interleave;
+mod replay;
 mod read;
 mod sent;
 mod shadow;
-mod sound;
-mod witnessed;
+mod validate;
+mod instrumented;
 
 pub use read::{BOOTS_MAX, Boot, End, FILE_BYTES_MAX, Trace, TraceError};
-pub use witnessed::Instrumented;
+pub use instrumented::Instrumented;
 
 use crate::{application::Application, recording::Recording};
 use chinwag::{
@@ -53,9 +53,9 @@ pub struct Summary {
     /// Updates.
     pub updates: usize,
     /// Requests with dependencies that no replica had recorded, from malicious clients.
-    pub lies: usize,
-    /// Whether every property was judged after each step. With too many updates, only those in `judge.rs`
-    /// are judged.
+    pub forged_requests: usize,
+    /// Whether every property was checked after each step. With too many updates, only those in `checker.rs`
+    /// are checked.
     pub all_properties: bool,
     /// Whether all replicas have the same records at the end. Only then are their values compared.
     pub quiescent: bool,
@@ -75,7 +75,7 @@ pub struct Refused {
     /// Why the step is rejected.
     pub why: String,
     /// Further details, one sentence each.
-    pub because: Box<[String]>,
+    pub details: Box<[String]>,
     /// The differences between the recorded and the correct step.
     pub differences: Vec<Difference>,
     /// Steps that were accepted before it.
@@ -97,7 +97,7 @@ impl fmt::Display for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}:{}: {}", self.file, self.line, self.step)?;
         writeln!(f, "  {}", self.why)?;
-        self.because.iter().try_for_each(|reason| writeln!(f, "  {reason}"))?;
+        self.details.iter().try_for_each(|reason| writeln!(f, "  {reason}"))?;
         for Difference { what, recorded, computed } in &self.differences {
             writeln!(f, "  {what}\n    recorded {recorded}\n    computed {computed}")?;
         }
@@ -116,7 +116,7 @@ pub enum Conformance {
 
 impl Conformance {
     /// Returns whether the trace is accepted and complete.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         matches!(self, Self::Accepted(summary) if summary.missing.is_empty())
     }
 
@@ -135,7 +135,7 @@ pub fn check_directory(
     directory: &Path,
     services: &[&'static ServiceTable],
 ) -> Result<Conformance, TraceError> {
-    with_trace(directory, services, merge::merge)
+    with_trace(directory, services, interleave::merge)
 }
 
 /// Returns the run in all trace files of a directory, step by step, as far as it is an execution of the model.
@@ -147,23 +147,23 @@ pub fn record_directory(
     directory: &Path,
     services: &[&'static ServiceTable],
 ) -> Result<Recording, TraceError> {
-    with_trace(directory, services, merge::record)
+    with_trace(directory, services, interleave::record)
 }
 
 /// The service of traces of simulated hosts: that of the models.
 pub const MODELS_SERVICE: &str = "of the models";
 
-/// The functions for judging and describing the values of a service.
-struct Ways<S> {
+/// The functions for checking and describing the values of a service.
+struct ValueOps<S> {
     /// Compares two values. For the application of the models, the order of application does not matter.
-    alike: fn(&S, &S) -> bool,
+    are_equal: fn(&S, &S) -> bool,
     /// Formats a value.
-    shows: fn(&S) -> String,
+    format_value: fn(&S) -> String,
 }
 
-impl<S: Service> Ways<S> {
+impl<S: Service> ValueOps<S> {
     fn of() -> Self {
-        Self { alike: S::eq, shows: |value| format!("{value:?}") }
+        Self { are_equal: S::eq, format_value: |value| format!("{value:?}") }
     }
 }
 
@@ -171,23 +171,23 @@ impl<S: Service> Ways<S> {
 fn with_trace<T>(
     directory: &Path,
     services: &[&'static ServiceTable],
-    run: fn(&Trace<Instrumented<ErasedService>>, Ways<ErasedService>) -> T,
+    run: fn(&Trace<Instrumented<ErasedService>>, ValueOps<ErasedService>) -> T,
 ) -> Result<T, TraceError> {
     let name = read::service_of(directory)?;
-    let (service, ways) = if name == MODELS_SERVICE {
-        let ways = Ways::<ErasedService> {
-            alike: |a, b| a.get::<Application>().value == b.get::<Application>().value,
-            shows: |erased| erased.get::<Application>().value.show(),
+    let (service, value_ops) = if name == MODELS_SERVICE {
+        let value_ops = ValueOps::<ErasedService> {
+            are_equal: |a, b| a.get::<Application>().value == b.get::<Application>().value,
+            format_value: |erased| erased.get::<Application>().value.show(),
         };
-        (ServiceTable::of::<Application>(), ways)
+        (ServiceTable::of::<Application>(), value_ops)
     } else {
         let unknown = || TraceError::of(directory, format!("no service is called {name:?}"));
-        (*services.iter().find(|service| service.name() == name).ok_or_else(unknown)?, Ways::of())
+        (*services.iter().find(|service| service.name() == name).ok_or_else(unknown)?, ValueOps::of())
     };
     service.scope(|| {
         let trace = Trace::read(directory)?;
         trace.validate()?;
-        Ok(run(&trace, ways))
+        Ok(run(&trace, value_ops))
     })
 }
 
@@ -198,5 +198,5 @@ fn with_trace<T>(
 /// The files are not the trace of one cluster.
 pub fn check<S: Service>(trace: &Trace<Instrumented<S>>) -> Result<Conformance, TraceError> {
     trace.validate()?;
-    Ok(merge::merge(trace, Ways::of()))
+    Ok(interleave::merge(trace, ValueOps::of()))
 }

@@ -14,7 +14,7 @@ use std::collections::{HashMap, HashSet};
 type Messages<S> = Vec<Gossip<Instrumented<S>>>;
 
 /// All that was sent so far between replicas.
-pub struct Sent<S: Service> {
+pub struct SentMessages<S: Service> {
     /// Complete messages, by sender, receiver and timestamp.
     gossip: HashMap<(ReplicaId, ReplicaId), HashMap<Timestamp, Messages<S>>>,
     /// Steps of the vote on ordered updates, by sender and receiver.
@@ -23,13 +23,13 @@ pub struct Sent<S: Service> {
     held: HashSet<(ReplicaId, Timestamp)>,
 }
 
-impl<S: Service> Default for Sent<S> {
+impl<S: Service> Default for SentMessages<S> {
     fn default() -> Self {
         Self { gossip: HashMap::new(), votes: HashMap::new(), held: HashSet::new() }
     }
 }
 
-impl<S: Service> Sent<S> {
+impl<S: Service> SentMessages<S> {
     /// A step sends a message.
     pub fn add(&mut self, from: ReplicaId, to: ReplicaId, message: &Message<Instrumented<S>>) {
         match message {

@@ -3,7 +3,7 @@
 //! The protocol never reads an operation, so it takes the same steps with other operations. Here, each
 //! update is a tag, and the number of tags is limited.
 
-use super::{Trace, witnessed::Instrumented};
+use super::{Trace, instrumented::Instrumented};
 use crate::{
     application::{Application, Op, Payload, TAGS_MAX, Tag, Tags, name},
     explain,
@@ -29,12 +29,12 @@ pub struct Shadow {
     orders: BTreeMap<RequestId, Order>,
     replicas: Vec<ReplicaNode>,
     locals: Vec<NodeState>,
-    /// The party of the last step, and its previous state.
+    /// The node of the last step, and its previous state.
     previous: Option<(usize, NodeState)>,
 }
 
 /// The property that is broken, and why, a sentence each.
-type Broken = (String, Vec<String>);
+type Violation = (String, Vec<String>);
 
 impl Shadow {
     /// Creates the shadow of a trace with few enough updates.
@@ -88,8 +88,8 @@ impl Shadow {
         Self { setting, tags, orders: BTreeMap::new(), replicas, locals, previous: None }
     }
 
-    /// A client is malicious. Properties for honest clients are no longer judged.
-    pub fn distrust(&mut self) {
+    /// A client is malicious. Properties for honest clients are no longer checked.
+    pub fn allow_forged_dependencies(&mut self) {
         self.setting.honest_clients = false;
     }
 
@@ -137,28 +137,28 @@ impl Shadow {
     }
 
     /// Every property of nodes and pairs.
-    pub fn judge(&self) -> Result<(), Broken> {
+    pub fn check(&self) -> Result<(), Violation> {
         let view = View::of(&self.setting, self.locals.iter().enumerate());
         let mut asked = PROPERTIES
             .iter()
             .filter(|p| p.kind == Kind::Always && matches!(p.scope, Scope::Node | Scope::Pair));
         match asked.find(|property| !(property.holds)(&view)) {
             Some(broken) => {
-                let promise = broken.name.to_owned();
-                Err((promise, self.why(broken.name, &view)))
+                let invariant = broken.name.to_owned();
+                Err((invariant, self.explain_violation(broken.name, &view)))
             }
             None => Ok(()),
         }
     }
 
     /// Explains why the last step violates a property. Updates are named by their tags.
-    fn why(&self, sentence: &str, view: &View<'_>) -> Vec<String> {
+    fn explain_violation(&self, property_name: &str, view: &View<'_>) -> Vec<String> {
         let mut before = self.locals.clone();
         if let Some((node, local)) = &self.previous {
             before[*node] = local.clone();
         }
         let was = View::of(&self.setting, before.iter().enumerate());
-        let mut why = explain::culprits(sentence, &was, view, Vec::new);
+        let mut why = explain::explain_violation(property_name, &was, view, Vec::new);
         let mut names: Vec<_> = self.tags.iter().map(|(id, tag)| (tag, id)).collect();
         names.sort();
         let names: Vec<_> =

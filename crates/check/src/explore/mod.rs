@@ -1,21 +1,21 @@
 //! The explorer: a page that shows the states of a model to people, and beside it stateright's own.
 //!
-//! `page` handles HTTP, `explorer` answers, `journey` takes steps, and `picture` describes states.
+//! `page` handles HTTP, `explorer` answers, `path` takes steps, and `picture` describes states.
 //! `recorded` answers for scenarios and traces. The server stores nothing for a browser, because every
 //! request contains its place.
 
 mod explorer;
-mod famous;
-mod journey;
+mod links;
+mod path;
 mod nearest;
 mod page;
-mod picture;
-mod place;
+mod view;
+mod location;
 mod recorded;
 mod stateright;
 
 use crate::{
-    Complaint, Ended,
+    CliError, CommandResult,
     cli::{Common, ExploreArgs},
     console::Console,
     input::STANDARD_INPUT,
@@ -27,7 +27,7 @@ use chinwag_models::{
     explain, model::Model, mutants::Mutant, render::FORMATS, scenario::ProtocolVariant,
 };
 use explorer::Explorer;
-use place::Place;
+use location::Location;
 use recorded::{OPENED, Opened};
 use std::{
     io,
@@ -39,7 +39,7 @@ use std::{
 const FIRST_MODEL: &str = "pair";
 
 /// The first page.
-struct Opening {
+struct StartPage {
     /// A description in one line.
     about: String,
     /// The URL fragment of this page.
@@ -50,44 +50,44 @@ struct Opening {
     opened: Option<Opened>,
 }
 
-impl Opening {
-    fn place(model: &'static Model, mutant: Option<&'static Mutant>, place: &Place) -> Self {
+impl StartPage {
+    fn place(model: &'static Model, mutant: Option<&'static Mutant>, place: &Location) -> Self {
         let about = explain::describe_model(model, mutant);
         let hash = place.hash();
-        Opening { about, hash, model, mutant, opened: None }
+        StartPage { about, hash, model, mutant, opened: None }
     }
 
     /// A run that is no path of a model.
-    fn run(about: String, opened: Opened) -> Result<Self, Complaint> {
+    fn run(about: String, opened: Opened) -> Result<Self, CliError> {
         let model = names::model(FIRST_MODEL)?;
         let hash = format!("#run={OPENED}");
-        Ok(Opening { about, hash, model, mutant: None, opened: Some(opened) })
+        Ok(StartPage { about, hash, model, mutant: None, opened: Some(opened) })
     }
 }
 
 /// Serves both explorers until interrupted.
-pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Ended {
+pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> CommandResult {
     let explorer = Explorer::new(common);
-    let opening = opening(args)?;
+    let start_page = start_page(args)?;
     let unusable = |error: io::Error| {
-        Complaint(format!("port {} cannot be used: {error}; try --port", args.port))
+        CliError(format!("port {} cannot be used: {error}; try --port", args.port))
     };
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).map_err(unusable)?;
     let port = listener.local_addr().map_err(unusable)?.port();
-    let beside = port_beside(port)?;
-    console.say(&opening.about);
-    console.say(&format!("http://127.0.0.1:{port}/{}  (Ctrl-C to stop)", opening.hash));
-    let model = opening.model;
-    let mutant = opening.mutant;
+    let comparison = next_port(port)?;
+    console.print_line(&start_page.about);
+    console.print_line(&format!("http://127.0.0.1:{port}/{}  (Ctrl-C to stop)", start_page.hash));
+    let model = start_page.model;
+    let mutant = start_page.mutant;
     let threads = common.threads.max(1);
     let name = model.name;
-    console.say(&format!(
-        "http://127.0.0.1:{beside}/  stateright's own explorer, of the model {name}"
+    console.print_line(&format!(
+        "http://127.0.0.1:{comparison}/  stateright's own explorer, of the model {name}"
     ));
     progress::end_on_interrupt();
-    std::thread::spawn(move || stateright::serve(model, mutant, beside, threads));
-    let Opening { hash: opening, opened, .. } = opening;
-    let setting = page::Setting { beside, opening, model, opened };
+    std::thread::spawn(move || stateright::serve(model, mutant, comparison, threads));
+    let StartPage { hash: start_page, opened, .. } = start_page;
+    let setting = page::PageSettings { comparison, start_page, model, opened };
     page::serve(listener, setting, explorer).map_err(unusable)?;
     loop {
         std::thread::park();
@@ -95,42 +95,42 @@ pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Ended 
 }
 
 /// The model, or the run of the file, that the command line names.
-fn opening(args: &ExploreArgs) -> Result<Opening, Complaint> {
+fn start_page(args: &ExploreArgs) -> Result<StartPage, CliError> {
     let named = args.what.as_deref();
     let is_there = |what: &str| names::model(what).is_err() && Path::new(what).exists();
-    let mutant = names::mutant_if(args.mutant.as_deref())?;
+    let mutant = names::optional_mutant(args.mutant.as_deref())?;
     if let Some(file) = named
         .filter(|what| *what == STANDARD_INPUT || what.contains(['.', '/', '\\']) || is_there(what))
     {
         return from_file(Path::new(file), mutant);
     }
     let model = names::model(named.unwrap_or(subject().models[0].name))?;
-    Ok(Opening::place(model, mutant, &Place::start(model, mutant)))
+    Ok(StartPage::place(model, mutant, &Location::start(model, mutant)))
 }
 
 /// Opens the traces of a directory, or a scenario, into which `mutant` is put.
-fn from_file(file: &Path, mutant: Option<&'static Mutant>) -> Result<Opening, Complaint> {
-    let complain = |what: String| Complaint(format!("{}: {what}", file.display()));
+fn from_file(file: &Path, mutant: Option<&'static Mutant>) -> Result<StartPage, CliError> {
+    let complain = |what: String| CliError(format!("{}: {what}", file.display()));
     if file.is_dir() {
         if mutant.is_some() {
             return Err(complain("--mutant has no effect on recorded traces".to_owned()));
         }
         let mut recording = chinwag_models::trace::record_directory(file, &subject().services)
-            .map_err(|error| Complaint(error.to_string()))?;
+            .map_err(|error| CliError(error.to_string()))?;
         recording.run.title = format!("the trace in {}", file.display());
         recording.notes.insert(0, TRACED.to_owned());
-        return Opening::run(recording.run.title.clone(), Opened::Recording(Box::new(recording)));
+        return StartPage::run(recording.run.title.clone(), Opened::Recording(Box::new(recording)));
     }
     let (title, script) = scenario::read(&scenario_of(file).map_err(complain)?)?;
     // Record the run once here, to report errors at the start.
     let recorded = recorded::record(&title, &script, mutant.map(ProtocolVariant::from));
-    recorded.map_err(|Complaint(why)| complain(why))?;
-    let mut opening =
-        Opening::run(format!("the scenario {title}"), Opened::Scenario(title, script))?;
+    recorded.map_err(|CliError(why)| complain(why))?;
+    let mut start_page =
+        StartPage::run(format!("the scenario {title}"), Opened::Scenario(title, script))?;
     if let Some(mutant) = mutant {
-        opening.hash += &format!("&bug={}", mutant.name.replace(' ', "+"));
+        start_page.hash += &format!("&bug={}", mutant.name.replace(' ', "+"));
     }
-    Ok(opening)
+    Ok(start_page)
 }
 
 /// The limits of a trace.
@@ -147,9 +147,9 @@ fn scenario_of(file: &Path) -> Result<PathBuf, String> {
     }
     let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let stem = FORMATS.iter().find_map(|format| name.strip_suffix(format)?.strip_suffix('.'));
-    let beside = stem.map(|stem| file.with_file_name(format!("{stem}.{SCENARIO}")));
-    match beside.filter(|beside| beside.is_file()) {
-        Some(beside) => Ok(beside),
+    let comparison = stem.map(|stem| file.with_file_name(format!("{stem}.{SCENARIO}")));
+    match comparison.filter(|comparison| comparison.is_file()) {
+        Some(comparison) => Ok(comparison),
         None if name.ends_with(".txt") => Ok(file.to_owned()),
         None => Err(format!(
             "not a scenario (NAME.txt), and there is no NAME.{SCENARIO} of --trace-dir beside it"
@@ -158,11 +158,11 @@ fn scenario_of(file: &Path) -> Result<PathBuf, String> {
 }
 
 /// The next port if it is free, or else any.
-fn port_beside(port: u16) -> Result<u16, Complaint> {
+fn next_port(port: u16) -> Result<u16, CliError> {
     let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
     let next = port.checked_add(1).map(bind).and_then(Result::ok);
     let socket = next.map_or_else(|| bind(0), Ok);
     let address = socket.and_then(|socket| socket.local_addr());
-    let complain = |error| Complaint(format!("no port for stateright's explorer: {error}"));
+    let complain = |error| CliError(format!("no port for stateright's explorer: {error}"));
     Ok(address.map_err(complain)?.port())
 }

@@ -1,6 +1,6 @@
 //! Looks for the nearest violation from a state on, and walks at random from there.
 
-use super::journey::{self, Journey};
+use super::path::{self, Path};
 use chinwag_models::{
     engine::{Interned, InternedState},
     explain::Action,
@@ -25,7 +25,7 @@ pub enum Nearest {
     /// No state that can be reached from here violates anything.
     None,
     /// The search reached a bound after this number of states.
-    Cut(usize),
+    CutOff(usize),
 }
 
 /// The nearest state, from this one on, that violates a property.
@@ -38,21 +38,21 @@ pub fn violation(model: &Interned<System>, from: &InternedState<System>) -> Near
     let mut at = 0;
     while at < found.len() {
         if found.len() > STATES_MAX || started.elapsed() > TIME_MAX {
-            return Nearest::Cut(found.len());
+            return Nearest::CutOff(found.len());
         }
         let mut moves = Vec::new();
         model.actions(&found[at].0, &mut moves);
         for chosen in moves {
             let action = chosen.action();
             let Some(next) = model.next_state(&found[at].0, chosen) else { continue };
-            let next = journey::settled(model, next);
+            let next = path::settled(model, next);
             if !known.insert(next.fingerprint()) {
                 continue;
             }
-            let is_goal = model.judge(&next).violated != 0;
+            let is_goal = model.check(&next).violated != 0;
             found.push((next, at, Some(action)));
             if is_goal {
-                return Nearest::Found(way(&found));
+                return Nearest::Found(path_to_last(&found));
             }
         }
         at += 1;
@@ -61,7 +61,7 @@ pub fn violation(model: &Interned<System>, from: &InternedState<System>) -> Near
 }
 
 /// The steps to the last state that was found.
-fn way(found: &[(InternedState<System>, usize, Option<Action>)]) -> Vec<Action> {
+fn path_to_last(found: &[(InternedState<System>, usize, Option<Action>)]) -> Vec<Action> {
     let mut steps = Vec::new();
     let mut at = found.len() - 1;
     while let (_, before, Some(action)) = &found[at] {
@@ -75,21 +75,21 @@ fn way(found: &[(InternedState<System>, usize, Option<Action>)]) -> Vec<Action> 
 /// Takes random steps, at most this number, until a property is violated. Returns the numbers of the steps.
 pub fn walk(
     model: &Interned<System>,
-    journey: &mut Journey,
+    path: &mut Path,
     seed: u64,
     steps: usize,
 ) -> Vec<usize> {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
     let mut numbers = Vec::new();
     while numbers.len() < steps {
-        let mut choices = journey::choices(model, &journey.state);
+        let mut choices = path::choices(model, &path.state);
         if choices.is_empty() {
             break;
         }
         let number = random.random_range(0..choices.len());
-        journey.take(choices.swap_remove(number));
+        path.take(choices.swap_remove(number));
         numbers.push(number);
-        if model.judge(&journey.state).violated != 0 {
+        if model.check(&path.state).violated != 0 {
             break;
         }
     }

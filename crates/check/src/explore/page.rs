@@ -5,12 +5,12 @@
 
 use super::{
     explorer::Explorer,
-    place::{Place, Walk},
-    recorded::{self, Opened, Spot},
+    location::{Location, Walk},
+    recorded::{self, Opened, RunLocation},
 };
 use crate::{
-    Complaint,
-    lab::{self, Panicked},
+    CliError,
+    runner::{self, Panicked},
 };
 use chinwag::{
     http::pages::{self as http, Request},
@@ -27,11 +27,11 @@ use std::{io, net::TcpListener};
 const BAD_REQUEST: u16 = 400;
 
 /// The settings of the page.
-pub struct Setting {
+pub struct PageSettings {
     /// The port of stateright's explorer.
-    pub beside: u16,
+    pub comparison: u16,
     /// The default content: the last part of an address.
-    pub opening: String,
+    pub start_page: String,
     /// The model of stateright's explorer.
     pub model: &'static Model,
     /// The run that the command line named.
@@ -39,11 +39,11 @@ pub struct Setting {
 }
 
 /// Serves on this socket, on threads that end with the process.
-pub fn serve(listener: TcpListener, setting: Setting, explorer: Explorer) -> io::Result<()> {
+pub fn serve(listener: TcpListener, setting: PageSettings, explorer: Explorer) -> io::Result<()> {
     http::serve(listener, move |request| reply(request, &setting, &explorer))
 }
 
-fn reply(request: &Request, setting: &Setting, explorer: &Explorer) -> Response {
+fn reply(request: &Request, setting: &PageSettings, explorer: &Explorer) -> Response {
     if let Some(refusal) = request.refuse_remote() {
         return refusal;
     }
@@ -54,9 +54,9 @@ fn reply(request: &Request, setting: &Setting, explorer: &Explorer) -> Response 
         ("GET", "/cards.js") => Response::ok("text/javascript", live::CARDS),
         ("GET", "/api/catalogue") => {
             let mut all = explorer.catalogue();
-            all["stateright"] = json!(format!("http://127.0.0.1:{}/", setting.beside));
+            all["stateright"] = json!(format!("http://127.0.0.1:{}/", setting.comparison));
             all["stateright_model"] = json!(setting.model.name);
-            all["opening"] = json!(setting.opening);
+            all["opening"] = json!(setting.start_page);
             Response::ok(JSON, all.to_string())
         }
         // A form of another site cannot send this type.
@@ -75,26 +75,26 @@ fn reply(request: &Request, setting: &Setting, explorer: &Explorer) -> Response 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Export {
-    place: Place,
+    place: Location,
     format: String,
 }
 
-fn asked(path: &str, body: &str, setting: &Setting, explorer: &Explorer) -> Response {
-    let answered = lab::caught(|| match path {
+fn asked(path: &str, body: &str, setting: &PageSettings, explorer: &Explorer) -> Response {
+    let answered = runner::catch_panic(|| match path {
         "/api/state" => explorer.state(&read(body)?),
         "/api/find" => explorer.find(&read(body)?),
         "/api/nearest" => explorer.nearest(&read(body)?),
-        "/api/run" => recorded::answer(setting.opened.as_ref(), &read::<Spot>(body)?),
+        "/api/run" => recorded::answer(setting.opened.as_ref(), &read::<RunLocation>(body)?),
         "/api/walk" => explorer.walk(&read::<Walk>(body)?),
         "/api/export" => {
             let export: Export = read(body)?;
             explorer.export(&export.place, &export.format)
         }
-        _ => Err(Complaint("there is no such request".to_owned())),
+        _ => Err(CliError("there is no such request".to_owned())),
     });
     match answered {
         Ok(Ok(value)) => Response::ok(JSON, value.to_string()),
-        Ok(Err(Complaint(text))) => Response::text(BAD_REQUEST, &text),
+        Ok(Err(CliError(text))) => Response::text(BAD_REQUEST, &text),
         Err(Panicked(text)) => {
             explorer.forget();
             let text = format!("an assertion failed: {text}");
@@ -103,6 +103,6 @@ fn asked(path: &str, body: &str, setting: &Setting, explorer: &Explorer) -> Resp
     }
 }
 
-fn read<T: DeserializeOwned>(body: &str) -> Result<T, Complaint> {
-    serde_json::from_str(body).map_err(|error| Complaint(format!("the request: {error}")))
+fn read<T: DeserializeOwned>(body: &str) -> Result<T, CliError> {
+    serde_json::from_str(body).map_err(|error| CliError(format!("the request: {error}")))
 }

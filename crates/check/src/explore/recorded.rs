@@ -1,13 +1,13 @@
 //! Recorded runs: scenarios, traces, and runs from the command line. The page shows them like the states of
 //! a model, but without possible steps.
 
-use super::famous;
+use super::links;
 use crate::{
-    Complaint, names,
+    CliError, names,
     show::{self, SCENARIO},
 };
 use chinwag_models::{
-    recording::{Beside, DRAWN_MAX, Flying, Recording, Verdict},
+    recording::{Comparison, DIAGRAM_STEPS_MAX, InFlightMessage, Recording, Verdict},
     render::{self, LaneKind},
     scenario::{PROTOCOL, ProtocolVariant, Script},
 };
@@ -20,7 +20,7 @@ pub const OPENED: &str = "opened";
 /// A place in a recorded run.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Spot {
+pub struct RunLocation {
     /// The scenario, or [`OPENED`].
     pub run: String,
     /// The enabled seeded bug, for scenarios only.
@@ -46,45 +46,45 @@ pub enum Opened {
 #[derive(Clone, Copy)]
 struct Bug {
     name: &'static str,
-    slip: &'static str,
+    assumption: &'static str,
     by: ProtocolVariant,
 }
 
 impl Bug {
-    fn named(name: &str) -> Result<Self, Complaint> {
+    fn named(name: &str) -> Result<Self, CliError> {
         if let Some((of_host, by)) = ProtocolVariant::of_host(name) {
-            let slip = "a replica may accept updates as soon as it starts";
-            return Ok(Bug { name: of_host, slip, by });
+            let assumption = "a replica may accept updates as soon as it starts";
+            return Ok(Bug { name: of_host, assumption, by });
         }
         let mutant = names::mutant(name)?;
-        Ok(Bug { name: mutant.name, slip: mutant.assumption, by: ProtocolVariant::from(mutant) })
+        Ok(Bug { name: mutant.name, assumption: mutant.assumption, by: ProtocolVariant::from(mutant) })
     }
 }
 
 /// Shows, or writes, a place.
-pub fn answer(opened: Option<&Opened>, spot: &Spot) -> Result<Value, Complaint> {
-    let bug = spot.mutant.as_deref().map(Bug::named).transpose()?;
+pub fn answer(opened: Option<&Opened>, location: &RunLocation) -> Result<Value, CliError> {
+    let bug = location.mutant.as_deref().map(Bug::named).transpose()?;
     let made;
-    let recording = match (opened.filter(|_| spot.run == OPENED), bug) {
+    let recording = match (opened.filter(|_| location.run == OPENED), bug) {
         (Some(Opened::Recording(recording)), None) => recording,
         (Some(Opened::Recording(_)), Some(_)) => {
-            return Err(Complaint("a seeded bug cannot be added to a recorded run".to_owned()));
+            return Err(CliError("a seeded bug cannot be added to a recorded run".to_owned()));
         }
         (Some(Opened::Scenario(title, script)), _) => {
             made = record(title, script, bug.map(|bug| bug.by))?;
             &made
         }
         (None, _) => {
-            let (name, text) = famous::find_scenario(&spot.run)
-                .ok_or_else(|| Complaint(format!("there is no scenario \"{}\"", spot.run)))?;
-            let script = Script::read(text).map_err(Complaint)?;
+            let (name, text) = links::find_scenario(&location.run)
+                .ok_or_else(|| CliError(format!("there is no scenario \"{}\"", location.run)))?;
+            let script = Script::read(text).map_err(CliError)?;
             made = record(name, &script, bug.map(|bug| bug.by))?;
             &made
         }
     };
-    match &spot.format {
+    match &location.format {
         Some(format) => export(recording, bug, format),
-        None => Ok(scene(recording, bug, spot.at)),
+        None => Ok(view(recording, bug, location.at)),
     }
 }
 
@@ -93,51 +93,51 @@ pub fn record(
     title: &str,
     script: &Script,
     by: Option<ProtocolVariant>,
-) -> Result<Recording, Complaint> {
-    if by.is_some() && script.has_its_own_bug() {
+) -> Result<Recording, CliError> {
+    if by.is_some() && script.enables_bug() {
         let why = "the scenario already names a seeded bug: remove its line `bug ..` first";
-        return Err(Complaint(why.to_owned()));
+        return Err(CliError(why.to_owned()));
     }
-    script.record(by.unwrap_or(PROTOCOL), title).map_err(Complaint)
+    script.record(by.unwrap_or(PROTOCOL), title).map_err(CliError)
 }
 
-/// The place as the page reads it: the fields of `picture::of`.
-fn scene(recording: &Recording, bug: Option<Bug>, at: Option<usize>) -> Value {
+/// The place as the page reads it: the fields of `view::of`.
+fn view(recording: &Recording, bug: Option<Bug>, at: Option<usize>) -> Value {
     let run = &recording.run;
     let length = run.steps.len();
     let at = at.unwrap_or(length).min(length);
     let is_end = at == length;
     let lane = |lane: usize| run.lanes.get(lane).map_or("?", |lane| lane.name.as_str());
     let text = |step: &render::RunStep| format!("{} {}", lane(step.lane), step.action);
-    let before = recording.parties(at.saturating_sub(1));
-    let after = recording.parties(at);
+    let before = recording.nodes(at.saturating_sub(1));
+    let after = recording.nodes(at);
     let last = at.checked_sub(1).and_then(|last| run.steps.get(last));
-    let parties = run.lanes.iter().zip(before.iter().zip(&after)).enumerate();
-    let parties = parties.map(|(i, (lane, (before, after)))| {
+    let nodes = run.lanes.iter().zip(before.iter().zip(&after)).enumerate();
+    let nodes = nodes.map(|(i, (lane, (before, after)))| {
         let kind = if lane.kind == LaneKind::Manager { "manager" } else { "front-end" };
         let is_touched = before != after && last.is_some_and(|step| step.lane == i);
         let changes = if is_touched { vec!["state"] } else { Vec::new() };
         json!({ "name": lane.name, "kind": kind, "before": before, "after": after, "changes": changes })
     });
-    let said = at.checked_sub(1).and_then(|last| recording.moments.get(last)).map(|m| &m.said);
+    let said = at.checked_sub(1).and_then(|last| recording.frames.get(last)).map(|m| &m.source);
     let happened = last.map(|step| json!({ "text": text(step), "said": said }));
     let broken = if is_end { recording.violated.as_slice() } else { &[] };
     let said = is_end && !recording.headline.is_empty();
     let mut notes = recording.notes.clone();
-    if at > DRAWN_MAX {
-        notes.push(format!("The diagram has the last {DRAWN_MAX} steps, and counts them from 1."));
+    if at > DIAGRAM_STEPS_MAX {
+        notes.push(format!("The diagram has the last {DIAGRAM_STEPS_MAX} steps, and counts them from 1."));
     }
     json!({
         "about": format!("{}: {}", run.title, run.model),
-        "tale": recording.tale,
-        "assumption": bug.map(|bug| bug.slip),
+        "tale": recording.description,
+        "assumption": bug.map(|bug| bug.assumption),
         "read_only": notes,
         "at": at,
         "length": length,
         "texts": run.steps.iter().map(text).collect::<Vec<_>>(),
         "last": happened.iter().map(|happened| happened["text"].clone()).collect::<Vec<_>>(),
         "said": happened.as_ref().map(|happened| happened["said"].clone()),
-        "parties": parties.collect::<Vec<_>>(),
+        "parties": nodes.collect::<Vec<_>>(),
         "messages": messages(recording, at),
         "choices": [],
         "found": broken.first(),
@@ -150,24 +150,24 @@ fn scene(recording: &Recording, bug: Option<Bug>, at: Option<usize>) -> Value {
             Verdict::AsExpected => "good",
             Verdict::Unexpected => "bad",
         },
-        "explain": if is_end { recording.why.as_slice() } else { &[] },
-        "beside": said.then(|| beside(&recording.beside)),
+        "explain": if is_end { recording.reasons.as_slice() } else { &[] },
+        "beside": said.then(|| comparison(&recording.comparison)),
         "seen": [],
         "endless": false,
-        "diagram": render::svg(&without_words(recording.part(at))),
+        "diagram": render::svg(&without_text(recording.excerpt(at))),
         "exports": exports(recording),
     })
 }
 
 /// Returns the differences as rows, or null if there are none.
-fn beside(Beside { columns, rows }: &Beside) -> Value {
+fn comparison(Comparison { columns, rows }: &Comparison) -> Value {
     let row = |(what, [one, other]): &(String, [String; 2])| json!([what, one, other]);
     let rows: Vec<_> = rows.iter().map(row).collect();
     if rows.is_empty() { Value::Null } else { json!({ "columns": columns, "rows": rows }) }
 }
 
 /// Returns the diagram without the text that the page shows beside it.
-fn without_words(run: render::Run) -> render::Run {
+fn without_text(run: render::Run) -> render::Run {
     let render::Run { lanes, steps, outcome, .. } = run;
     render::Run { lanes, steps, outcome, ..render::Run::default() }
 }
@@ -175,22 +175,22 @@ fn without_words(run: render::Run) -> render::Run {
 /// Lists the messages in flight and those that have just left the network. New ones are marked. Returns null
 /// if the messages are unknown.
 fn messages(recording: &Recording, at: usize) -> Value {
-    let flight = |at: usize| match at.checked_sub(1).map(|last| &recording.moments[last]) {
+    let flight = |at: usize| match at.checked_sub(1).map(|last| &recording.frames[last]) {
         None => Some([].as_slice()),
-        Some(moment) => moment.flight.as_deref(),
+        Some(moment) => moment.in_flight.as_deref(),
     };
     let (Some(before), Some(after)) = (flight(at.saturating_sub(1)), flight(at)) else {
         return Value::Null;
     };
-    if recording.moments.iter().all(|moment| moment.flight.is_none()) {
+    if recording.frames.iter().all(|moment| moment.in_flight.is_none()) {
         return Value::Null; // Nor at the start.
     }
-    let row = |letter: &Flying, mark: &str| json!({ "text": letter.text, "kind": letter.kind, "mark": mark });
-    let is_in = |all: &[Flying], letter: &Flying| all.iter().any(|other| other.id == letter.id);
-    let mark = |letter: &Flying| if is_in(before, letter) { "" } else { "new" };
-    let there = after.iter().map(|letter| row(letter, mark(letter)));
+    let row = |envelope: &InFlightMessage, mark: &str| json!({ "text": envelope.text, "kind": envelope.kind, "mark": mark });
+    let is_in = |all: &[InFlightMessage], envelope: &InFlightMessage| all.iter().any(|other| other.id == envelope.id);
+    let mark = |envelope: &InFlightMessage| if is_in(before, envelope) { "" } else { "new" };
+    let there = after.iter().map(|envelope| row(envelope, mark(envelope)));
     let gone =
-        before.iter().filter(|letter| !is_in(after, letter)).map(|letter| row(letter, "gone"));
+        before.iter().filter(|envelope| !is_in(after, envelope)).map(|envelope| row(envelope, "gone"));
     json!(there.chain(gone).collect::<Vec<_>>())
 }
 
@@ -201,12 +201,12 @@ fn exports(recording: &Recording) -> Vec<&'static str> {
 }
 
 /// The file of the whole run in a format: its name and its text.
-fn export(recording: &Recording, bug: Option<Bug>, format: &str) -> Result<Value, Complaint> {
+fn export(recording: &Recording, bug: Option<Bug>, format: &str) -> Result<Value, CliError> {
     let run = &recording.run;
     let scenario = recording.scenario.clone().filter(|_| format == SCENARIO);
     let text = scenario.or_else(|| render::file(run, format)).ok_or_else(|| {
         let all = exports(recording).join(", ");
-        Complaint(format!("no format \"{format}\"; there are {all}"))
+        CliError(format!("no format \"{format}\"; there are {all}"))
     })?;
     let words = [Some(run.title.as_str()), bug.map(|bug| bug.name)];
     let stem = show::slug(&words.into_iter().flatten().collect::<Vec<_>>().join(" "));

@@ -1,9 +1,9 @@
 //! stateright's explorer over a model of the catalogue, with states and diagrams for people.
 
-use crate::{lab, steps};
+use crate::{runner, actions};
 use chinwag_models::{
     engine::{Interned, InternedState, Move, PathStep, Stage, System as _, Trace},
-    explain::{self, About, Action},
+    explain::{self, Context, Action},
     model::Model,
     mutants::Mutant,
     render,
@@ -20,13 +20,13 @@ use std::{
 
 /// Serves the explorer on this port of the loopback until the process ends.
 pub fn serve(model: &Model, mutant: Option<&'static Mutant>, port: u16, threads: usize) {
-    let explored = Chinwag { inner: Interned::over(lab::tables(model, mutant)), mutant };
+    let explored = ExplorerModel { inner: Interned::over(runner::tables(model, mutant)), mutant };
     explored.checker().threads(threads).serve((Ipv4Addr::LOCALHOST, port));
 }
 
 /// The model that the explorer shows. Its name stands on the page.
 #[derive(Clone)]
-struct Chinwag {
+struct ExplorerModel {
     inner: Interned<System>,
     mutant: Option<&'static Mutant>,
 }
@@ -54,8 +54,8 @@ impl fmt::Debug for Readable {
                 writeln!(f, "  {field}: {}", value.to_string().replace('"', ""))?;
             }
         }
-        for letter in &snapshot.in_flight {
-            writeln!(f, "in flight: {}", explain::describe_envelope(letter, &self.names))?;
+        for envelope in &snapshot.in_flight {
+            writeln!(f, "in flight: {}", explain::describe_envelope(envelope, &self.names))?;
         }
         Ok(())
     }
@@ -65,7 +65,7 @@ fn is_empty(value: &Value) -> bool {
     value.as_array().is_some_and(Vec::is_empty)
 }
 
-impl Chinwag {
+impl ExplorerModel {
     fn system(&self) -> &System {
         self.inner.tables().system()
     }
@@ -87,12 +87,12 @@ impl Chinwag {
             after: Arc::clone(&pair[1]),
         };
         let steps = actions.zip(shots.windows(2)).map(step).collect();
-        let verdict = self.inner.judge(&path.last()?.0.state);
+        let verdict = self.inner.check(&path.last()?.0.state);
         Some(Trace { start: shots.first()?.clone(), steps, verdict, is_endless: false })
     }
 }
 
-impl stateright::Model for Chinwag {
+impl stateright::Model for ExplorerModel {
     type State = Readable;
     type Action = Move<System>;
 
@@ -109,12 +109,12 @@ impl stateright::Model for Chinwag {
     }
 
     fn format_action(&self, action: &Self::Action) -> String {
-        steps::describe(self.system(), &action.action())
+        actions::describe(self.system(), &action.action())
     }
 
     fn format_step(&self, last: &Readable, action: Self::Action) -> Option<String> {
         let before = last.state.snapshot();
-        let (node, words, _) = explain::happening(self.system(), &action.action(), &before);
+        let (node, words, _) = explain::describe_action(self.system(), &action.action(), &before);
         let after = self.inner.next_state(&last.state, action)?.snapshot();
         let was = explain::describe(&before.locals[node]);
         let is = explain::describe(&after.locals[node]);
@@ -130,8 +130,8 @@ impl stateright::Model for Chinwag {
 
     fn as_svg(&self, path: Path<Readable, Self::Action>) -> Option<String> {
         let trace = self.trace(path)?;
-        let about = About { mutant: self.mutant, property: None, replay: "" };
-        Some(render::svg(&explain::tell(self.system(), &trace, &about)))
+        let about = Context { mutant: self.mutant, property: None, replay: "" };
+        Some(render::svg(&explain::build_run(self.system(), &trace, &about)))
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
@@ -145,10 +145,10 @@ impl stateright::Model for Chinwag {
     }
 }
 
-type Condition = fn(&Chinwag, &Readable) -> bool;
+type Condition = fn(&ExplorerModel, &Readable) -> bool;
 
 /// The `INDEX`-th property; stateright's conditions capture nothing, so it has to be part of the function.
-fn condition<const INDEX: usize>(model: &Chinwag, state: &Readable) -> bool {
+fn condition<const INDEX: usize>(model: &ExplorerModel, state: &Readable) -> bool {
     let properties = model.inner.properties();
     (properties[INDEX].condition)(&model.inner, &state.state)
 }

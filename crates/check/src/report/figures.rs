@@ -1,24 +1,24 @@
 //! The diagrams of the report: the shape of each search, and the cost of the protocol.
 
 use super::{
-    measure::{self, Shape},
+    measure::{self, Topology},
     page::{escape, section},
 };
 use crate::{
     console::{count, plural},
-    verify::Verified,
+    verify::ModelResult,
 };
 use chinwag_render::{Scale, Series, bar_chart, chart};
 
 /// The largest batch and interval that are drawn.
-const MOST: u32 = 20;
+const VALUE_MAX: u32 = 20;
 
 /// States by depth, for each model that was searched.
-pub fn levels(all: &[Verified]) -> String {
-    let figure = |one: &Verified| {
+pub fn levels(all: &[ModelResult]) -> String {
+    let figure = |one: &ModelResult| {
         let report = one.report.as_ref()?;
         let name = one.model.name;
-        let cut = if one.is_cut() { "CUT OFF: " } else { "" };
+        let cut = if one.is_cut_off() { "CUT OFF: " } else { "" };
         let words = format!(
             "{cut}{} in {} levels, {} in the widest",
             plural(report.unique as usize, "state"),
@@ -60,7 +60,7 @@ pub fn protocol() -> String {
 fn cost() -> String {
     let one = |(colour, replicas): (usize, u16)| {
         let of = |f: fn(u16, u32) -> f64| {
-            (1..=MOST).map(|batch| (f64::from(batch), f(replicas, batch))).collect()
+            (1..=VALUE_MAX).map(|batch| (f64::from(batch), f(replicas, batch))).collect()
         };
         let measured = Series {
             name: format!("R = {replicas}, measured"),
@@ -82,7 +82,7 @@ fn cost() -> String {
 }
 
 fn latency() -> String {
-    let points = (1..=MOST).map(|batch| (f64::from(batch), measure::latency(batch))).collect();
+    let points = (1..=VALUE_MAX).map(|batch| (f64::from(batch), measure::latency(batch))).collect();
     let per = measure::UPDATES_PER_INTERVAL;
     let name = format!("R = 3, {per} updates in an interval, measured");
     let series = [Series { name, points, dots: true, colour: 0 }];
@@ -91,14 +91,14 @@ fn latency() -> String {
 }
 
 fn staleness() -> String {
-    let one = |(colour, shape, words): (usize, Shape, &str)| {
+    let one = |(colour, shape, words): (usize, Topology, &str)| {
         let at = |interval: u32| (interval.into(), measure::staleness(shape, interval as usize));
         let name = format!("{words}, measured");
-        Series { name, points: (1..=MOST).map(at).collect(), dots: true, colour }
+        Series { name, points: (1..=VALUE_MAX).map(at).collect(), dots: true, colour }
     };
     let shapes = [
-        (0, Shape::Mesh, "R = 4, each gossips to each"),
-        (1, Shape::Ring, "R = 4, each to the next: the third hop"),
+        (0, Topology::Mesh, "R = 4, each gossips to each"),
+        (1, Topology::Ring, "R = 4, each to the next: the third hop"),
     ];
     let series = shapes.map(one);
     let y = "updates that the last replica lacks, on average";

@@ -31,16 +31,16 @@ impl Cluster {
     fn new(replicas: u16, loaded: u16, configure: impl Fn(&mut ReplicaManager)) -> Self {
         let membership = Membership::of(replicas);
         let manager = |id| {
-            let mut party = ReplicaManager::new(id, membership);
-            configure(&mut party);
-            let state = party.start(Replica::empty(replicas.into()), &mut Effects::default());
-            (party, state)
+            let mut node = ReplicaManager::new(id, membership);
+            configure(&mut node);
+            let state = node.start(Replica::empty(replicas.into()), &mut Effects::default());
+            (node, state)
         };
         let client = |home: u16| {
             let id = ClientId(home.into());
-            let party = FrontEnd::new(id, 0, membership, Routing::Home(ReplicaId(home)));
-            let state = party.start(membership.zero());
-            (party, state)
+            let node = FrontEnd::new(id, 0, membership, Routing::Home(ReplicaId(home)));
+            let state = node.start(membership.zero());
+            (node, state)
         };
         let replicas = membership.members().map(manager).collect();
         let clients = (0..loaded).map(client).collect();
@@ -66,7 +66,7 @@ impl Cluster {
     }
 
     /// How many updates a replica's value reflects.
-    fn ran(&self, manager: usize) -> usize {
+    fn applied(&self, manager: usize) -> usize {
         self.replicas[manager].1.replica.value().answer(&()) as usize
     }
 
@@ -81,18 +81,18 @@ impl Cluster {
     }
 
     fn step_manager(&mut self, manager: usize, input: Input<Counter>) {
-        let (party, state) = &mut self.replicas[manager];
+        let (node, state) = &mut self.replicas[manager];
         let mut fx = Effects::default();
-        party.handle(state, input, &mut fx);
-        let from = Sender::Replica(party.id);
+        node.handle(state, input, &mut fx);
+        let from = Sender::Replica(node.id);
         self.send(from, fx);
     }
 
     fn step_client(&mut self, client: usize, input: Input<Counter>) {
-        let (party, state) = &mut self.clients[client];
+        let (node, state) = &mut self.clients[client];
         let mut fx = Effects::default();
-        party.handle(state, input, &mut fx);
-        let from = Sender::FrontEnd(party.id);
+        node.handle(state, input, &mut fx);
+        let from = Sender::FrontEnd(node.id);
         self.send(from, fx);
     }
 
@@ -135,7 +135,7 @@ pub fn latency(batch: u32) -> f64 {
         if sent % UPDATES_PER_INTERVAL == 0 {
             cluster.gossip();
         }
-        let now = cluster.ran(1);
+        let now = cluster.applied(1);
         waited += (arrived + 1..=now).map(|update| sent - update).sum::<usize>();
         arrived = now;
     }
@@ -144,7 +144,7 @@ pub fn latency(batch: u32) -> f64 {
 
 /// The gossip partners in the measurement of delays.
 #[derive(Clone, Copy, Debug)]
-pub enum Shape {
+pub enum Topology {
     /// Each replica sends gossip to all others.
     Mesh,
     /// Each replica sends gossip to the next one.
@@ -153,9 +153,9 @@ pub enum Shape {
 
 /// By how many updates the last of four replicas is behind the first, on average, if the first takes one
 /// update at a time and gossip goes out after every `interval` of them.
-pub fn staleness(shape: Shape, interval: usize) -> f64 {
+pub fn staleness(shape: Topology, interval: usize) -> f64 {
     let mut cluster = Cluster::new(4, 1, |manager| {
-        if let Shape::Ring = shape {
+        if let Topology::Ring = shape {
             manager.partners = vec![ReplicaId((manager.id.0 + 1) % 4)];
             manager.relays = true;
         }
@@ -168,7 +168,7 @@ pub fn staleness(shape: Shape, interval: usize) -> f64 {
         if sent % interval == 0 {
             cluster.gossip();
         }
-        behind += if sent > warm { sent - cluster.ran(3) } else { 0 };
+        behind += if sent > warm { sent - cluster.applied(3) } else { 0 };
     }
     behind as f64 / (updates - warm) as f64
 }
@@ -192,7 +192,7 @@ mod tests {
     fn gossip_delay_is_half_a_batch_or_interval() {
         assert_eq!([1, 5, 10].map(latency), [0.0, 0.2, 0.45]);
         assert_eq!(latency(1000), 0.45, "the timer does not wait for a batch");
-        assert_eq!(staleness(Shape::Mesh, 10), 4.5);
-        assert_eq!(staleness(Shape::Ring, 10), 24.5, "two intervals more, for two hops more");
+        assert_eq!(staleness(Topology::Mesh, 10), 4.5);
+        assert_eq!(staleness(Topology::Ring, 10), 24.5, "two intervals more, for two hops more");
     }
 }

@@ -6,23 +6,23 @@ mod measure;
 mod page;
 
 use crate::{
-    Complaint,
+    CliError,
     cli::Common,
-    console::{Ink, bytes, count, seconds},
-    lab::Lab,
+    console::{Style, bytes, count, seconds},
+    runner::SearchRunner,
     matrix,
-    mutants::Studied,
+    mutants::MutantResult,
     summary::{self, Conclusion, Vacuous},
     table, vacuity,
-    verify::Verified,
+    verify::ModelResult,
 };
 use chinwag_models::{
     explain,
     model::ExpectedVerdict,
-    properties::{self, Invariant, Kind, PROPERTIES, Premise, Property, SILENCE, premise_of},
+    properties::{self, Invariant, Kind, PROPERTIES, Premise, Property, TERMINATION, premise_of},
     render::{self, Run},
 };
-use page::{escape, inked, section};
+use page::{escape, styled, section};
 use std::{fs, path::Path};
 
 /// The page of a verification.
@@ -31,25 +31,25 @@ pub const VERIFIED: &str = "report.html";
 pub const MUTANTS: &str = "mutants.html";
 
 /// Checks that the page can be written, before a search that can take minutes.
-pub fn prepare(common: &Common) -> Result<(), Complaint> {
+pub fn prepare(common: &Common) -> Result<(), CliError> {
     let Some(dir) = &common.report else { return Ok(()) };
-    let cannot = |error| complaint(dir, error);
+    let cannot = |error| cli_error(dir, error);
     fs::create_dir_all(dir).map_err(cannot)?;
     if let Some(name) = [VERIFIED, MUTANTS].into_iter().find(|name| dir.join(name).is_dir()) {
-        return Err(Complaint(format!("--report {}: {name} is a directory", dir.display())));
+        return Err(CliError(format!("--report {}: {name} is a directory", dir.display())));
     }
     let probe = dir.join(".chinwag-report");
     fs::write(&probe, "").and_then(|()| fs::remove_file(&probe)).map_err(cannot)
 }
 
 /// Writes the page, if one was asked for.
-pub fn write(common: &Common, name: &str, page: impl FnOnce() -> String) -> Result<(), Complaint> {
+pub fn write(common: &Common, name: &str, page: impl FnOnce() -> String) -> Result<(), CliError> {
     let Some(dir) = &common.report else { return Ok(()) };
-    fs::write(dir.join(name), page()).map_err(|error| complaint(dir, error))
+    fs::write(dir.join(name), page()).map_err(|error| cli_error(dir, error))
 }
 
-fn complaint(dir: &Path, error: std::io::Error) -> Complaint {
-    Complaint(format!(
+fn cli_error(dir: &Path, error: std::io::Error) -> CliError {
+    CliError(format!(
         "--report {}: {error}; name a directory that can be written to",
         dir.display()
     ))
@@ -58,8 +58,8 @@ fn complaint(dir: &Path, error: std::io::Error) -> Complaint {
 /// The page of a verification.
 pub fn verified(
     common: &Common,
-    lab: &Lab,
-    all: &[Verified],
+    runner: &SearchRunner,
+    all: &[ModelResult],
     vacuous: &Vacuous,
     counterexamples: &[Run],
     verdict: &Conclusion,
@@ -69,14 +69,14 @@ pub fn verified(
         "chinwag {}, check: {} states in {}, peak memory {}",
         env!("CARGO_PKG_VERSION"),
         count(reports().map(|r| r.unique).sum()),
-        seconds(lab.seconds()),
+        seconds(runner.seconds()),
         bytes(reports().map(|r| r.peak_rss).max().unwrap_or(0)),
     );
     let shown: String = counterexamples.iter().map(counterexample).collect();
     let body = [
         shown,
         models(all),
-        promises(all),
+        invariants(all),
         witnesses(all, vacuous),
         bugs(common.report.as_ref().is_some_and(|dir| dir.join(MUTANTS).is_file())),
         figures::levels(all),
@@ -109,7 +109,7 @@ fn counterexample(run: &Run) -> String {
     section("Counterexample", &format!("{}: {}.", run.claim, run.verdict), &diagram)
 }
 
-fn models(all: &[Verified]) -> String {
+fn models(all: &[ModelResult]) -> String {
     let columns = [
         "model and bounds",
         "#states",
@@ -127,7 +127,7 @@ fn models(all: &[Verified]) -> String {
     )
 }
 
-fn model(one: &Verified) -> Vec<String> {
+fn model(one: &ModelResult) -> Vec<String> {
     let bounds = explain::describe_bounds(one.model, None);
     let about = format!(
         "<b>{}</b><small>{}</small><small>{}</small>",
@@ -135,7 +135,7 @@ fn model(one: &Verified) -> Vec<String> {
         escape(one.model.purpose),
         escape(&bounds)
     );
-    let (numbers, end, (ink, words)) = match &one.report {
+    let (numbers, end, (style, words)) = match &one.report {
         Some(r) => {
             let size = format!("{:.0}", r.bytes_per_state);
             let numbers = [
@@ -147,20 +147,20 @@ fn model(one: &Verified) -> Vec<String> {
             ];
             (numbers, table::end(r.end), table::outcome(one, r))
         }
-        None if one.panicked => (Default::default(), "-", (Ink::Bad, "PANICKED".into())),
+        None if one.panicked => (Default::default(), "-", (Style::Bad, "PANICKED".into())),
         None => {
-            let why = format!("not begun: {}", table::why_over());
-            (Default::default(), "CUT OFF", (Ink::Warn, why))
+            let why = format!("not begun: {}", table::stop_reason());
+            (Default::default(), "CUT OFF", (Style::Warn, why))
         }
     };
-    let mut verdict = inked(ink, &words);
+    let mut verdict = styled(style, &words);
     for problem in &one.problems {
         verdict += &format!("<small class=\"bad\">{}</small>", escape(problem));
     }
-    if let ExpectedVerdict::Violated(sentence) = one.model.expected {
-        verdict += &format!("<small>not propertyd: {}</small>", escape(sentence));
+    if let ExpectedVerdict::Violated(property_name) = one.model.expected {
+        verdict += &format!("<small>not propertyd: {}</small>", escape(property_name));
     }
-    let idle = vacuity::never_happened(one);
+    let idle = vacuity::unused_actions(one);
     if !idle.is_empty() {
         verdict += &format!("<small class=\"bad\">never happened: {}</small>", idle.join(", "));
     }
@@ -168,12 +168,12 @@ fn model(one: &Verified) -> Vec<String> {
     [about].into_iter().chain(numbers).chain([end, verdict]).collect()
 }
 
-fn promises(all: &[Verified]) -> String {
+fn invariants(all: &[ModelResult]) -> String {
     let row = |p: Invariant| {
         let premise = match premise_of(p.name) {
-            Some(Premise::Seen(witness)) => witness.to_owned(),
-            Some(Premise::Happens(kind)) => format!("an action \"{kind}\""),
-            None if p.name == SILENCE.name => "the end of all faults".to_owned(),
+            Some(Premise::Witness(witness)) => witness.to_owned(),
+            Some(Premise::Action(kind)) => format!("an action \"{kind}\""),
+            None if p.name == TERMINATION.name => "the end of all faults".to_owned(),
             None => String::new(),
         };
         vec![escape(p.name), escape(&premise), tested_in(all, p.name)]
@@ -181,23 +181,23 @@ fn promises(all: &[Verified]) -> String {
     section(
         "Properties",
         "A model tests a property if the situation in the second column occurs in it.",
-        &page::table(&["property", "situation", "tested in"], properties::promises().map(row)),
+        &page::table(&["property", "situation", "tested in"], properties::invariants().map(row)),
     )
 }
 
 /// Lists the models that tested a property. An incomplete search counts as far as it got.
-fn tested_in(all: &[Verified], promise: &str) -> String {
+fn tested_in(all: &[ModelResult], invariant: &str) -> String {
     let tested = all.iter().filter(|one| {
         one.report.as_ref().is_some_and(|report| {
-            report.finding(promise).is_some_and(|found| {
-                let tested = vacuity::is_put_to_the_test(report, promise);
+            report.finding(invariant).is_some_and(|found| {
+                let tested = vacuity::is_premise_met(report, invariant);
                 found.checked && (tested || found.is_violation())
             })
         })
     });
     let tested: Vec<_> = tested
         .map(|one| {
-            if one.is_cut() {
+            if one.is_cut_off() {
                 format!("{} (CUT OFF)", one.model.name)
             } else {
                 one.model.name.to_owned()
@@ -205,18 +205,18 @@ fn tested_in(all: &[Verified], promise: &str) -> String {
         })
         .collect();
     match tested.len() {
-        0 if all.iter().any(Verified::ended_early) => {
-            inked(Ink::Dim, "none of these models before the violation")
+        0 if all.iter().any(ModelResult::ended_early) => {
+            styled(Style::Dim, "none of these models before the violation")
         }
-        0 => inked(Ink::Warn, "none of these models"),
+        0 => styled(Style::Warn, "none of these models"),
         n => format!("{n} of {}<small>{}</small>", all.len(), escape(&tested.join(", "))),
     }
 }
 
-fn witnesses(all: &[Verified], vacuous: &Vacuous) -> String {
+fn witnesses(all: &[ModelResult], vacuous: &Vacuous) -> String {
     let row = |p: &Property| {
         let seen = match summary::where_seen(all, p.name, &vacuous.unseen) {
-            (Some(ink), words) => inked(ink, &words),
+            (Some(style), words) => styled(style, &words),
             (None, words) => escape(&words),
         };
         vec![escape(p.name), seen]
@@ -232,15 +232,15 @@ fn witnesses(all: &[Verified], vacuous: &Vacuous) -> String {
 }
 
 /// The page of the mutants.
-pub fn studied(all: &[Studied], kills: &[(&str, Vec<&str>)], verdict: &Conclusion) -> String {
-    let cut = all.iter().any(|one| one.cut);
-    let row = |(sentence, killed): &(&str, Vec<&str>)| {
+pub fn studied(all: &[MutantResult], kills: &[(&str, Vec<&str>)], verdict: &Conclusion) -> String {
+    let cut = all.iter().any(|one| one.is_cut_off);
+    let row = |(property_name, killed): &(&str, Vec<&str>)| {
         let names = match (killed.len(), cut) {
-            (0, true) => inked(Ink::Dim, matrix::CUT),
-            (0, false) => inked(Ink::Bad, matrix::NONE),
+            (0, true) => styled(Style::Dim, matrix::CUT),
+            (0, false) => styled(Style::Bad, matrix::NONE),
             _ => escape(&killed.join("; ")),
         };
-        vec![escape(sentence), killed.len().to_string(), names]
+        vec![escape(property_name), killed.len().to_string(), names]
     };
     let body = section(
         "Seeded bugs",
@@ -264,16 +264,16 @@ pub fn studied(all: &[Studied], kills: &[(&str, Vec<&str>)], verdict: &Conclusio
     page::page("The kill matrix of chinwag", &subtitle, verdict, &body)
 }
 
-fn bug(one: &Studied) -> Vec<String> {
-    let named = one.killers.iter().find(|(sentence, _)| Some(*sentence) == one.named);
+fn bug(one: &MutantResult) -> Vec<String> {
+    let named = one.killers.iter().find(|(property_name, _)| Some(*property_name) == one.expected_property);
     let mut by = match (&one.problem, named) {
-        (Some(problem), _) => inked(Ink::Bad, problem),
-        (None, _) if one.cut => inked(Ink::Warn, "CUT OFF"),
-        (None, Some((sentence, _))) => inked(Ink::Good, sentence),
-        (None, None) => inked(Ink::Good, "nothing: equivalent"),
+        (Some(problem), _) => styled(Style::Bad, problem),
+        (None, _) if one.is_cut_off => styled(Style::Warn, "CUT OFF"),
+        (None, Some((property_name, _))) => styled(Style::Good, property_name),
+        (None, None) => styled(Style::Good, "nothing: equivalent"),
     };
-    for (sentence, depth) in one.killers.iter().filter(|(s, _)| Some(*s) != one.named) {
-        by += &format!("<small>also by: {} ({depth})</small>", escape(sentence));
+    for (property_name, depth) in one.killers.iter().filter(|(s, _)| Some(*s) != one.expected_property) {
+        by += &format!("<small>also by: {} ({depth})</small>", escape(property_name));
     }
     vec![
         format!(

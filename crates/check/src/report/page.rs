@@ -1,6 +1,6 @@
 //! HTML helpers: the frame of a page, tables and escaping.
 
-use crate::{console::Ink, summary::Conclusion};
+use crate::{console::Style, summary::Conclusion};
 
 /// Text as HTML.
 pub fn escape(text: &str) -> String {
@@ -11,7 +11,7 @@ pub fn escape(text: &str) -> String {
 pub fn page(title: &str, subtitle: &str, verdict: &Conclusion, body: &str) -> String {
     let title = escape(title);
     let subtitle = escape(subtitle);
-    let class = class(verdict.ink);
+    let class = class(verdict.style);
     let words = verdict.paragraphs.iter().map(|words| format!("<p>{}</p>", escape(words)));
     let head = escape(verdict.head);
     let words = words.collect::<String>();
@@ -50,16 +50,16 @@ pub fn table(columns: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> S
 }
 
 /// Returns text in a colour. The text must also be clear without the colour.
-pub fn inked(ink: Ink, words: &str) -> String {
-    format!("<span class=\"{}\">{}</span>", class(ink), escape(words))
+pub fn styled(style: Style, words: &str) -> String {
+    format!("<span class=\"{}\">{}</span>", class(style), escape(words))
 }
 
-fn class(ink: Ink) -> &'static str {
-    match ink {
-        Ink::Good => "good",
-        Ink::Bad => "bad",
-        Ink::Warn => "warn",
-        Ink::Bold => "bold",
-        Ink::Dim => "dim",
+fn class(style: Style) -> &'static str {
+    match style {
+        Style::Good => "good",
+        Style::Bad => "bad",
+        Style::Warn => "warn",
+        Style::Bold => "bold",
+        Style::Dim => "dim",
     }
 }

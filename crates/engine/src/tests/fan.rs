@@ -51,19 +51,19 @@ impl System for Fan {
         self.events(node, heard)
     }
 
-    fn judge_node(&self, _: usize, _: &u8) -> Evaluation {
+    fn check_node(&self, _: usize, _: &u8) -> Evaluation {
         Evaluation::NOTHING
     }
 
-    fn judge_pair(&self, a: usize, la: &u8, _: usize, lb: &u8) -> Evaluation {
+    fn check_pair(&self, a: usize, la: &u8, _: usize, lb: &u8) -> Evaluation {
         Evaluation::NOTHING.sometimes(HEARD_ALONE, a == 1 && (*la == 0) != (*lb == 0))
     }
 
-    fn judge_idle(&self, _: &[&u8]) -> Evaluation {
+    fn check_idle(&self, _: &[&u8]) -> Evaluation {
         Evaluation::NOTHING
     }
 
-    fn judge_end(&self, _: &[&u8]) -> Evaluation {
+    fn check_final(&self, _: &[&u8]) -> Evaluation {
         Evaluation::NOTHING
     }
 

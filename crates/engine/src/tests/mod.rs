@@ -130,12 +130,12 @@ impl Model for Unsettled {
         use stateright::Property;
         vec![
             Property::always("servers know only requested values", |m, s| {
-                m.0.judge(s).violated >> INVENTED & 1 == 0
+                m.0.check(s).violated >> INVENTED & 1 == 0
             }),
-            Property::always("idle servers agree", |m, s| m.0.judge(s).violated >> AGREE & 1 == 0),
-            Property::sometimes("a server is behind", |m, s| m.0.judge(s).seen >> BEHIND & 1 == 1),
-            Property::sometimes("a server crashed", |m, s| m.0.judge(s).seen >> CRASHED & 1 == 1),
-            Property::sometimes("it becomes idle", |m, s| m.0.judge(s).seen >> IDLE & 1 == 1),
+            Property::always("idle servers agree", |m, s| m.0.check(s).violated >> AGREE & 1 == 0),
+            Property::sometimes("a server is behind", |m, s| m.0.check(s).seen >> BEHIND & 1 == 1),
+            Property::sometimes("a server crashed", |m, s| m.0.check(s).seen >> CRASHED & 1 == 1),
+            Property::sometimes("it becomes idle", |m, s| m.0.check(s).seen >> IDLE & 1 == 1),
             Property::always("true", |_, _| true),
         ]
     }
@@ -313,9 +313,9 @@ fn endless_sending_is_reported_with_its_cycle() {
     let options = Options { liveness: true, ..options(1) };
     let report = search(&tables, &options, &mut |_| {});
     let silence = report.findings.last().expect("the engine's own property is the last");
-    assert_eq!((silence.property.bit, silence.depth), (SILENCE, Some(0)));
+    assert_eq!((silence.property.bit, silence.depth), (TERMINATION, Some(0)));
 
-    let trace = shortest(&tables, Target::Violation(SILENCE), &options)
+    let trace = shortest(&tables, Target::Violation(TERMINATION), &options)
         .expect("unbounded")
         .expect("it was found");
     assert!(trace.is_endless);
@@ -344,9 +344,9 @@ fn a_dead_message_that_a_crash_revives_is_found() {
     let toy = Toy { crashes: 1, answers: true, bug: Bug::BuriesAnswers, ..Toy::new(2, &[1]) };
     let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Set));
     search(&tables, &options(1), &mut |_| {});
-    let flaw = check_dead(&tables).expect_err("a crash loses the received messages");
-    assert!(matches!(flaw.message, toy::Message::Heard { .. }), "{flaw:?}");
-    assert!(matches!(flaw.reason, DeadReason::Revives(_)), "{flaw:?}");
+    let error = check_dead(&tables).expect_err("a crash loses the received messages");
+    assert!(matches!(error.message, toy::Message::Heard { .. }), "{error:?}");
+    assert!(matches!(error.reason, DeadReason::Revives(_)), "{error:?}");
 }
 
 #[test]
@@ -354,8 +354,8 @@ fn dead_message_with_an_effect_is_detected() {
     let toy = Toy { bug: Bug::BuriesGossip, ..Toy::new(2, &[1]) };
     let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Once));
     search(&tables, &options(1), &mut |_| {});
-    let flaw = check_dead(&tables).expect_err("gossip has an effect");
-    assert!(matches!(flaw.reason, DeadReason::HasEffect(_)), "{flaw:?}");
+    let error = check_dead(&tables).expect_err("gossip has an effect");
+    assert!(matches!(error.reason, DeadReason::HasEffect(_)), "{error:?}");
 }
 
 #[test]

@@ -136,16 +136,16 @@ fn note<S: System>(
     let locals: Vec<_> = world.locals.iter().collect();
     let mut verdict = Evaluation::NOTHING;
     for (b, local) in locals.iter().enumerate() {
-        verdict = verdict.and(system.judge_node(b, local));
+        verdict = verdict.and(system.check_node(b, local));
         for (a, other) in locals[..b].iter().enumerate() {
-            verdict = verdict.and(system.judge_pair(a, other, b, local));
+            verdict = verdict.and(system.check_pair(a, other, b, local));
         }
     }
     let is_silent =
         locals.iter().enumerate().all(|(node, local)| system.fair(node, local).is_empty());
     if is_silent && deliveries(system, world, rules).iter().all(|next| next == world) {
         counted.idle += 1;
-        verdict = verdict.and(system.judge_idle(&locals));
+        verdict = verdict.and(system.check_idle(&locals));
     }
     for bit in 0..64 {
         if verdict.violated >> bit & 1 == 1 {

@@ -223,12 +223,12 @@ impl System for Toy {
         }
     }
 
-    fn judge_node(&self, _: usize, local: &NodeState) -> Evaluation {
+    fn check_node(&self, _: usize, local: &NodeState) -> Evaluation {
         let crashed = matches!(local, NodeState::Server { crashes: 1.., .. });
         Evaluation::NOTHING.sometimes(CRASHED, crashed)
     }
 
-    fn judge_pair(&self, _: usize, la: &NodeState, b: usize, lb: &NodeState) -> Evaluation {
+    fn check_pair(&self, _: usize, la: &NodeState, b: usize, lb: &NodeState) -> Evaluation {
         match (la, lb) {
             (NodeState::Server { known, .. }, NodeState::Client { acked }) => {
                 let count = (*acked + 1).min(self.clients[b - self.servers]);
@@ -243,7 +243,7 @@ impl System for Toy {
         }
     }
 
-    fn judge_idle(&self, locals: &[&NodeState]) -> Evaluation {
+    fn check_idle(&self, locals: &[&NodeState]) -> Evaluation {
         let known = |local: &&NodeState| match local {
             NodeState::Server { known, .. } => Some(*known),
             NodeState::Client { .. } => None,
@@ -253,7 +253,7 @@ impl System for Toy {
         Evaluation::NOTHING.always(AGREE, sets.len() == 1).sometimes(IDLE, true)
     }
 
-    fn judge_end(&self, locals: &[&NodeState]) -> Evaluation {
+    fn check_final(&self, locals: &[&NodeState]) -> Evaluation {
         let clients = locals[self.servers..].iter().zip(&self.clients);
         let done = clients
             .into_iter()

@@ -1,6 +1,6 @@
 //! Histories of dbcop: JSON, with or without its wrapper, the events of version 0.1, and its text.
 
-use super::{has_room, json_line, json_reason, lines::Name, mistake};
+use super::{check_size, json_line, json_reason, lines::Name, line_error};
 use crate::record::{HistoryError, Outcome, Recorder};
 use serde::Deserialize;
 
@@ -70,7 +70,7 @@ pub fn read(text: &str) -> Result<Recorder, HistoryError> {
         serde_json::from_str(text).map(|File { data }| data)
     };
     let sessions: Vec<Vec<Transaction>> =
-        sessions.map_err(|error| mistake(json_line(&error), json_reason(&error)))?;
+        sessions.map_err(|error| line_error(json_line(&error), json_reason(&error)))?;
     let mut recorder = Recorder::new().initial_is("0");
     for (session, transactions) in (1..).zip(sessions) {
         for Transaction { events, committed } in transactions {
@@ -108,14 +108,14 @@ fn record(
             };
             match value {
                 None if is_write => {
-                    return Err(mistake(line, format!("a write of `{}` has no version", key.0)));
+                    return Err(line_error(line, format!("a write of `{}` has no version", key.0)));
                 }
                 Some(value) if is_write => recorder.write(&key.0, &value.0),
                 value => recorder.read(&key.0, value.as_ref().map(|value| &*value.0)),
             };
         }
     }
-    has_room(recorder, line)
+    check_size(recorder, line)
 }
 
 /// `[x:=1 y==2]`, with `!` after it if it was not committed; `---` between sessions; `//` before comments.
@@ -129,7 +129,7 @@ fn read_text(text: &str) -> Result<Recorder, HistoryError> {
         }
         let refuse = || {
             let what = "a line must be `---` or have transactions such as [x:=1 y==2 z==?]";
-            mistake(number, what)
+            line_error(number, what)
         };
         let mut rest = line;
         while !rest.is_empty() {

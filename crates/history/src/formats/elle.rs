@@ -1,7 +1,7 @@
 //! Histories of Jepsen, as Elle, Knossos and elle-cli read them: events as EDN or as JSON.
 
 use super::{
-    edn, has_room, mistake,
+    edn, check_size, line_error,
     values::{self, Strict, each},
 };
 use crate::record::{HistoryError, Outcome, Recorder};
@@ -51,7 +51,7 @@ struct Operation {
 
 impl Events {
     fn take(&mut self, line: usize, event: &Value) -> Result<(), HistoryError> {
-        let refuse = |what: String| mistake(line, what);
+        let refuse = |what: String| line_error(line, what);
         if !event.is_object() {
             return Err(refuse("an event is a map with :type, :process, :f and :value".to_owned()));
         }
@@ -91,7 +91,7 @@ impl Events {
             }
             (_, Some(outcome)) => self.record(line, &process, outcome, &operations),
         }
-        has_room(&self.recorder, line)
+        check_size(&self.recorder, line)
     }
 
     fn record(&mut self, line: usize, process: &str, outcome: Outcome, operations: &[Operation]) {

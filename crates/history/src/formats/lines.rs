@@ -1,7 +1,7 @@
 //! The format of chinwag: a line is a JSON object with an operation or a transaction.
 
 use super::{
-    has_room, mistake,
+    check_size, line_error,
     values::{self, each},
 };
 use crate::record::{HistoryError, Outcome, Recorder};
@@ -22,7 +22,7 @@ pub struct Line {
     #[serde(default)]
     txn: Option<Vec<Operation>>,
     #[serde(default)]
-    outcome: Told,
+    outcome: OutcomeField,
 }
 
 #[derive(Debug, Deserialize)]
@@ -45,7 +45,7 @@ enum Kind {
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Told {
+enum OutcomeField {
     #[default]
     #[serde(alias = "Committed")]
     Committed,
@@ -90,7 +90,7 @@ pub fn read(text: &str) -> Result<Recorder, HistoryError> {
     let mut recorder = Recorder::new();
     each(text, &values::json::<Line>(), |number, line| {
         line.record(number, &mut recorder)?;
-        has_room(&recorder, number)
+        check_size(&recorder, number)
     })?;
     Ok(recorder)
 }
@@ -99,16 +99,16 @@ impl Line {
     /// Records the operations of this line under the given line number.
     pub fn record(self, number: usize, recorder: &mut Recorder) -> Result<(), HistoryError> {
         let outcome = match self.outcome {
-            Told::Committed => Outcome::Committed,
-            Told::Failed => Outcome::Failed,
-            Told::Unknown => Outcome::Unknown,
+            OutcomeField::Committed => Outcome::Committed,
+            OutcomeField::Failed => Outcome::Failed,
+            OutcomeField::Unknown => Outcome::Unknown,
         };
         recorder.begin(&self.session.0, outcome, number);
         let operations = match (self.txn, self.op, self.key) {
             (Some(operations), None, None) if self.value.is_none() => operations,
             (None, Some(op), Some(key)) => vec![Operation { op, key, value: self.value }],
             _ => {
-                return Err(mistake(number, "an object must have either `op` and `key`, or `txn`"));
+                return Err(line_error(number, "an object must have either `op` and `key`, or `txn`"));
             }
         };
         for Operation { op, key, value } in operations {
@@ -120,7 +120,7 @@ impl Line {
                     recorder.write(&key.0, &value.0);
                 }
                 (Kind::Write, None) => {
-                    return Err(mistake(number, "a write needs a `value`, which is not null"));
+                    return Err(line_error(number, "a write needs a `value`, which is not null"));
                 }
             }
         }

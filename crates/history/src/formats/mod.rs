@@ -92,7 +92,7 @@ pub fn read(text: &str, format: Format, initial: Option<&str>) -> Result<History
         Format::Plume => plume::read(text),
     }?;
     if recorder.operations() == 0 {
-        return Err(mistake(0, "there is no read or write in it"));
+        return Err(line_error(0, "there is no read or write in it"));
     }
     match initial {
         Some(initial) => recorder.initial_is_certainly(initial).finish(),
@@ -106,8 +106,8 @@ fn lines_of(text: &str) -> impl Iterator<Item = (usize, &str)> {
     lines.filter(|(_, line)| !line.is_empty())
 }
 
-/// Fails once a file has more operations than can be judged, so that the rest is not read.
-fn has_room(recorder: &Recorder, line: usize) -> Result<(), HistoryError> {
+/// Fails once a file has more operations than can be checked, so that the rest is not read.
+fn check_size(recorder: &Recorder, line: usize) -> Result<(), HistoryError> {
     if recorder.operations() > OPERATIONS_MAX {
         let what = format!("more than {OPERATIONS_MAX} operations, the limit of the checker");
         return Err(HistoryError { line, what });
@@ -116,7 +116,7 @@ fn has_room(recorder: &Recorder, line: usize) -> Result<(), HistoryError> {
 }
 
 /// A mistake in a line.
-fn mistake(line: usize, what: impl Into<String>) -> HistoryError {
+fn line_error(line: usize, what: impl Into<String>) -> HistoryError {
     HistoryError { line, what: what.into() }
 }
 

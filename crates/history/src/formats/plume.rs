@@ -1,6 +1,6 @@
 //! Plume's text: a line is `r(KEY,VALUE,SESSION,TRANSACTION)` or `w(...)`.
 
-use super::{has_room, lines_of, mistake};
+use super::{check_size, lines_of, line_error};
 use crate::record::{HistoryError, Outcome, Recorder};
 use hashbrown::{HashMap, HashSet};
 
@@ -39,7 +39,7 @@ pub fn read(text: &str) -> Result<Recorder, HistoryError> {
     let mut ended = HashSet::new();
     for (number, line) in lines_of(text) {
         let (access, name, transaction) = parse(line).ok_or_else(|| {
-            mistake(
+            line_error(
                 number,
                 format!(
                     "a line must be r(KEY,VALUE,SESSION,TRANSACTION) or w(..), not `{}`",
@@ -60,13 +60,13 @@ pub fn read(text: &str) -> Result<Recorder, HistoryError> {
             flush(name, session, &mut recorder);
             if !ended.insert((name, transaction)) {
                 let what = format!("transaction {transaction} of session {name} had ended before");
-                return Err(mistake(number, what));
+                return Err(line_error(number, what));
             }
             session.transaction = transaction;
             session.line = number;
         }
         session.accesses.push(access);
-        has_room(&recorder, number)?;
+        check_size(&recorder, number)?;
     }
     for name in names {
         if let Some(session) = open.get_mut(name) {

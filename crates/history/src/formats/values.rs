@@ -1,6 +1,6 @@
 //! The values of a file: one after the other, or as the elements of one list.
 
-use super::{HistoryError, json_line, json_reason, mistake};
+use super::{HistoryError, json_line, json_reason, line_error};
 use serde::{
     Deserialize, Deserializer,
     de::{self, DeserializeOwned},
@@ -32,7 +32,7 @@ pub fn each<T>(
     let mut is_first = true;
     loop {
         let before = at;
-        at += (syntax.skip)(&text[at..]).map_err(|what| mistake(line, what))?;
+        at += (syntax.skip)(&text[at..]).map_err(|what| line_error(line, what))?;
         line += newlines(&text[before..at]);
         let rest = &text[at..];
         match (rest.chars().next(), close) {
@@ -40,22 +40,22 @@ pub fn each<T>(
             (Some('('), None) if is_first => close = Some(')'),
             (Some(c), Some(end)) if c == end => {
                 at += 1;
-                at += (syntax.skip)(&text[at..]).map_err(|what| mistake(line, what))?;
+                at += (syntax.skip)(&text[at..]).map_err(|what| line_error(line, what))?;
                 return if text[at..].is_empty() {
                     Ok(())
                 } else {
-                    Err(mistake(line, "there is more text after the end of the list"))
+                    Err(line_error(line, "there is more text after the end of the list"))
                 };
             }
             (None, Some(end)) => {
                 let what =
                     format!("the file ends before the `{end}` of its list: it is not complete");
-                return Err(mistake(line, what));
+                return Err(line_error(line, what));
             }
             (None, None) => return Ok(()),
             (Some(_), _) => {
                 let (value, length) =
-                    (syntax.one)(rest).map_err(|(below, what)| mistake(line + below, what))?;
+                    (syntax.one)(rest).map_err(|(below, what)| line_error(line + below, what))?;
                 visit(line, value)?;
                 line += newlines(&rest[..length]);
                 at += length;

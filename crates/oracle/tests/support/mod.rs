@@ -169,12 +169,12 @@ fn compared(
 ) -> Result<ManagerState<Application>, Mismatch> {
     match what {
         What::Input(input) => {
-            let node = party.node_of(before);
+            let node = party.protocol_node(before);
             let (state, fx) = oracle.step(node, &before.state, input)?;
-            is_cut(oracle, party, node, &fx)?;
+            check_fragments(oracle, party, node, &fx)?;
             Ok(state)
         }
-        What::Start(disk, _) => oracle.start(party.node_of(after), (**disk).clone()),
+        What::Start(disk, _) => oracle.start(party.protocol_node(after), (**disk).clone()),
         What::Copy(of, copy) => oracle.start_with_copy(&party.node, *of, (**copy).clone()),
         What::Asks(confirmed) => {
             let others = party.node.membership.members().count() - 1;
@@ -185,7 +185,7 @@ fn compared(
 }
 
 /// Checks that the messages of this step are cut into fragments as the proved function cuts them.
-fn is_cut(
+fn check_fragments(
     oracle: &Oracle,
     party: &ReplicaNode,
     node: &ReplicaManager,
@@ -197,7 +197,7 @@ fn is_cut(
             && gossip.log.len() > max
         {
             let pieces = gossip.clone().fragments(max, |_| 1);
-            oracle.is_cut(node.membership, gossip, &pieces)?;
+            oracle.check_fragments(node.membership, gossip, &pieces)?;
         }
     }
     Ok(())

@@ -3,9 +3,9 @@
 use std::fmt::Write;
 
 use super::{
-    super::words::{width, wrap, wrap_at_most},
+    super::width::{width, wrap, wrap_at_most},
     layout::{Arrow, ArrowEnd, NOTE_SIZE},
-    pen::{FAINT, INK, VIOLATION, escape, label},
+    elements::{FAINT, TEXT_COLOUR, VIOLATION, escape, label},
 };
 
 /// Radius of the bends.
@@ -53,7 +53,7 @@ pub fn head_and_label(out: &mut String, arrow: &Arrow) {
 
 fn colour(end: ArrowEnd) -> &'static str {
     match end {
-        ArrowEnd::Taken => INK,
+        ArrowEnd::Taken => TEXT_COLOUR,
         ArrowEnd::Lost => VIOLATION,
         ArrowEnd::InFlight => FAINT,
     }

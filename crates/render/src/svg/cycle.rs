@@ -4,9 +4,9 @@
 use std::fmt::Write;
 
 use super::{
-    super::words::{shorten, width as columns, wrap_at_most},
-    pen::{
-        FAINT, INK, LIFELINE, MANAGER, MONO, SANS, VIOLATION, VIOLATION_PAPER, escape, label, rect,
+    super::width::{shorten, width as columns, wrap_at_most},
+    elements::{
+        FAINT, TEXT_COLOUR, LIFELINE, MANAGER, MONO, SANS, VIOLATION, VIOLATION_BACKGROUND, escape, label, rect,
     },
 };
 
@@ -64,7 +64,7 @@ const LABEL: f64 = 10.0;
 /// The width of a monospaced character, as a fraction of the font size.
 const MONO_WIDTH: f64 = 0.61;
 /// How far arrows in one column, and concluded ones, swing out.
-const SWING: f64 = 70.0;
+const CURVE_OFFSET: f64 = 70.0;
 
 /// The cycle as a self-contained SVG file.
 pub fn cycle_svg(cycle: &Cycle) -> String {
@@ -76,10 +76,10 @@ pub fn cycle_svg(cycle: &Cycle) -> String {
     }
     let column = |session: &str| sessions.iter().position(|known| *known == session).unwrap_or(0);
     let place = |index: usize| {
-        let x = MARGIN + SWING + SPACING * column(&cycle.boxes[index].session) as f64;
+        let x = MARGIN + CURVE_OFFSET + SPACING * column(&cycle.boxes[index].session) as f64;
         (x, TOP + ROW * index as f64)
     };
-    let width = 2.0 * (MARGIN + SWING) + SPACING * sessions.len().max(2) as f64 - 40.0;
+    let width = 2.0 * (MARGIN + CURVE_OFFSET) + SPACING * sessions.len().max(2) as f64 - 40.0;
     let height = TOP + ROW * cycle.boxes.len() as f64 + MARGIN;
     let mut body = String::new();
     label(&mut body, (MARGIN, 44.0), 22.0, "font-weight=\"700\"", &cycle.title);
@@ -87,7 +87,7 @@ pub fn cycle_svg(cycle: &Cycle) -> String {
         label(&mut body, (MARGIN, 70.0 + 18.0 * row as f64), 14.0, "", line);
     }
     for (number, session) in sessions.iter().enumerate() {
-        let x = MARGIN + SWING + SPACING * number as f64 + BOX.0 / 2.0;
+        let x = MARGIN + CURVE_OFFSET + SPACING * number as f64 + BOX.0 / 2.0;
         let ends = format!("x1=\"{x:.1}\" y1=\"128\" x2=\"{x:.1}\" y2=\"{:.1}\"", height - 20.0);
         let _ = writeln!(body, "<line {ends} stroke=\"{LIFELINE}\" stroke-width=\"1.5\"/>");
         let attributes = format!("fill=\"{MANAGER}\" font-weight=\"700\" text-anchor=\"middle\"");
@@ -112,7 +112,7 @@ pub fn cycle_svg(cycle: &Cycle) -> String {
 }
 
 fn draw_box(out: &mut String, (x, y): (f64, f64), one: &CycleBox) {
-    let attributes = format!("stroke=\"{INK}\" stroke-width=\"1.2\"");
+    let attributes = format!("stroke=\"{TEXT_COLOUR}\" stroke-width=\"1.2\"");
     out.push_str("<g>");
     rect(out, (x, y, BOX.0, BOX.1), 6.0, "#ffffff", &attributes);
     label(out, (x + 12.0, y + 26.0), 17.0, "font-weight=\"700\"", &one.name);
@@ -128,7 +128,7 @@ fn draw_box(out: &mut String, (x, y): (f64, f64), one: &CycleBox) {
 fn draw_arrow(out: &mut String, from: (f64, f64), to: (f64, f64), arrow: &CycleArrow, page: f64) {
     let colour = match (arrow.is_concluded, arrow.is_in_cycle) {
         (true, _) => VIOLATION,
-        (false, true) => INK,
+        (false, true) => TEXT_COLOUR,
         (false, false) => FAINT,
     };
     // Arrows that may lie between the same boxes meet them at different heights.
@@ -146,8 +146,8 @@ fn draw_arrow(out: &mut String, from: (f64, f64), to: (f64, f64), arrow: &CycleA
     let into_right = if from.0 == to.0 { rightward } else { !rightward };
     let start_x = out_of(from.0, rightward);
     let end_x = out_of(to.0, into_right);
-    let bend = start_x + sign(rightward) * SWING;
-    let end_bend = end_x + sign(into_right) * SWING;
+    let bend = start_x + sign(rightward) * CURVE_OFFSET;
+    let end_bend = end_x + sign(into_right) * CURVE_OFFSET;
     let dashes = if arrow.is_concluded { " stroke-dasharray=\"7 4\"" } else { "" };
     let _ = writeln!(
         out,
@@ -166,7 +166,7 @@ fn draw_arrow(out: &mut String, from: (f64, f64), to: (f64, f64), arrow: &CycleA
     );
     let middle_x = (start_x + 3.0 * bend + 3.0 * end_bend + end_x) / 8.0;
     let middle_y = (start_y + end_y) / 2.0 + if to.1 > from.1 { 14.0 } else { -8.0 };
-    let paper = if arrow.is_concluded { VIOLATION_PAPER } else { "#ffffff" };
+    let paper = if arrow.is_concluded { VIOLATION_BACKGROUND } else { "#ffffff" };
     let halo = format!(
         "font-family=\"{MONO}\" fill=\"{colour}\" text-anchor=\"middle\" stroke=\"{paper}\" \
          stroke-width=\"4\" stroke-linejoin=\"round\" paint-order=\"stroke\""

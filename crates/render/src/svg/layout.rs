@@ -6,8 +6,8 @@
 
 use super::super::{
     Change, Run, RunStep,
-    flights::{Flight, flights},
-    words::{one_line, shorten, wrap_at_most},
+    message_paths::{MessagePath, message_paths},
+    width::{one_line, shorten, wrap_at_most},
 };
 
 /// Space around the picture.
@@ -108,16 +108,16 @@ impl Layout {
             boxes: Vec::new(),
             arrows: Vec::new(),
         };
-        let flights = flights(run);
+        let message_paths = message_paths(run);
         for (index, step) in run.steps.iter().enumerate() {
             let y = layout.next_top(run, index);
-            let sent = flights.iter().filter(|flight| flight.sent_at == Some(index));
+            let sent = message_paths.iter().filter(|message_path| message_path.sent_at == Some(index));
             let placed = layout.place(run, step, y, sent);
             layout.bottom = layout.bottom.max(y + placed.height);
             layout.boxes.push(placed);
         }
         layout.bottom += 30.0;
-        let arrows = flights.iter().flat_map(|flight| layout.arrows_of(run, flight, &flights));
+        let arrows = message_paths.iter().flat_map(|message_path| layout.arrows_of(run, message_path, &message_paths));
         layout.arrows = arrows.collect();
         layout
     }
@@ -154,7 +154,7 @@ impl Layout {
         run: &Run,
         step: &RunStep,
         top: f64,
-        sent: impl Iterator<Item = &'f Flight>,
+        sent: impl Iterator<Item = &'f MessagePath>,
     ) -> StepBox {
         let columns = |size: f64, width: f64, less: f64| {
             ((self.box_width - 2.0 * PAD - less) / (size * width)).max(8.0) as usize
@@ -171,9 +171,9 @@ impl Layout {
             let more = format!("and {} more changes", step.changes.len() - CHANGES_MAX);
             lines.extend(LineKind::Change, NOTE_LINE, vec![more]);
         }
-        for flight in sent.filter(|flight| flight.ends.is_empty()) {
-            let to = flight.to.map_or("any replica", |lane| run.lane_name(lane));
-            let text = format!("{} to {to}: {}", flight.label, flight.fate(run));
+        for message_path in sent.filter(|message_path| message_path.ends.is_empty()) {
+            let to = message_path.to.map_or("any replica", |lane| run.lane_name(lane));
+            let text = format!("{} to {to}: {}", message_path.label, message_path.describe_end(run));
             lines.extend(LineKind::InFlight, NOTE_LINE, wrap_at_most(&text, notes, 4));
         }
         if let Some(violates) = &step.violates {

@@ -6,7 +6,7 @@
 mod arrows;
 mod cycle;
 mod layout;
-mod pen;
+mod elements;
 mod routes;
 
 pub use cycle::{Cycle, CycleArrow, CycleBox, cycle_svg};
@@ -14,14 +14,14 @@ pub use cycle::{Cycle, CycleArrow, CycleBox, cycle_svg};
 use std::fmt::Write;
 
 use layout::{ACTION_SIZE, BADGE, Layout, LineKind, MARGIN, NOTE_SIZE, PAD, PART_BAND, StepBox};
-use pen::{
-    ADDED, FAINT, FAULT, FAULT_PAPER, FRONT_END, INK, LIFELINE, MANAGER, OTHER, SANS, VIOLATION,
-    VIOLATION_PAPER, escape, label, mono, rect,
+use elements::{
+    ADDED, FAINT, FAULT, FAULT_BACKGROUND, FRONT_END, TEXT_COLOUR, LIFELINE, MANAGER, OTHER, SANS, VIOLATION,
+    VIOLATION_BACKGROUND, escape, label, mono, rect,
 };
 
 use super::{
     Ending, LaneKind, Run, RunStep, StepKind,
-    words::{one_line, shorten, width, wrap},
+    width::{one_line, shorten, width, wrap},
 };
 
 /// The run as a self-contained SVG file, 860 or more pixels wide and as high as the run is long.
@@ -108,7 +108,7 @@ fn lifelines(out: &mut String, run: &Run, layout: &Layout) {
              stroke-width=\"2\"/>",
             layout.bottom
         );
-        let (colour, radius, kind) = lane_look(lane.kind);
+        let (colour, radius, kind) = lane_style(lane.kind);
         let wide = layout.box_width.min(150.0);
         rect(out, (x - wide / 2.0, y - 40.0, wide, 40.0), radius, colour, "");
         let name = shorten(&one_line(&lane.name), (wide / 10.0) as usize);
@@ -120,7 +120,7 @@ fn lifelines(out: &mut String, run: &Run, layout: &Layout) {
 }
 
 /// Colour, radius of the corners, and the kind in words.
-fn lane_look(kind: LaneKind) -> (&'static str, f64, &'static str) {
+fn lane_style(kind: LaneKind) -> (&'static str, f64, &'static str) {
     match kind {
         LaneKind::Manager => (MANAGER, 3.0, "replica"),
         LaneKind::FrontEnd => (FRONT_END, 20.0, "client"),
@@ -149,12 +149,12 @@ fn step_box(
     placed: &StepBox,
     step: &RunStep,
 ) {
-    let colour = run.lanes.get(step.lane).map_or(OTHER, |lane| lane_look(lane.kind).0);
+    let colour = run.lanes.get(step.lane).map_or(OTHER, |lane| lane_style(lane.kind).0);
     let left = placed.x - layout.box_width / 2.0;
     let wide = layout.box_width;
     let (badge, paper, border) = match step.kind {
-        _ if step.violates.is_some() => (VIOLATION, VIOLATION_PAPER, (VIOLATION, 3.0, "")),
-        StepKind::Fault => (INK, FAULT_PAPER, (FAULT, 2.5, "")),
+        _ if step.violates.is_some() => (VIOLATION, VIOLATION_BACKGROUND, (VIOLATION, 3.0, "")),
+        StepKind::Fault => (TEXT_COLOUR, FAULT_BACKGROUND, (FAULT, 2.5, "")),
         StepKind::Loss => (VIOLATION, "#ffffff", (VIOLATION, 1.5, "6 4")),
         StepKind::Action | StepKind::Start => (colour, "#ffffff", (colour, 1.5, "")),
     };
@@ -168,7 +168,7 @@ fn step_box(
     let number = "fill=\"#ffffff\" font-weight=\"700\" text-anchor=\"middle\"";
     label(out, (cx, cy + 4.0), 11.0, number, &run.number(index).to_string());
     if step.kind == StepKind::Fault {
-        bolt(out, left + wide - 22.0, placed.top + 8.0);
+        fault_icon(out, left + wide - 22.0, placed.top + 8.0);
     }
     for line in &placed.lines {
         let at = |indent: f64| (left + PAD + indent, placed.top + line.y);
@@ -179,7 +179,7 @@ fn step_box(
             LineKind::Change => {
                 let (name, value) = line.text.split_at(line.name);
                 let spans = [(FAINT, name), (ADDED, value)];
-                pen::mono_spans(out, at(0.0), &spans);
+                elements::mono_spans(out, at(0.0), &spans);
             }
             LineKind::InFlight => mono(out, at(0.0), FAINT, &line.text),
             LineKind::Violation => {
@@ -199,12 +199,12 @@ fn violation_banner(out: &mut String, placed: &StepBox, left: f64, wide: f64) {
 }
 
 /// A stroke of lightning, the sign of a fault.
-fn bolt(out: &mut String, x: f64, y: f64) {
+fn fault_icon(out: &mut String, x: f64, y: f64) {
     let path = "m8 0 -8 11 h5 l-2 9 8 -12 h-5 z";
     let _ = writeln!(
         out,
         "<path transform=\"translate({x:.1} {y:.1})\" d=\"{path}\" fill=\"{FAULT}\" \
-         stroke=\"{INK}\" stroke-width=\"1\"/>"
+         stroke=\"{TEXT_COLOUR}\" stroke-width=\"1\"/>"
     );
 }
 
@@ -225,7 +225,7 @@ fn footer(out: &mut String, run: &Run, layout: &Layout) -> f64 {
         rect(out, area, 4.0, "#eef1f4", "");
         let columns = ((layout.width - 2.0 * MARGIN - 24.0) / (NOTE_SIZE * 0.605)) as usize;
         let command = format!("$ {}", one_line(&run.replay));
-        mono(out, (MARGIN + 12.0, y + 19.0), INK, &shorten(&command, columns));
+        mono(out, (MARGIN + 12.0, y + 19.0), TEXT_COLOUR, &shorten(&command, columns));
         y += 46.0;
     }
     y + 8.0

@@ -1,22 +1,22 @@
 //! Finds the routes of messages between the boxes.
 
 use super::{
-    super::{Run, StepKind, flights::Flight, words::one_line},
+    super::{Run, StepKind, message_paths::MessagePath, width::one_line},
     layout::{Arrow, ArrowEnd, Layout, StepBox},
 };
 
 impl Layout {
     /// One arrow for each time the message arrived or was lost, or a stub when it never was.
-    pub fn arrows_of(&self, run: &Run, flight: &Flight, all: &[Flight]) -> Vec<Arrow> {
-        let label = one_line(&flight.label);
-        if flight.ends.is_empty() {
-            return self.stub(run, flight, label).into_iter().collect();
+    pub fn arrows_of(&self, run: &Run, message_path: &MessagePath, all: &[MessagePath]) -> Vec<Arrow> {
+        let label = one_line(&message_path.label);
+        if message_path.ends.is_empty() {
+            return self.stub(run, message_path, label).into_iter().collect();
         }
         let arrow = |end: &usize| {
             let target = &self.boxes[*end];
-            let mut points = match (flight.from, flight.sent_at) {
+            let mut points = match (message_path.from, message_path.sent_at) {
                 (Some(from), Some(sent_at)) if self.x(from) != target.x => {
-                    self.route(run, flight, from, sent_at, *end, all)
+                    self.route(run, message_path, from, sent_at, *end, all)
                 }
                 // A message to its own sender needs no arrow, because the actions describe it.
                 (Some(_), Some(_)) => return None,
@@ -35,13 +35,13 @@ impl Layout {
             let end = if lost { ArrowEnd::Lost } else { ArrowEnd::Taken };
             Some(Arrow { points, label: label.clone(), end })
         };
-        flight.ends.iter().filter_map(arrow).collect()
+        message_path.ends.iter().filter_map(arrow).collect()
     }
 
     /// The start of a message that continues for longer than the run.
-    fn stub(&self, run: &Run, flight: &Flight, label: String) -> Option<Arrow> {
-        let sender = &self.boxes[flight.sent_at?];
-        let direction = if flight.rightwards(run)? { 1.0 } else { -1.0 };
+    fn stub(&self, run: &Run, message_path: &MessagePath, label: String) -> Option<Arrow> {
+        let sender = &self.boxes[message_path.sent_at?];
+        let direction = if message_path.rightwards(run)? { 1.0 } else { -1.0 };
         let start =
             (sender.x + direction * self.box_width / 2.0, sender.top + sender.height - 14.0);
         let points = vec![start, (start.0 + direction * 40.0, start.1 + 10.0)];
@@ -52,11 +52,11 @@ impl Layout {
     fn route(
         &self,
         run: &Run,
-        flight: &Flight,
+        message_path: &MessagePath,
         from: usize,
         sent_at: usize,
         end: usize,
-        all: &[Flight],
+        all: &[MessagePath],
     ) -> Vec<(f64, f64)> {
         let sender = &self.boxes[sent_at];
         let target = &self.boxes[end];
@@ -67,7 +67,7 @@ impl Layout {
         }
         let direction = (goal.0 - start.0).signum();
         // Messages that are in flight together in this gap get a track each.
-        let beside = all.iter().take_while(|other| *other != flight).filter(|other| {
+        let beside = all.iter().take_while(|other| *other != message_path).filter(|other| {
             let same_side = other.heading(run).is_some_and(|to| (to > from) == (direction > 0.0));
             other.from == Some(from) && same_side && other.ends.last() > Some(&sent_at)
         });

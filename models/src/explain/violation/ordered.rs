@@ -2,7 +2,7 @@
 
 use crate::{
     application::{name, names},
-    properties::ordered::{immediate, ordered, unfounded_vote},
+    properties::ordered::{immediate, ordered, vote_without_dependencies},
     view::View,
 };
 
@@ -19,7 +19,7 @@ pub fn positions(view: &View<'_>) -> Vec<String> {
 /// Lists the votes for updates with missing dependencies.
 pub fn votes(view: &View<'_>) -> Vec<String> {
     let lines = view.replicas.iter().filter_map(|(id, m)| {
-        let update = &unfounded_vote(m)?.update;
+        let update = &vote_without_dependencies(m)?.update;
         let held = m.state.replica.replica_ts();
         Some(format!(
             "{id:?} voted for {:?}, which depends on {:?}, but holds only {held:?}.",

@@ -178,7 +178,7 @@ impl FullClient {
         let mut next = self.local.clone();
         let driver = &mut self.driver;
         if let Some((ClientId(from), body)) = told {
-            self.client.hear(&mut next, from, body);
+            self.client.receive_client_message(&mut next, from, body);
         }
         next.state = driver.state().clone();
         let events = driver.take_events();

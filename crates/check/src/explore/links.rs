@@ -1,0 +1,74 @@
+//! The links of the page: every model, every seeded bug with its counterexample, and every corner case.
+
+use super::FIRST_MODEL;
+use crate::subject::subject;
+use chinwag_models::{
+    model::ExpectedVerdict,
+    mutants::{Expected, MUTANTS},
+    properties::{Kind, PROPERTIES},
+    scenario::{NamedScenario, SCENARIOS},
+};
+use serde_json::{Value, json};
+
+/// Everything that the page lists.
+pub fn catalogue() -> Value {
+    let models = subject().models.iter().filter(|model| !model.deep).map(|model| {
+        let refutes = match model.expected {
+            ExpectedVerdict::Violated(property_name) => Some(property_name),
+            ExpectedVerdict::Holds => None,
+        };
+        json!({ "name": model.name, "purpose": model.purpose, "refutes": refutes })
+    });
+    let mutants = MUTANTS.iter().map(|mutant| {
+        let (model, by, why) = match mutant.expected {
+            Expected::Killed { model, by } => (model, Some(by), None),
+            Expected::Equivalent(why) => ("pair", None, Some(why)),
+        };
+        json!({ "name": mutant.name, "assumption": mutant.assumption, "model": model, "by": by, "why": why })
+    });
+    let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes).map(|p| {
+        let listed = WITNESS_MODELS.iter().find(|(property_name, _)| *property_name == p.name);
+        let model = listed.map_or(FIRST_MODEL, |(_, model)| *model);
+        json!({ "name": p.name, "model": model })
+    });
+    json!({
+        "models": models.collect::<Vec<_>>(),
+        "mutants": mutants.collect::<Vec<_>>(),
+        "witnesses": witnesses.collect::<Vec<_>>(),
+        "scenarios": scenario_links(),
+    })
+}
+
+/// The scenario of this name.
+pub fn find_scenario(name: &str) -> Option<NamedScenario> {
+    SCENARIOS.iter().copied().find(|(known, _)| *known == name)
+}
+
+/// Lists the scenarios for the page: each alone, and with each seeded bug that it finds.
+fn scenario_links() -> Vec<Value> {
+    SCENARIOS.iter().map(scenario_link).collect()
+}
+
+fn scenario_link((name, text): &NamedScenario) -> Value {
+    let mutants = text.lines().filter_map(|line| line.strip_prefix("# mutant: "));
+    let mutants = mutants.filter_map(|line| line.split_once(" => "));
+    let mutants = mutants.map(|(bug, by)| json!({ "bug": bug, "by": by }));
+    let about = text.lines().next().unwrap_or_default().trim_start_matches(['#', ' ']);
+    json!({ "run": name, "about": about, "mutants": mutants.collect::<Vec<_>>() })
+}
+
+/// In which model each corner case is found soonest, if not in [`FIRST_MODEL`].
+const WITNESS_MODELS: &[(&str, &str)] = &[
+    ("a client reads twice", "reader"),
+    ("a client reads after it was told about an update", "hearsay"),
+    ("a client writes twice", "loss"),
+    ("a client writes after a read", "histories"),
+    ("an update waits for its dependencies", "hearsay"),
+    ("an ordered update is applied at two replicas", "bank"),
+    ("an immediate update is applied at two replicas", "bank-interest"),
+    ("one update is recorded twice", "retry"),
+    ("an identifier leaves the deduplication table", "loss"),
+    ("a late duplicate arrives", "late"),
+    ("a client is told about an update before it has read it", "hearsay"),
+    ("a value timestamp covers an update that is not applied yet", "loss"),
+];

@@ -1,0 +1,166 @@
+//! Runs one search within the remaining bounds, and survives a panic in it.
+
+use crate::{
+    cli::Common,
+    progress::{self, ProgressLine},
+};
+use chinwag::protocol::{Rules, rules::STANDARD};
+use chinwag_models::{
+    engine::{End, Expectation, Options, PropertyInfo, Report, Tables, Target, Trace},
+    model::Model,
+    mutants::Mutant,
+    node::DriverMutation,
+    system::{System, search, shortest},
+};
+use std::{
+    panic::{self, AssertUnwindSafe},
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+/// The overall bounds.
+#[derive(Clone, Debug)]
+pub struct SearchRunner {
+    threads: usize,
+    quiet: bool,
+    started: Instant,
+    deadline: Option<Instant>,
+    memory_max: Option<u64>,
+}
+
+/// The goal and the bounds of a search.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SearchLimits {
+    /// Continue after a violation.
+    pub keep_going: bool,
+    /// Stop after this number of states.
+    pub states_max: Option<u64>,
+}
+
+/// The result of a search for a path.
+#[derive(Debug)]
+pub enum PathResult<T> {
+    /// The shortest path.
+    Found(T),
+    /// The complete search found no path.
+    None,
+    /// The search reached a bound before it found a path.
+    CutOff(End),
+}
+
+impl<T> PathResult<T> {
+    /// Converts a found path.
+    pub fn map<U>(self, to: impl FnOnce(T) -> U) -> PathResult<U> {
+        match self {
+            PathResult::Found(found) => PathResult::Found(to(found)),
+            PathResult::None => PathResult::None,
+            PathResult::CutOff(end) => PathResult::CutOff(end),
+        }
+    }
+}
+
+/// The text of a panic.
+#[derive(Debug)]
+pub struct Panicked(pub String);
+
+impl SearchRunner {
+    /// The bounds of the command line; time runs from now on.
+    pub fn new(common: &Common) -> Self {
+        let started = Instant::now();
+        let timeout = common.timeout.and_then(|s| Duration::try_from_secs_f64(s.max(0.0)).ok());
+        SearchRunner {
+            threads: common.threads,
+            quiet: common.quiet,
+            started,
+            deadline: timeout.map(|timeout| started + timeout),
+            memory_max: common.memory_limit,
+        }
+    }
+
+    /// Returns whether the time is over or the user has interrupted the program.
+    pub fn is_out_of_time(&self) -> bool {
+        progress::is_interrupted() || self.deadline.is_some_and(|d| Instant::now() >= d)
+    }
+
+    /// Returns the seconds since the start.
+    pub fn seconds(&self) -> f64 {
+        self.started.elapsed().as_secs_f64()
+    }
+
+    /// Searches a system.
+    pub fn search(
+        &self,
+        tables: &Tables<System>,
+        name: &str,
+        limits: SearchLimits,
+    ) -> Result<Report, Panicked> {
+        let options = Options {
+            keep_going: limits.keep_going,
+            liveness: true,
+            ..self.options(limits.states_max)
+        };
+        let line = ProgressLine::begin(name, self.quiet);
+        catch_panic(|| search(tables, &options, &mut |progress| line.update(progress)))
+    }
+
+    /// Returns the remaining bounds.
+    fn options(&self, states_max: Option<u64>) -> Options {
+        Options {
+            threads: self.threads,
+            states_max,
+            time_max: self.deadline.map(|d| d.saturating_duration_since(Instant::now())),
+            memory_max: self.memory_max,
+            stop: Some(&progress::STOP),
+            ..Options::default()
+        }
+    }
+
+    /// The shortest way to a violation, or to a witness.
+    pub fn shortest(
+        &self,
+        tables: &Tables<System>,
+        property: &PropertyInfo,
+        states_max: Option<u64>,
+    ) -> Result<PathResult<Trace<System>>, Panicked> {
+        let liveness = property.expectation == Expectation::Finally;
+        let options = Options { liveness, ..self.options(states_max) };
+        let name = format!("looking for the shortest way to: {}", property.name);
+        let _line = ProgressLine::begin(&name, self.quiet);
+        catch_panic(|| match shortest(tables, Target::of(property), &options) {
+            Ok(Some(trace)) => PathResult::Found(trace),
+            Ok(None) => PathResult::None,
+            Err(end) => PathResult::CutOff(end),
+        })
+    }
+}
+
+/// The tables of a model, with a bug in it or not.
+pub fn tables(model: &Model, mutant: Option<&Mutant>) -> Arc<Tables<System>> {
+    let (rules, disk): (&'static Rules, DriverMutation) =
+        mutant.map_or((&STANDARD, DriverMutation::None), |m| (m.rules, m.driver));
+    let model = mutant.map_or_else(|| model.clone(), |mutant| mutant.adapt_model(model));
+    let system = System::new(&model, rules, disk);
+    let rules = system.rules();
+    Arc::new(Tables::new(Arc::new(system), rules))
+}
+
+static PANIC: Mutex<Option<String>> = Mutex::new(None);
+
+/// From now on a panic is remembered, not printed.
+pub fn capture_panics() {
+    panic::set_hook(Box::new(|info| {
+        let mut first = PANIC.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        first.get_or_insert_with(|| info.to_string().replace('\n', " "));
+    }));
+}
+
+/// Returns the message of the first panic since the last call.
+pub fn last_panic() -> String {
+    let mut first = PANIC.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+    first.take().unwrap_or_else(|| "a panic without a message".to_owned())
+}
+
+/// Runs `work` and catches a panic. Tables must not be used again after a panic.
+pub fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, Panicked> {
+    panic::catch_unwind(AssertUnwindSafe(work)).map_err(|_| Panicked(last_panic()))
+}

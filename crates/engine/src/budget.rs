@@ -1,0 +1,54 @@
+//! Periodically checks the bounds on time and memory, and the stop flag.
+
+use super::{
+    options::Options,
+    report::{End, resident_bytes},
+};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+/// How often bounds are checked and progress is reported.
+const TICK: Duration = Duration::from_millis(200);
+
+/// When a search began, and when it last looked at its bounds.
+pub(super) struct Budget<'a> {
+    options: &'a Options,
+    started: Instant,
+    last_check: Instant,
+}
+
+impl<'a> Budget<'a> {
+    pub fn start(options: &'a Options) -> Self {
+        let now = Instant::now();
+        Budget { options, started: now, last_check: now }
+    }
+
+    pub fn elapsed(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// Returns whether the next check is due. This call is cheap.
+    pub fn is_due(&mut self) -> bool {
+        let is_due = self.is_stopped() || self.last_check.elapsed() >= TICK;
+        if is_due {
+            self.last_check = Instant::now();
+        }
+        is_due
+    }
+
+    /// Returns the bound that a search with tables of this size, in bytes, has reached, if any.
+    pub fn bound_met(&self, own_bytes: u64) -> Option<End> {
+        let over =
+            |limit: Option<u64>| limit.is_some_and(|max| own_bytes.max(resident_bytes()) > max);
+        match self.options {
+            _ if self.is_stopped() => Some(End::Stopped),
+            options if options.time_max.is_some_and(|max| self.elapsed() >= max) => Some(End::Time),
+            options if over(options.memory_max) => Some(End::Memory),
+            _ => None,
+        }
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.options.stop.is_some_and(|stop| stop.load(Relaxed))
+    }
+}

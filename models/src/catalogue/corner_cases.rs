@@ -1,0 +1,230 @@
+//! Small models of rare situations: full queues, long timestamps, a cluster with one replica.
+
+use crate::model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, ServiceKind};
+use chinwag::protocol::Limits;
+
+/// Limits of one, and three requests in progress.
+const LOW_LIMITS: Limits = Limits {
+    barrier_tries: 1,
+    in_flight: 3,
+    pending_updates: 1,
+    waiting_queries: 1,
+    gossip_records: 1,
+    ordered_batch: 1,
+    answer_records: 1,
+    ..Limits::STANDARD
+};
+
+/// Blocked updates beyond the limit, and logs on both sides that need several messages.
+pub const LIMIT_UPDATES: Model = Model {
+    name: "full",
+    purpose: "room for one blocked update, and for one record in each gossip message",
+    scripts: &["uu", "uu"],
+    replica_choice: ReplicaChoice::Route(&[&[0, 1], &[0, 1]]),
+    limits: LOW_LIMITS,
+    expected_size: (47_245, 31),
+    ..DEFAULTS
+};
+
+/// Blocked queries beyond the limit.
+pub const LIMIT_QUERIES: Model = Model {
+    name: "full-queries",
+    purpose: "room for one blocked query, and clients that repeat their queries",
+    scripts: &["uq", "uq"],
+    replica_choice: ReplicaChoice::Route(&[&[0, 1], &[0, 1]]),
+    limits: LOW_LIMITS,
+    retries: 1,
+    pulls: true,
+    expected_size: (119_988, 26),
+    ..DEFAULTS
+};
+
+/// More requests than a client may have in progress.
+pub const LIMIT_IN_FLIGHT: Model = Model {
+    name: "busy",
+    purpose: "a client with more independent updates than may be in progress at once",
+    scripts: &["aiii"],
+    replica_choice: ReplicaChoice::Home(&[0]),
+    limits: LOW_LIMITS,
+    expected_size: (97_321, 25),
+    ..DEFAULTS
+};
+
+/// Several requests in progress, which can all get lost.
+pub const CONCURRENT_RETRIES: Model = Model {
+    name: "patience",
+    purpose: "several requests of one client in progress, each repeated until its reply arrives",
+    scripts: &["ii"],
+    replica_choice: ReplicaChoice::Home(&[0]),
+    retries: 2,
+    expected_size: (32_865, 23),
+    ..DEFAULTS
+};
+
+/// Timestamps that do not fit inline.
+pub const LONG_TIMESTAMPS: Model = Model {
+    name: "wide",
+    purpose: "two replicas that remain after five replacements: long timestamps",
+    writable: 7,
+    replaced_before: &[1, 2, 3, 4, 5],
+    scripts: &["uu"],
+    replica_choice: ReplicaChoice::Home(&[0]),
+    copies: 2,
+    expected_size: (17_197, 27),
+    ..DEFAULTS
+};
+
+/// A replica with several gossip partners.
+pub const GOSSIP_FAN_OUT: Model = Model {
+    name: "fan",
+    purpose: "a full batch for two partners, and a missing update that only one partner has",
+    writable: 3,
+    scripts: &["uu"],
+    replica_choice: ReplicaChoice::Route(&[&[2, 0]]),
+    links: Links::Only(&[(0, 1), (0, 2), (2, 0)]),
+    batch: 1,
+    pulls: true,
+    expected_size: (4_797, 22),
+    ..DEFAULTS
+};
+
+/// No gossip at all.
+pub const SINGLE_REPLICA: Model = Model {
+    name: "alone",
+    purpose: "a single replica, which empties its log without a peer",
+    writable: 1,
+    scripts: &["uu", "q"],
+    expected_size: (27, 6),
+    ..DEFAULTS
+};
+
+/// A read-only replica refuses every copy of an update.
+pub const READ_ONLY_RETRY: Model = Model {
+    name: "refused-twice",
+    purpose: "an update that is sent to a read-only replica first, and is repeated",
+    writable: 1,
+    read_only: 1,
+    retries: 1,
+    scripts: &["u"],
+    replica_choice: ReplicaChoice::Home(&[1]),
+    copies: 2,
+    expected_size: (182, 10),
+    ..DEFAULTS
+};
+
+/// Read-only replicas keep no records for each other.
+pub const TWO_READ_ONLY: Model = Model {
+    name: "two-readers",
+    purpose: "two read-only replicas that can crash",
+    writable: 1,
+    read_only: 2,
+    scripts: &["u"],
+    crashes: &[0, 1],
+    expected_size: (132, 11),
+    ..DEFAULTS
+};
+
+/// Fragments of gossip that contains a timestamp table.
+pub const RING_FRAGMENTS: Model = Model {
+    name: "relays",
+    purpose: "two replicas that relay knowledge about others, in fragments",
+    scripts: &["uu", "u"],
+    replica_choice: ReplicaChoice::Home(&[0, 1]),
+    links: Links::Ring,
+    records_per_gossip_max: 1,
+    expected_size: (12_343, 31),
+    ..DEFAULTS
+};
+
+/// A blocked update, and later updates from the same replica that are not blocked.
+pub const BLOCKED_UPDATE: Model = Model {
+    name: "overtaken",
+    purpose: "an update that depends on an update which does not exist yet",
+    scripts: &["u", "u", "u"],
+    replica_choice: ReplicaChoice::Home(&[0, 1, 1]),
+    forges_dependencies: true,
+    expected_size: (5_791, 21),
+    ..DEFAULTS
+};
+
+/// A query that is blocked until the next update.
+pub const BLOCKED_QUERY: Model = Model {
+    name: "early-query",
+    purpose: "a query that depends on an update which does not exist yet",
+    scripts: &["u", "q"],
+    replica_choice: ReplicaChoice::Home(&[0, 0]),
+    forges_dependencies: true,
+    expected_size: (32, 8),
+    ..DEFAULTS
+};
+
+/// A replacement and fragments.
+pub const REPLACE_FRAGMENTS: Model = Model {
+    name: "replace-fragments",
+    purpose: "a replica is replaced while gossip travels in fragments",
+    writable: 3,
+    scripts: &["uu"],
+    replica_choice: ReplicaChoice::Home(&[1]),
+    replaces: true,
+    records_per_gossip_max: 1,
+    service: ServiceKind::Registers,
+    expected_size: (24_516, 26),
+    ..DEFAULTS
+};
+
+/// A client that loses its state.
+pub const RESTARTED_CLIENT: Model = Model {
+    name: "restarted-client",
+    purpose: "a client that restarts without its state while old replies are in flight",
+    scripts: &["uuq"],
+    replica_choice: ReplicaChoice::Home(&[0]),
+    restarts: 1,
+    expected_size: (500, 16),
+    ..DEFAULTS
+};
+
+/// Messages between clients at any time.
+pub const CLIENT_MESSAGE_RACE: Model = Model {
+    name: "interrupted",
+    purpose: "a client is told about an update while its own requests are in progress",
+    scripts: &["ut1", "au"],
+    expected_size: (2_568, 17),
+    ..DEFAULTS
+};
+
+/// The second replacement.
+pub const REPLACE_TWICE: Model = Model {
+    name: "replace-again",
+    purpose: "a second replacement in the same cluster",
+    writable: 4,
+    replaced_before: &[0],
+    scripts: &["u"],
+    replaces: true,
+    expected_size: (3_002, 20),
+    ..DEFAULTS
+};
+
+/// One replica has two records of an update, and can apply neither of them.
+pub const TWO_BLOCKED_RECORDS: Model = Model {
+    name: "twins",
+    purpose: "two records of one update that are blocked at a third replica",
+    writable: 3,
+    scripts: &["uu"],
+    copies: 2,
+    network: NetworkModel::CountsCopies,
+    links: Links::Only(&[(1, 2)]),
+    expected_size: (6_579, 22),
+    ..DEFAULTS
+};
+
+#[cfg(test)]
+mod tests {
+    use crate::catalogue::CATALOGUE;
+
+    #[test]
+    fn only_unrepeated_requests_get_eager_replies() {
+        for model in CATALOGUE.iter().filter(|model| model.eager) {
+            assert!(model.may_be_eager(), "{}: the reduction may hide violations", model.name);
+        }
+    }
+}

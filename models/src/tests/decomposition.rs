@@ -1,0 +1,35 @@
+//! Checking nodes and pairs one by one gives the same result as checking the whole state.
+
+use super::small;
+use chinwag_models::{
+    actor_model::UnreducedModel,
+    engine::{Evaluation, System as _},
+    system::System,
+};
+use small::{SMALL, bug, explore};
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn judging_nodes_and_pairs_is_judging_the_whole() {
+    let names = ["hearsay", "copies", "crash", "late", "ring", "liar", "bank-naive"];
+    for model in SMALL.iter().filter(|model| names.contains(&model.name)) {
+        for name in
+            ["no bug", "answers too early", "applies duplicates", "stamps with all it holds"]
+        {
+            let (_, rules, disk) = bug(name);
+            let system = System::new(model, rules, disk);
+            let plain = UnreducedModel::new(model, rules, disk);
+            explore(&plain, |state| {
+                let locals = plain.locals(state);
+                let mut parts = Evaluation::NOTHING;
+                for (b, local) in locals.iter().enumerate() {
+                    parts = parts.and(system.check_node(b, local));
+                    for (a, other) in locals[..b].iter().enumerate() {
+                        parts = parts.and(system.check_pair(a, other, b, local));
+                    }
+                }
+                assert_eq!(parts, system.check_whole(&locals), "{} / {name}", model.name);
+            });
+        }
+    }
+}
