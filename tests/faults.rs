@@ -76,7 +76,7 @@ fn renamed_test_and_missing_fault_are_reported() {
     let changes = [
         ("a_corpus_of_seeds_is_sound", "a_corpus_is_sound", "1: there is no"),
         ("simulate clog", "simulate fog", "7: there is no"),
-        ("model chain", "model chains", "5: there is no"),
+        ("model partition", "model chains", "5: there is no"),
         ("mutant applies duplicates", "mutant applies", "2: there is no"),
         ("| 33 |", "| 34 |", "not 1 to 52"),
         (ONLY_NAME, "Lists", "47: neither"),

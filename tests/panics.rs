@@ -768,7 +768,7 @@ fn overflows_break_no_guarantee_in_random_schedules() {
 
 #[test]
 fn random_schedules_find_a_covered_failed_record() {
-    let rules = mutants::rules_of("holds back only the failed record");
+    let rules = mutants::rules_of("applies dependents of a failed record");
     let config = Config { failure_persistence: None, max_shrink_iters: 0, ..Config::default() };
     let rng = proptest::test_runner::TestRng::deterministic_rng(config.rng_algorithm);
 

@@ -16,7 +16,7 @@ const UPDATE: &str = "UPDATE_SCENARIOS";
 const OUTPUT: &str = "the output differs";
 
 /// The scenario that shows a missing guarantee.
-const REFUTES: &str = "c25_what_must_not_be_built.txt";
+const REFUTES: &str = "c25_conditional_updates_diverge.txt";
 
 fn directory() -> PathBuf {
     [env!("CARGO_MANIFEST_DIR"), "models", "scenarios"].iter().collect()
@@ -99,16 +99,16 @@ fn every_scenario_finds_its_seeded_bugs() {
 
 /// Each finding has an explanation: the operations and timestamps, or both texts side by side.
 fn unexplained(name: &str, script: &Script, mutant: &str, by: ProtocolVariant) -> Option<String> {
-    let played = script.played(by, name).ok()?;
+    let played = script.evaluate(by, name).ok()?;
     let recording = played.recording;
-    let says_nothing = recording.why.iter().any(|why| why.ends_with(": not so here."));
-    let is_explained = if played.broken.is_empty() {
-        !recording.beside.rows.is_empty()
+    let says_nothing = recording.reasons.iter().any(|why| why.ends_with(": not so here."));
+    let is_explained = if played.violated.is_empty() {
+        !recording.comparison.rows.is_empty()
     } else {
-        recording.why.len() >= played.broken.len() && !says_nothing
+        recording.reasons.len() >= played.violated.len() && !says_nothing
     };
     let is_told = recording.verdict == Verdict::Unexpected && !recording.headline.is_empty();
-    let why = || format!("{name}: with {mutant:?} it says only {:?}", recording.why);
+    let why = || format!("{name}: with {mutant:?} it says only {:?}", recording.reasons);
     (!is_explained || !is_told).then(why)
 }
 

@@ -14,11 +14,11 @@ use crate::{
     properties::{Kind, PROPERTIES, Property, Scope},
     view::{Constants, View},
 };
+use actor::{ANY_REPLICA, ANY_WRITABLE};
 use chinwag::{
     ReplicaId,
     protocol::{Membership, Message, Rules, Timer},
 };
-use actor::{ANY_REPLICA, ANY_WRITABLE};
 use stateright::Model as _;
 use stateright::actor::{
     ActorModel, ActorModelAction, ActorModelState, Envelope, Id, LossyNetwork, Network,
@@ -110,9 +110,9 @@ impl UnreducedModel {
         }
     }
 
-    /// Hides gossip timers without a reason or with already sent gossip (`ReplicaNodeState::gossiped_to`), because
-    /// they change nothing. Where messages can be lost permanently, repetition matters and stays. Also
-    /// hides repetitions and crashes beyond the bounds of the model.
+    /// Hides gossip timers without a reason or with already sent gossip (`ReplicaNodeState::gossiped_to`),
+    /// because they change nothing. Where messages can be lost permanently, repetition matters and stays.
+    /// Also hides repetitions and crashes beyond the bounds of the model.
     fn is_enabled(&self, state: &UnreducedState, action: &UnreducedAction) -> bool {
         match action {
             ActorModelAction::Timeout(id, Timer::Gossip { to }) => {
@@ -205,7 +205,8 @@ impl UnreducedModel {
         }
         let mut actions = Vec::new();
         self.actions(state, &mut actions);
-        let deliveries = actions.into_iter().filter(|a| matches!(a, UnreducedAction::Deliver { .. }));
+        let deliveries =
+            actions.into_iter().filter(|a| matches!(a, UnreducedAction::Deliver { .. }));
         let nexts = deliveries.filter_map(|a| self.next_state(state, a));
         nexts.into_iter().all(|next| next == *state)
     }

@@ -16,14 +16,14 @@ use crate::{
 /// All models, the quick ones first.
 pub const CATALOGUE: &[Model] = &[
     Model {
-        name: "pair",
+        name: "two-clients",
         purpose: "reordering and delay: two clients that can use any replica for each request",
         scripts: &["uq", "uq"],
         expected_size: (9_253, 18),
         ..DEFAULTS
     },
     Model {
-        name: "reader",
+        name: "monotonic-reads",
         purpose: "a client that reads from one replica and then from another",
         scripts: &["u", "qq"],
         expected_size: (291, 10),
@@ -38,14 +38,14 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
-        name: "independent",
+        name: "independent-updates",
         purpose: "several updates of one client in flight at once",
         scripts: &["iiq", "q"],
         expected_size: (15_636, 18),
         ..DEFAULTS
     },
     Model {
-        name: "hearsay",
+        name: "client-messages",
         purpose: "clients that communicate with each other",
         scripts: &["ut1q", "wuq"],
         expected_size: (4_059, 19),
@@ -69,7 +69,7 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
-        name: "twice",
+        name: "sent-twice",
         purpose: "each update is sent to two replicas at once, with the same identifier",
         scripts: &["uq", "u"],
         replica_choice: ReplicaChoice::Home(&[0, 1]),
@@ -78,7 +78,7 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
-        name: "late",
+        name: "late-duplicates",
         purpose: "repeated requests, also after records and identifiers are discarded",
         scripts: &["uu"],
         network: NetworkModel::DuplicatesRequests,
@@ -87,7 +87,7 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
-        name: "repeats",
+        name: "duplicates",
         purpose: "every message can arrive any number of times, in any order, or never",
         scripts: &["u", "u"],
         network: NetworkModel::DuplicatesAll,
@@ -95,7 +95,7 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
-        name: "repeats-query",
+        name: "duplicates-query",
         purpose: "the same with a session that reads",
         scripts: &["uq", "q"],
         network: NetworkModel::DuplicatesAll,
@@ -130,7 +130,7 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
-        name: "fragments-late",
+        name: "fragments-duplicates",
         purpose: "fragments and repeated requests, with discarded records and identifiers",
         scripts: &["uu"],
         records_per_gossip_max: 1,
@@ -182,7 +182,7 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
-        name: "refused",
+        name: "read-only-refusal",
         purpose: "a client that first sends an update to a read-only replica",
         read_only: 1,
         scripts: &["uq"],
@@ -191,7 +191,7 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
-        name: "liar",
+        name: "forged-timestamp",
         purpose: "a client that claims to have seen an update that does not exist",
         scripts: &["u", "u"],
         replica_choice: ReplicaChoice::Home(&[0, 0]),
@@ -200,7 +200,7 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
-        name: "phantom",
+        name: "forged-peer-entry",
         purpose: "the same at another replica, where the missing update is made later",
         scripts: &["u", "u"],
         replica_choice: ReplicaChoice::Home(&[0, 1]),
@@ -209,7 +209,7 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
-        name: "stuck",
+        name: "blocked-forever",
         purpose: "a record that is blocked forever, and later records of the same replica",
         scripts: &["uu", "u"],
         replica_choice: ReplicaChoice::Home(&[1, 1]),
@@ -229,7 +229,7 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
-        name: "chain",
+        name: "partition",
         purpose: "a partition in which one replica receives effects before their causes",
         writable: 3,
         scripts: &["uuu", "u"],
@@ -239,7 +239,7 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
-        name: "detour",
+        name: "fragments-two-routes",
         purpose: "three replicas, with fragments that overtake each other on two routes",
         writable: 3,
         scripts: &["uu"],
@@ -252,7 +252,7 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
-        name: "crossing",
+        name: "fragments-crash",
         purpose: "fragments after a crash, and an update with two records",
         scripts: &["uu"],
         network: NetworkModel::DuplicatesRequests,
@@ -358,7 +358,7 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
-        name: "all-at-once",
+        name: "mesh-all-faults",
         purpose: "three replicas and three clients, with repeated requests, loss and a crash",
         writable: 3,
         scripts: &["uq", "q", "q"],
@@ -369,7 +369,7 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
-        name: "mesh-late",
+        name: "mesh-late-duplicates",
         purpose: "three replicas with repeated requests, also after records are discarded",
         writable: 3,
         scripts: &["uu"],
@@ -380,7 +380,7 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
-        name: "mesh-twice",
+        name: "mesh-sent-twice",
         purpose: "three replicas, an update that is sent to any two, and a client that reads from any",
         writable: 3,
         scripts: &["u", "q"],
@@ -391,7 +391,7 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
-        name: "mesh-twice-crash",
+        name: "mesh-sent-twice-crash",
         purpose: "three replicas, an update that is sent to any two, and a crash at any point",
         writable: 3,
         scripts: &["u"],

@@ -95,63 +95,63 @@ macro_rules! bugs {
 
 /// All seeded bugs. A row has a name, the change in braces, and the check that finds the bug.
 ///
-/// The check is `killed(model, property)`, `test` or `simulator`; `equivalent(reason)` marks a harmless change.
-/// The bugs of the models also state their wrong assumption, and follow the path of an update.
+/// The check is `killed(model, property)`, `test` or `simulator`; `equivalent(reason)` marks a harmless
+/// change. The bugs of the models also state their wrong assumption, and follow the path of an update.
 #[rustfmt::skip]
 pub const BUGS: &[Bug] = bugs! {
     // ---- the client ----
     "does not wait for timestamps", "the update was sent, so the next request can follow",
-        { waits_for_timestamps: || false } => killed("pair", "read your writes");
-    "forgets update replies", "the reply only confirms the update",
+        { waits_for_timestamps: || false } => killed("two-clients", "read your writes");
+    "ignores timestamps of update replies", "the reply only confirms the update",
         { observe: |_, _| {} } => killed("histories", "client histories are causally consistent");
-    "overwrites with update replies", "the last timestamp is the newest",
-        { observe: |ts, reply| ts.clone_from(reply) } => killed("twice", "timestamps never decrease");
-    "forgets answers' timestamps", "reading changes nothing",
-        { observe_answer: |_, _| {} } => killed("reader", "monotonic reads");
+    "overwrites its timestamp with a reply's", "the last timestamp is the newest",
+        { observe: |ts, reply| ts.clone_from(reply) } => killed("sent-twice", "timestamps never decrease");
+    "ignores timestamps of answers", "reading changes nothing",
+        { observe_answer: |_, _| {} } => killed("monotonic-reads", "monotonic reads");
     "ignores other clients' timestamps", "only the content of the message matters",
-        { hear: |_, _| {} } => killed("hearsay", "a client sees updates that other clients told it about");
-    "acknowledges too early", "sent messages arrive",
-        { acknowledge: |_, next| next } => killed("late", "gossip terminates");
-    "repeats under a new number", "each message needs a new number",
+        { hear: |_, _| {} } => killed("client-messages", "a client sees updates that other clients told it about");
+    "acknowledges unanswered requests", "sent messages arrive",
+        { acknowledge: |_, next| next } => killed("late-duplicates", "gossip terminates");
+    "retries with a new request number", "each message needs a new number",
         { repeat_as: |_, next| next } => killed("retry", "an update is applied at most once");
 
-    "acknowledges nothing", "memory is cheap",
-        { acknowledge: |oldest, _| Serial { number: 0, ..oldest } } => killed("pair", "an update acknowledges exactly the finished requests");
-    "repeats under the next number", "each message has its own number",
-        { repeat_as: |number, _| number + 1 } => killed("patience", "a request stays the same until it is answered");
+    "never acknowledges requests", "memory is cheap",
+        { acknowledge: |oldest, _| Serial { number: 0, ..oldest } } => killed("two-clients", "an update acknowledges exactly the finished requests");
+    "increments the number of a retry", "each message has its own number",
+        { repeat_as: |number, _| number + 1 } => killed("concurrent-retries", "a request stays the same until it is answered");
     "overwrites with another client's timestamp", "the last timestamp is the newest",
-        { hear: |ts, told| ts.clone_from(told) } => killed("interrupted", "a session's timestamp covers exactly its replies");
+        { hear: |ts, told| ts.clone_from(told) } => killed("client-message-race", "a session's timestamp covers exactly its replies");
 
     // ---- limits ----
-    "refuses nothing", "there is memory enough",
-        { has_room: |_, _| true } => killed("busy", "client requests never exceed a limit");
-    "has room for one", "one after the other is simpler",
-        { has_room: |held, _| held == 0 } => killed("busy", "a request waits only for the replies that it depends on");
+    "ignores its limits", "there is memory enough",
+        { has_room: |_, _| true } => killed("limit-in-flight", "client requests never exceed a limit");
+    "allows only one request at a time", "one after the other is simpler",
+        { has_room: |held, _| held == 0 } => killed("limit-in-flight", "a request waits only for the replies that it depends on");
 
     // ---- an update arrives ----
     "records duplicates", "clients do not repeat themselves",
-        { is_duplicate: |_| false } => killed("late", "a late duplicate is never recorded again");
-    "looks only into the log", "applied updates are in the log",
-        { is_duplicate: |k| k.finished || k.waiting } => killed("late", "a replica records an update once");
-    "looks only at applied updates", "updates in the log will be applied",
-        { is_duplicate: |k| k.finished || k.executed } => killed("late", "a replica records an update once");
-    "ignores finished requests", "the deduplication table tells",
-        { is_duplicate: |k| k.executed || k.waiting } => killed("late", "a late duplicate is never recorded again");
+        { is_duplicate: |_| false } => killed("late-duplicates", "a late duplicate is never recorded again");
+    "deduplicates only by the log", "applied updates are in the log",
+        { is_duplicate: |k| k.finished || k.waiting } => killed("late-duplicates", "a replica records an update once");
+    "deduplicates only applied updates", "updates in the log will be applied",
+        { is_duplicate: |k| k.finished || k.executed } => killed("late-duplicates", "a replica records an update once");
+    "records acknowledged requests again", "the deduplication table tells",
+        { is_duplicate: |k| k.executed || k.waiting } => killed("late-duplicates", "a late duplicate is never recorded again");
     "drops duplicates silently", "it was answered already",
         { repeat: |_| Repeat::Silence } => killed("retry", "an isolated replica still serves clients");
     "answers duplicates with the value's timestamp", "it covers all applied updates",
-        { repeat: |k| if k.finished { Repeat::Silence } else { Repeat::Value } } => killed("late", "a reply covers every record of its update");
+        { repeat: |k| if k.finished { Repeat::Silence } else { Repeat::Value } } => killed("late-duplicates", "a reply covers every record of its update");
     "accepts any dependencies", "clients are honest",
-        { is_plausible: |_, _, _| true } => killed("liar", "an update's timestamp is its dependencies plus itself");
-    "a read-only replica takes updates", "it is a replica like the others",
-        { own_entry: |me, writable| Some(ReplicaId(me.0 % writable)) } => killed("refused", "a read-only replica records no updates");
-    "stamps without the dependencies", "the record carries prev anyway",
+        { is_plausible: |_, _, _| true } => killed("forged-timestamp", "an update's timestamp is its dependencies plus itself");
+    "accepts updates although read-only", "it is a replica like the others",
+        { own_entry: |me, writable| Some(ReplicaId(me.0 % writable)) } => killed("read-only-refusal", "a read-only replica records no updates");
+    "omits dependencies from a timestamp", "the record carries prev anyway",
         { stamp: |prev, me, seq, _| Timestamp::zero(prev.len()).with(me, seq) } => killed("counter", "an update's timestamp is its dependencies plus itself");
-    "stamps with all it holds", "the timestamp shows all that the replica knows",
-        { stamp: |_, me, seq, held| held.with(me, seq) } => killed("pair", "an update's timestamp is its dependencies plus itself");
-    "counts from the client's timestamp", "the client has the newest count",
-        { stamp: |prev, me, _, _| prev.with(me, prev.get(me) + 1) } => killed("pair", "timestamps are unique");
-    "counts the whole timestamp", "it is the replica's timestamp now",
+    "stamps with the replica timestamp", "the timestamp shows all that the replica knows",
+        { stamp: |_, me, seq, held| held.with(me, seq) } => killed("two-clients", "an update's timestamp is its dependencies plus itself");
+    "numbers updates by the client's timestamp", "the client has the newest count",
+        { stamp: |prev, me, _, _| prev.with(me, prev.get(me) + 1) } => killed("two-clients", "timestamps are unique");
+    "counts dependencies as received", "it is the replica's timestamp now",
         { count: |held, _, ts| { let mut held = held.clone(); held.merge(ts); held } } => killed("counter", "the log has no gaps");
 
     // ---- applying updates ----
@@ -159,138 +159,138 @@ pub const BUGS: &[Bug] = bugs! {
         { awaits: |_, _, _| None } => killed("histories", "writes follow reads");
     "waits for the log instead of the value", "the paper tests the replica timestamp",
         { awaits: |prev, _, held| first_beyond(prev, held) } => equivalent("a step ends with every ready record applied, and for honest timestamps the log covers the dependencies exactly if the value does (proved: replica_test_is_value_test)");
-    "compares lexicographically", "timestamps have an order",
-        { awaits: |prev, value_ts, _| if prev.total_cmp(value_ts).is_le() { None } else { first_beyond(prev, value_ts) } } => killed("chain", "updates are applied in causal order");
+    "compares timestamps lexicographically", "timestamps have an order",
+        { awaits: |prev, value_ts, _| if prev.total_cmp(value_ts).is_le() { None } else { first_beyond(prev, value_ts) } } => killed("partition", "updates are applied in causal order");
     "applies in key order", "apply any update that is ready",
-        { rank: |_, _| 0 } => killed("chain", "updates are applied in causal order");
+        { rank: |_, _| 0 } => killed("partition", "updates are applied in causal order");
     "applies the newest first", "the newest matters most",
         { rank: |_, key| u128::from(u64::MAX - key.seq) } => killed("set", "replicas with equal timestamps have equal values");
-    "makes a single pass", "one pass finds all updates that are ready",
+    "scans blocked updates only once", "one pass finds all updates that are ready",
         { runs_to_fixpoint: || false } => killed("counter", "nothing stays blocked once its dependencies are met");
     "applies duplicates", "each record is an update",
-        { is_fresh: |_, _, _| true } => killed("twice", "an update is applied at most once");
-    "takes covered updates for applied", "the timestamp shows which updates are applied",
+        { is_fresh: |_, _, _| true } => killed("sent-twice", "an update is applied at most once");
+    "treats covered updates as applied", "the timestamp shows which updates are applied",
         { is_fresh: |applied, ts, value_ts| !applied && !value_ts.covers(ts) } => killed("counter", "no update is mistaken for another");
     "has no deduplication table", "the timestamp replaces it",
         { is_fresh: |_, ts, value_ts| !value_ts.covers(ts) } => killed("loss", "an answer contains the updates that its timestamp covers");
     "skips a duplicate's timestamp", "the update was not applied again",
-        { reflect: |value_ts, ts, fresh, _| if fresh { value_ts.merge(ts) } } => killed("twice", "replica state is well-formed");
-    "reflects all that is logged", "it will be applied soon",
+        { reflect: |value_ts, ts, fresh, _| if fresh { value_ts.merge(ts) } } => killed("sent-twice", "replica state is well-formed");
+    "counts logged updates as applied", "it will be applied soon",
         { reflect: |value_ts, ts, _, held| { value_ts.merge(ts); value_ts.merge(held) } } => killed("counter", "the value contains exactly the updates that its timestamp covers");
 
-    "reflects all that came with it", "the message was processed",
-        { reflect: |value_ts, ts, fresh, held| value_ts.merge(if fresh { held } else { ts }) } => killed("chain", "timestamps are causally closed");
+    "merges the replica timestamp on apply", "the message was processed",
+        { reflect: |value_ts, ts, fresh, held| value_ts.merge(if fresh { held } else { ts }) } => killed("partition", "timestamps are causally closed");
 
-    "holds back only the failed record",
+    "applies dependents of a failed record",
         { passes_failed: |_, ts, failed| ts == failed } => test;
 
     // ---- queries ----
     "answers too early", "stale is better than late",
-        { may_answer: |_, _, _| true } => killed("pair", "a read reflects everything its session has seen");
+        { may_answer: |_, _, _| true } => killed("two-clients", "a read reflects everything its session has seen");
     "answers from the log", "it was received",
         { may_answer: |prev, _, held| held.covers(prev) } => equivalent("as \"waits for the log instead of the value\": at the end of a step, the log covers honest dependencies exactly if the value does");
-    "answers only older queries", "newer is strictly newer",
-        { may_answer: |prev, value_ts, _| value_ts.covers(prev) && value_ts != prev } => killed("pair", "each request gets the correct reply");
+    "blocks queries with an equal timestamp", "newer is strictly newer",
+        { may_answer: |prev, value_ts, _| value_ts.covers(prev) && value_ts != prev } => killed("two-clients", "each request gets the correct reply");
     "drops queries that must wait", "the client repeats the query",
-        { holds_back: || false } => killed("pair", "every query is eventually answered");
+        { holds_back: || false } => killed("two-clients", "every query is eventually answered");
 
     // ---- gossip goes out ----
     "sends only newer records", "timestamps are compared",
-        { lacks: |known, _, ts, _| ts.covers(known) && ts != known } => killed("pair", "gossip terminates");
+        { lacks: |known, _, ts, _| ts.covers(known) && ts != known } => killed("two-clients", "gossip terminates");
     "sends one record at a time", "small messages get through",
-        { lacks: |known, key, _, _| key.seq == known.get(key.origin) + 1 } => killed("patience", "gossip carries exactly the records that a peer may lack");
+        { lacks: |known, key, _, _| key.seq == known.get(key.origin) + 1 } => killed("concurrent-retries", "gossip carries exactly the records that a peer may lack");
     "sends only its own records", "each replica gossips its own updates",
         { lacks: |known, key, _, me| key.origin == me && known.get(me) < key.seq } => killed("ring", "gossip terminates");
-    "gossips records only", "without records there is no news",
+    "sends no gossip without records", "without records there is no news",
         { has_news: |known, held, records| !known.covers(held) && records > 0 } => equivalent("a record leaves a log only when all replicas have it, so a peer that lacks news lacks a record that is still in the log");
     "assumes that sent messages arrive", "UDP on a LAN loses nothing",
         { known_after_send: |known, sent| { let mut known = known.clone(); known.merge(sent); known } } => killed("loss", "idle replicas are equal");
     "never acknowledges gossip", "it has nothing to say",
-        { owes: |_, _| false } => killed("pair", "gossip terminates");
+        { owes: |_, _| false } => killed("two-clients", "gossip terminates");
 
     // ---- gossip comes in ----
-    "merges the timestamp first", "then filters the records",
-        { takes: |_, _, claimed, ts, held| { let mut merged = held.clone(); merged.merge(claimed); !merged.covers(ts) }, new_prefix: |contiguous, claimed| contiguous.max(claimed) } => killed("pair", "the log has no gaps");
-    "takes only newer records", "the replica has the older ones",
-        { takes: |key, next, _, ts, held| key.seq == next && ts.covers(held) } => killed("pair", "gossip terminates");
+    "merges a gossip timestamp before filtering", "then filters the records",
+        { takes: |_, _, claimed, ts, held| { let mut merged = held.clone(); merged.merge(claimed); !merged.covers(ts) }, new_prefix: |contiguous, claimed| contiguous.max(claimed) } => killed("two-clients", "the log has no gaps");
+    "accepts only newer records", "the replica has the older ones",
+        { takes: |key, next, _, ts, held| key.seq == next && ts.covers(held) } => killed("two-clients", "gossip terminates");
     "records known updates again", "the log ignores duplicates",
         { takes: |key, next, claimed, _, _| key.seq <= next && key.seq <= claimed.get(key.origin) } => killed("loss", "a record is journalled once");
-    "takes records beyond a gap", "the missing records will arrive",
+    "accepts records beyond a gap", "the missing records will arrive",
         { takes: |key, next, _, _, _| key.seq >= next } => killed("fragments", "the log has no gaps");
-    "believes claims without records", "the timestamp tells the truth",
+    "counts records that gossip omitted", "the timestamp tells the truth",
         { new_prefix: |contiguous, claimed| contiguous.max(claimed) } => killed("fragments", "the log has no gaps");
-    "drops a second record", "the update is applied already",
-        { keeps: |applied| !applied } => killed("twice", "the log has no gaps");
-    "learns across a gap", "the sender has it",
+    "drops an update's second record", "the update is applied already",
+        { keeps: |applied| !applied } => killed("sent-twice", "the log has no gaps");
+    "updates its timestamp table across a gap", "the sender has it",
         { learn: |known, ts, complete, _| { let mut known = known.clone(); if complete { known.merge(ts) } known } } => killed("fragments", "a replica never overestimates the data of a peer");
-    "learns nothing", "the next message will tell",
-        { learn: |known, _, _, _| known.clone() } => killed("pair", "a replica accepts gossip up to the first gap");
-    "overwrites its knowledge of a peer", "the last message is the newest",
-        { learn: |known, ts, complete, covered| if complete && covered { ts.clone() } else { known.clone() } } => killed("pair", "timestamps never decrease");
+    "never updates its timestamp table", "the next message will tell",
+        { learn: |known, _, _, _| known.clone() } => killed("two-clients", "a replica accepts gossip up to the first gap");
+    "overwrites a row of its timestamp table", "the last message is the newest",
+        { learn: |known, ts, complete, covered| if complete && covered { ts.clone() } else { known.clone() } } => killed("two-clients", "timestamps never decrease");
 
     // ---- collection ----
     "discards records that peers lack", "this replica has applied it",
-        { discardable: |_, held, _| held.clone() } => killed("pair", "a log record is discarded only after every replica has it");
+        { discardable: |_, held, _| held.clone() } => killed("two-clients", "a log record is discarded only after every replica has it");
     "discards records that a majority has", "the others catch up",
         { discardable: |known, held, _| { let mut floor = held.clone(); for k in known.iter().skip(1) { floor.meet(k); } floor } } => killed("mesh", "a log record is discarded only after every replica has it");
     "discards records before it applies them", "every replica has it",
-        { leaves_log: |_| true } => killed("phantom", "a log record is discarded only after it is applied");
+        { leaves_log: |_| true } => killed("forged-peer-entry", "a log record is discarded only after it is applied");
     "stops collection at a blocked record", "its dependencies will arrive",
-        { discardable: |known, held, blocked| { let mut floor = (STANDARD.discardable)(known, held, None); if let Some(key) = blocked { floor.set(key.origin, floor.get(key.origin).min(key.seq - 1)); } floor } } => killed("stuck", "logs are eventually empty");
+        { discardable: |known, held, blocked| { let mut floor = (STANDARD.discardable)(known, held, None); if let Some(key) = blocked { floor.set(key.origin, floor.get(key.origin).min(key.seq - 1)); } floor } } => killed("blocked-forever", "logs are eventually empty");
     "keeps a record that it applies late", "collection has passed it",
-        { collects: |advances, _| advances } => killed("phantom", "a log record is discarded once every replica is known to have it");
-    "forgets with the record", "all replicas have applied it",
-        { forgets: |f| f.everywhere && f.candidate <= f.record } => killed("late", "a late duplicate is never applied again");
-    "forgets acknowledged identifiers too early", "the client will not send it again",
-        { collects_on_arrival: |_| true, forgets: |f| f.candidate < f.acknowledged && !f.waiting } => killed("late", "a late duplicate is never recorded again");
-    "never forgets", "memory is cheap",
+        { collects: |advances, _| advances } => killed("forged-peer-entry", "a log record is discarded once every replica is known to have it");
+    "drops an identifier with its record", "all replicas have applied it",
+        { forgets: |f| f.everywhere && f.candidate <= f.record } => killed("late-duplicates", "a late duplicate is never applied again");
+    "drops identifiers on acknowledgement", "the client will not send it again",
+        { collects_on_arrival: |_| true, forgets: |f| f.candidate < f.acknowledged && !f.waiting } => killed("late-duplicates", "a late duplicate is never recorded again");
+    "never drops identifiers", "memory is cheap",
         { forgets: |_| false } => killed("counter", "the deduplication table eventually holds only unacknowledged updates");
-    "forgets the last one, too", "it is acknowledged",
-        { forgets: |f| f.everywhere && f.candidate <= f.acknowledged && !f.waiting } => killed("pair", "discarding a record removes the identifiers that it acknowledges");
-    "discards in pairs", "one at a time is slow",
-        { discardable: |known, held, _| { let mut floor = held.clone(); for k in known { floor.meet(k); } floor.entries().map(|(_, n)| n & !1).collect() } } => killed("alone", "a log record is discarded once every replica is known to have it");
-    "never discards", "disk is cheap",
-        { discardable: |known, _, _| Timestamp::zero(known[0].len()) } => killed("pair", "logs are eventually empty");
+    "drops an unacknowledged identifier", "it is acknowledged",
+        { forgets: |f| f.everywhere && f.candidate <= f.acknowledged && !f.waiting } => killed("two-clients", "discarding a record removes the identifiers that it acknowledges");
+    "discards records only in pairs", "one at a time is slow",
+        { discardable: |known, held, _| { let mut floor = held.clone(); for k in known { floor.meet(k); } floor.entries().map(|(_, n)| n & !1).collect() } } => killed("single-replica", "a log record is discarded once every replica is known to have it");
+    "never discards records", "disk is cheap",
+        { discardable: |known, _, _| Timestamp::zero(known[0].len()) } => killed("two-clients", "logs are eventually empty");
 
     // ---- replacement ----
-    "continues under the old name", "it is the same machine",
+    "replacement reuses the old replica's number", "it is the same machine",
         { own_entry: |me, writable| match me.0 { last if last > 1 && last + 1 == writable => Some(ReplicaId(0)), n => (n < writable).then_some(me) } } => killed("replace", "timestamps are unique");
-    "does not count the replacement", "it catches up",
+    "discards records that the replacement lacks", "it catches up",
         { blocks_discard: |peer, membership| membership.is_member(peer) && !membership.is_newcomer(peer) } => killed("replace", "a log record is discarded only after every replica has it");
-    "credits the new replica with the old one's data", "it takes its place in the table",
-        { knows_at_start: |discarded, held, is_new| if is_new { held.clone() } else { discarded.clone() } } => killed("replace-two", "a log record is discarded only after every replica has it");
+    "assumes that the replacement has all records", "it takes its place in the table",
+        { knows_at_start: |discarded, held, is_new| if is_new { held.clone() } else { discarded.clone() } } => killed("replace-two-peers", "a log record is discarded only after every replica has it");
 
     // ---- ordered updates ----
     "ignores accepted proposals", "a new leader starts with its own log",
-        { is_open: |_, _| false } => killed("bank-session", "ordered updates run in the same order everywhere");
+        { is_open: |_, _| false } => killed("bank-leader-change", "ordered updates run in the same order everywhere");
     "completes the oldest proposal", "it came first",
-        { is_newer: |ballot, other| ballot < other } => killed("bank-leaders", "ordered updates run in the same order everywhere");
+        { is_newer: |ballot, other| ballot < other } => killed("bank-two-leaders", "ordered updates run in the same order everywhere");
     "votes without the dependencies", "gossip will bring them",
         { may_vote: |_, _| true } => killed("bank", "an ordered update survives the loss of a replica");
     "records before the vote", "a majority has elected this leader",
-        { is_chosen: |_| true } => killed("bank-leaders", "ordered updates run in the same order everywhere");
+        { is_chosen: |_| true } => killed("bank-two-leaders", "ordered updates run in the same order everywhere");
     "omits the leader's dependencies", "the client's dependencies are enough",
         { ordered_prev: |_, prev| prev.clone() } => killed("bank", "no balance is ever negative");
-    "decides each update alone", "the value shows all earlier decisions",
+    "ignores earlier decisions of a batch", "the value shows all earlier decisions",
         { earlier_decisions: |_| 0 } => killed("bank", "values have the properties of their service");
     "orders a request twice", "a forwarded request is new",
         { has_position: |_| false } => killed("bank-loss", "an ordered update has one outcome");
     "replies before the vote", "the majority will agree",
-        {} on DriverMutation::RepliesBeforeVote => killed("bank-restart", "an ordered update survives the loss of a replica");
+        {} on DriverMutation::RepliesBeforeVote => killed("bank-leader-restart", "an ordered update survives the loss of a replica");
     "drops the position from the session", "the entries of the replicas are enough",
-        { observe: |ts, reply| ts.merge(&reply.with(ReplicaId::SEQUENCER, 0)) } => killed("bank-session", "monotonic writes");
-    "leads on after a crash", "no other leader was elected",
-        { next_round: |view, me| if view.leader == me { view.round.max(1) } else { view.round + 1 } } => killed("bank-restart", "ordered updates run in the same order everywhere");
+        { observe: |ts, reply| ts.merge(&reply.with(ReplicaId::SEQUENCER, 0)) } => killed("bank-leader-change", "monotonic writes");
+    "reuses its view after a crash", "no other leader was elected",
+        { next_round: |view, me| if view.leader == me { view.round.max(1) } else { view.round + 1 } } => killed("bank-leader-restart", "ordered updates run in the same order everywhere");
     "counts one vote as a majority", "the leader knows best",
         { is_majority: |_, _| true } => killed("bank", "ordered updates run in the same order everywhere");
     "records chosen updates by identifier", "the deduplication table knows them",
-        { records_chosen: |_, _, known| !known.executed && !known.waiting } => killed("bank-session", "an update is applied at most once");
+        { records_chosen: |_, _, known| !known.executed && !known.waiting } => killed("bank-leader-change", "an update is applied at most once");
     "skips acknowledged positions", "the client has finished this update",
-        { records_chosen: |position, ordered, known| position > ordered && !known.finished } => killed("bank-session", "ordered updates run in the same order everywhere");
+        { records_chosen: |position, ordered, known| position > ordered && !known.finished } => killed("bank-leader-change", "ordered updates run in the same order everywhere");
 
     // ---- immediate updates ----
     "waits for a majority of barriers", "a majority is enough for the vote",
-        { is_barrier_complete: |raised, others| 2 * raised >= others } => killed("interest-three", "an immediate update has one place among all updates");
+        { is_barrier_complete: |raised, others| 2 * raised >= others } => killed("interest-3-replicas", "an immediate update has one place among all updates");
     "ignores its barrier", "an update is an update",
         { behind_barrier: |ordered, _| ordered } => killed("bank-interest", "an immediate update has one place among all updates");
     "loses its barrier in a crash", "the leader will ask again",
@@ -299,45 +299,45 @@ pub const BUGS: &[Bug] = bugs! {
         { has_caught_up: |_, _| true } => killed("bank-interest", "an immediate update has one place among all updates");
     "reuses an earlier barrier", "it is raised already",
         { raises_barrier: |_, barrier| barrier == 0 } => killed("interest-twice", "an immediate update has one place among all updates");
-    "keeps a request without a timer", "the request only waits for its reply",
-        { starts_order_timer: |_, _| false } => killed("interest-again", "a timer runs while a replica waits for the vote");
+    "starts no timer for an ordered update", "the request only waits for its reply",
+        { starts_order_timer: |_, _| false } => killed("interest-retry", "a timer runs while a replica waits for the vote");
 
     // ---- the driver and the disk ----
     "sends before it is durable", "the disk is slow",
         {} on DriverMutation::SendsBeforeSync => killed("crash", "nothing is sent before it is durable");
-    "forgets timers", "a message was sent, so a reply will come",
-        {} on DriverMutation::Drops(EffectKind::Timers) => killed("refused", "a timer runs for each peer and each open request");
-    "reports no replies", "the session's timestamp says it",
-        {} on DriverMutation::Drops(EffectKind::Reports) => killed("reader", "a client gets each reply once");
-    "loses its state silently", "it catches up",
+    "never starts timers", "a message was sent, so a reply will come",
+        {} on DriverMutation::Drops(EffectKind::Timers) => killed("read-only-refusal", "a timer runs for each peer and each open request");
+    "reports no replies to its caller", "the session's timestamp says it",
+        {} on DriverMutation::Drops(EffectKind::Reports) => killed("monotonic-reads", "a client gets each reply once");
+    "does not report lost state", "it catches up",
         {} on DriverMutation::Drops(EffectKind::Reports) => killed("replace-loss", "a replica that lost updates reports it");
-    "repeats nothing", "the network delivers",
-        {} on DriverMutation::Drops(EffectKind::Retries) => killed("patience", "an open request goes to the next replica");
-    "asks for nothing", "gossip will bring it",
+    "never retries requests", "the network delivers",
+        {} on DriverMutation::Drops(EffectKind::Retries) => killed("concurrent-retries", "an open request goes to the next replica");
+    "never pulls missing updates", "gossip will bring it",
         {} on DriverMutation::Drops(EffectKind::Pulls) => killed("pull", "a replica requests missing updates at once");
-    "leaves batches to the timer", "it fires soon",
+    "does not send a full batch at once", "it fires soon",
         {} on DriverMutation::Drops(EffectKind::Batches) => killed("batch", "a full batch goes to every partner at once");
     "sends the first fragment only", "the rest will follow",
         {} on DriverMutation::Drops(EffectKind::Fragments) => killed("fragments", "fragments have the same content as their message");
-    "a lying disk", "fsync was acknowledged",
+    "loses synced writes", "fsync was acknowledged",
         {} on DriverMutation::LosesSyncedWrites => killed("crash", "timestamps refer only to existing updates");
     "forgets to journal gossip", "the peer has it",
-        {} on DriverMutation::SkipsGossipRecords => killed("pair", "the journal reproduces the replica");
+        {} on DriverMutation::SkipsGossipRecords => killed("two-clients", "the journal reproduces the replica");
 
     // ---- found by tests: updates and queries ----
-    "counts no new update", { count: |held, _, _| held.clone() } => test;
-    "reflects no update", { reflect: |_, _, _, _| () } => test;
+    "never advances the replica timestamp", { count: |held, _, _| held.clone() } => test;
+    "never advances the value timestamp", { reflect: |_, _, _, _| () } => test;
     "awaits the wrong record", { awaits: |_, _, _| Some(RecordKey { origin: ReplicaId(1), seq: 7 }) } => test;
-    "forgets identifiers of blocked updates", { forgets: |f| f.everywhere && f.candidate < f.acknowledged } => test;
+    "drops identifiers of blocked updates", { forgets: |f| f.everywhere && f.candidate < f.acknowledged } => test;
     "blocks every query", { may_answer: |_, _, _| false } => test;
-    "compares 8 bits", { may_answer: |prev, ts, _| covers::<8>(ts, prev) } => test;
-    "compares 16 bits", { may_answer: |prev, ts, _| covers::<16>(ts, prev) } => test;
-    "compares 32 bits", { may_answer: |prev, ts, _| covers::<32>(ts, prev) } => test;
+    "compares only 8 bits of a count", { may_answer: |prev, ts, _| covers::<8>(ts, prev) } => test;
+    "compares only 16 bits of a count", { may_answer: |prev, ts, _| covers::<16>(ts, prev) } => test;
+    "compares only 32 bits of a count", { may_answer: |prev, ts, _| covers::<32>(ts, prev) } => test;
 
     // ---- found by tests: gossip ----
-    "finds nothing new", { has_news: |_, _, _| false } => test;
-    "credits peers with its own records", { knows_at_start: |_, held, _| held.clone() } => test;
-    "learns from incomplete gossip",
+    "never has news for a peer", { has_news: |_, _, _| false } => test;
+    "assumes at start that peers have its log", { knows_at_start: |_, held, _| held.clone() } => test;
+    "updates its timestamp table from a fragment",
         { learn: |known, ts, _, covered| { let mut known = known.clone(); if covered { known.merge(ts); } known } } => test;
 
     // ---- found by tests: replacement ----
@@ -349,8 +349,8 @@ pub const BUGS: &[Bug] = bugs! {
     "replies before all have applied", { is_everywhere: |_, _| true } => test;
 
     // ---- found by tests: subscriptions ----
-    "continues at any replica", { may_continue: |_, _| true } => test;
-    "resumes from any position", { may_resume: |_, _| true } => test;
+    "continues a subscription at any replica", { may_continue: |_, _| true } => test;
+    "resumes a subscription from any position", { may_resume: |_, _| true } => test;
     "ignores other records of an update", { has_seen: |position, _, ts, _| position.covers(ts) } => test;
     "compares only the origin's entry",
         { has_seen: |position, key, _, others| position.get(key.origin) >= key.seq || others.iter().any(|ts| position.covers(ts)) } => test;
@@ -358,11 +358,11 @@ pub const BUGS: &[Bug] = bugs! {
     "starts the feed at zero", { feed_floor_at_start: |ts| Timestamp::zero(ts.len()) } => test;
 
     // ---- found by the simulator ----
-    "host: starts without a grace", { Host(HostMutation::NoGracePeriod) } => simulator;
+    "host: starts without a grace period", { Host(HostMutation::NoGracePeriod) } => simulator;
     "host: ignores its peers' reports", { Host(HostMutation::IgnoresPeerReports) } => simulator;
-    "host: never looks at its timers", { Host(HostMutation::NoTimers) } => simulator;
-    "host: sends one datagram of many", { Host(HostMutation::FirstDatagramOnly) } => simulator;
-    "host: stops at garbage", { Host(HostMutation::StopsAtGarbage) } => simulator;
+    "host: ignores its timers", { Host(HostMutation::NoTimers) } => simulator;
+    "host: sends only the first datagram", { Host(HostMutation::FirstDatagramOnly) } => simulator;
+    "host: stops at an invalid datagram", { Host(HostMutation::StopsAtGarbage) } => simulator;
     "wire: every fragment is complete", { Wire(WireMutation::AllComplete) } => simulator;
     "wire: no fragment is complete", { Wire(WireMutation::NoneComplete) } => simulator;
     "wire: asks for no acknowledgements", { Wire(WireMutation::NoAckRequests) } => simulator;
@@ -371,21 +371,21 @@ pub const BUGS: &[Bug] = bugs! {
     "wire: an update acknowledges itself", { Wire(WireMutation::AcknowledgesItself) } => simulator;
     "wire: leaves out replies' timestamps", { Wire(WireMutation::NoReplyTimestamp) } => simulator;
     "wire: leaves out answers' timestamps", { Wire(WireMutation::NoAnswerTimestamp) } => simulator;
-    "wire: cuts numbers", { Wire(WireMutation::ShortNumbers) } => simulator;
-    "wire: swaps entries", { Wire(WireMutation::SwapsEntries) } => simulator;
+    "wire: truncates request numbers", { Wire(WireMutation::ShortNumbers) } => simulator;
+    "wire: swaps timestamp entries", { Wire(WireMutation::SwapsEntries) } => simulator;
     "storage: never syncs", { Storage(StorageMutation::NeverSyncs) } => simulator;
-    "storage: writes later", { Storage(StorageMutation::WritesLater) } => simulator;
+    "storage: writes one batch late", { Storage(StorageMutation::WritesLater) } => simulator;
     "storage: forgets updates from gossip", { Storage(StorageMutation::SkipsGossipRecords) } => simulator;
     "storage: drops the last batch", { Storage(StorageMutation::DropsTheLastBatch) } => simulator;
-    "storage: forgets the image", { Storage(StorageMutation::IgnoresCheckpoint) } => simulator;
-    "storage: forgets the journal", { Storage(StorageMutation::IgnoresJournal) } => simulator;
-    "storage: reserves nothing", { Storage(StorageMutation::ReservesNothing) } => simulator;
+    "storage: ignores the checkpoint", { Storage(StorageMutation::IgnoresCheckpoint) } => simulator;
+    "storage: ignores the journal", { Storage(StorageMutation::IgnoresJournal) } => simulator;
+    "storage: reserves no space", { Storage(StorageMutation::ReservesNothing) } => simulator;
     "storage: skips checkpoints", { Storage(StorageMutation::SkipsCheckpoints) } => simulator;
     "storage: recovers by rewriting", { Storage(StorageMutation::RecoversByRewriting) } => simulator;
-    "client: comes back under old numbers", { Client(ClientMutation::ReusesRequestNumbers) } => simulator;
-    "client: keeps its incarnation", { Client(ClientMutation::ReusesIncarnation) } => simulator;
+    "client: reuses request numbers", { Client(ClientMutation::ReusesRequestNumbers) } => simulator;
+    "client: reuses its incarnation", { Client(ClientMutation::ReusesIncarnation) } => simulator;
     "disk: syncs every second time", { Disk(DiskMutation::SyncsEverySecondTime) } => simulator;
-    "disk: does not sync names", { Disk(DiskMutation::SkipsDirectorySync) } => simulator;
+    "disk: does not sync directories", { Disk(DiskMutation::SkipsDirectorySync) } => simulator;
 };
 
 /// The seeded bugs that the models study, in the order of the table.

@@ -108,7 +108,8 @@ impl Recording {
     pub fn mark_violated(&mut self, invariants: Vec<String>, why: Vec<String>) {
         if self.is_truncated() {
             // The violating step is not among the kept ones.
-            self.notes.extend(invariants.iter().map(|invariant| format!("Violated later: {invariant}")));
+            self.notes
+                .extend(invariants.iter().map(|invariant| format!("Violated later: {invariant}")));
             self.reasons = why;
             return;
         }

@@ -2,7 +2,7 @@
 
 use crate::{
     application::Application,
-    dead_messages::{is_answered, is_dead_at_replica, is_dead_at_client},
+    dead_messages::{is_answered, is_dead_at_client, is_dead_at_replica},
     engine::{
         self, End, Evaluation, Expectation, Options, Progress, PropertyInfo, Receivers, Report,
         Tables, Target, Trace, Transition,
@@ -190,7 +190,11 @@ impl engine::System for System {
                 }
                 events
                     .extend(self.vote_timer(node, manager).filter(|_| self.may_time_out(manager)));
-                events.extend(self.membership_events(node, manager, ReplicaNode::membership_events));
+                events.extend(self.membership_events(
+                    node,
+                    manager,
+                    ReplicaNode::membership_events,
+                ));
                 events
             }
             NodeState::Client(client) => {
@@ -259,10 +263,16 @@ impl engine::System for System {
                 events.extend(
                     self.vote_timer(node, manager).filter(|timer| may_go_on && acts(timer)),
                 );
-                events.extend(self.membership_events(node, manager, ReplicaNode::fair_membership_events));
+                events.extend(self.membership_events(
+                    node,
+                    manager,
+                    ReplicaNode::fair_membership_events,
+                ));
                 events
             }
-            NodeState::Client(client) if client.unanswered_retries >= UNANSWERED_RETRIES_MAX => Vec::new(),
+            NodeState::Client(client) if client.unanswered_retries >= UNANSWERED_RETRIES_MAX => {
+                Vec::new()
+            }
             NodeState::Client(client) if self.model.retries_forever() => retry_timers(client),
             NodeState::Client(_) => Vec::new(),
         }
@@ -361,7 +371,10 @@ impl System {
 
     fn vote_timer(&self, node: usize, local: &ReplicaNodeState) -> Option<NodeEvent> {
         let Node::Replica(actor) = &self.nodes[node] else { return None };
-        actor.protocol_node(local).awaits_order(&local.state).then_some(NodeEvent::Timer(Timer::Order))
+        actor
+            .protocol_node(local)
+            .awaits_order(&local.state)
+            .then_some(NodeEvent::Timer(Timer::Order))
     }
 
     /// Returns whether the timer of the vote may fire before the faults end.

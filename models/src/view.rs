@@ -76,7 +76,9 @@ impl<'a> View<'a> {
     {
         let all = || self.replicas.iter().copied();
         all().flat_map(move |a| {
-            all().filter(move |b| a.0 != b.0 && !self.are_in_different_epochs(a, *b)).map(move |b| (a, b))
+            all()
+                .filter(move |b| a.0 != b.0 && !self.are_in_different_epochs(a, *b))
+                .map(move |b| (a, b))
         })
     }
 

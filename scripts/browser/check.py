@@ -13,7 +13,7 @@ import tempfile
 from chromium import Chromium
 from explorer import Explorer, at, equal
 
-SINGLE_PASS = "#model=counter&bug=makes+a+single+pass&find=nothing+stays+blocked+once+its+dependencies+are+met"
+SINGLE_PASS = "#model=counter&bug=scans+blocked+updates+only+once&find=nothing+stays+blocked+once+its+dependencies+are+met"
 
 
 def a_counterexample_is_opened_from_the_famous_runs(page, explorer):
@@ -80,8 +80,8 @@ def a_reload_and_a_sent_link_show_the_same(page, explorer):
 
 
 def steps_are_grouped_searched_and_taken(page, explorer):
-    page.open(explorer.base + "#model=pair")
-    page.wait("document.getElementById('model').value === 'pair' && document.body.dataset.at === '0'")
+    page.open(explorer.base + "#model=two-clients")
+    page.wait("document.getElementById('model').value === 'two-clients' && document.body.dataset.at === '0'")
     heads = "[...document.querySelectorAll('#steps h3')].map((head) => head.textContent).join()"
     equal(page.evaluate(heads), "at rm0,at rm1")
     page.press("g")
@@ -109,7 +109,7 @@ def the_keyboard_is_documented_and_works(page, explorer):
     page.evaluate("document.getElementById('help').close()")
     page.press("r")
     page.wait("Number(document.body.dataset.at) > 5")
-    page.open(explorer.base + "#model=counter&bug=makes+a+single+pass")
+    page.open(explorer.base + "#model=counter&bug=scans+blocked+updates+only+once")
     page.wait("document.getElementById('bug').value !== '' && document.body.dataset.at === '0'")
     page.press("v")
     page.wait("document.querySelector('.violated')")
@@ -117,7 +117,7 @@ def the_keyboard_is_documented_and_works(page, explorer):
 
 
 def a_fair_continuation_is_walked_through(page, explorer):
-    page.open(explorer.base + "#model=pair&bug=never+acknowledges+gossip"
+    page.open(explorer.base + "#model=two-clients&bug=never+acknowledges+gossip"
               "&find=gossip+terminates")
     page.wait("document.querySelector('.violated')?.innerText.includes('will never stop sending')")
     page.press("ArrowLeft")
@@ -140,7 +140,7 @@ def a_counterexample_file_is_opened(page, program):
 
 
 def a_scenario_is_walked_through(page, explorer):
-    page.open(explorer.base + "#run=c03_single_pass")
+    page.open(explorer.base + "#run=c03_unblocked_at_once")
     page.wait("document.getElementById('about').innerText.includes('unblocked by another update')")
     length = page.evaluate("Number(document.body.dataset.at)")
     assert length > 10, length
@@ -168,11 +168,11 @@ def a_scenario_shows_a_seeded_bug(page, explorer):
     page.press("f")
     page.wait("document.querySelector('#famous[open]')")
     page.evaluate("""{ const search = document.getElementById('famous-search');
-        search.value = 'c03_single_pass, with'; search.dispatchEvent(new Event('input')); }""")
+        search.value = 'c03_unblocked_at_once, with'; search.dispatchEvent(new Event('input')); }""")
     equal(page.evaluate("document.querySelectorAll('#famous-list a').length"), 1)
     page.evaluate("document.querySelector('#famous-list a').click()")
     page.wait("document.querySelector('.violated')?.innerText.includes('nothing stays blocked once its dependencies are met')")
-    equal(page.evaluate("document.getElementById('bug').value"), "makes a single pass")
+    equal(page.evaluate("document.getElementById('bug').value"), "scans blocked updates only once")
     # The explanation and the diagram both name the values.
     said = page.evaluate("document.querySelector('.violated').innerText")
     assert "rm1 still blocks update b (rm1:1 after [1,0]), although its value is at [1,0]" in said, said
@@ -245,7 +245,7 @@ def record(chinwag, directory, trace):
 
 
 def files_are_saved(explorer):
-    found = explorer.post("/api/find", {"model": "twice", "mutant": "applies duplicates",
+    found = explorer.post("/api/find", {"model": "sent-twice", "mutant": "applies duplicates",
                                         "until": "an update is applied at most once"})
     begins = {"svg": "<svg", "itf.json": "{", "txt": "Seeded bug", "json": "{",
               "scenario.txt": "# The seeded bug"}
@@ -265,7 +265,7 @@ def a_path_is_saved_as_a_scenario_and_opened_again(page, explorer, program):
              ".map((b) => b.textContent).join()")
     equal(page.evaluate(saved), "SVG,ITF,text,scenario")
     path = page.evaluate("location.hash.match(/path=([0-9.]*)/)[1].split('.').map(Number)")
-    place = {"model": "counter", "mutant": "makes a single pass", "path": path}
+    place = {"model": "counter", "mutant": "scans blocked updates only once", "path": path}
     file = explorer.post("/api/export", {"place": place, "format": "scenario.txt"})
     shown = page.evaluate(value)
     with tempfile.TemporaryDirectory() as directory:
@@ -301,7 +301,7 @@ def every_famous_run_leads_where_it_says(explorer):
         assert witness["name"] in state["seen"] and not state["violated"], witness
     for scenario in famous["scenarios"]:
         state = explorer.post("/api/run", {"run": scenario["run"]})
-        refutes = scenario["run"] == "c25_what_must_not_be_built"
+        refutes = scenario["run"] == "c25_conditional_updates_diverge"
         assert bool(state["violated"]) == refutes and state["length"] > 2, (scenario, state["violated"])
         for mutant in scenario["mutants"]:
             state = explorer.post("/api/run", {"run": scenario["run"], "mutant": mutant["bug"]})
@@ -318,10 +318,10 @@ def strangers_are_turned_away(explorer):
     for host in ["evil.example", f"evil.example:{explorer.port}", "127.0.0.1", f"{good}.evil.example"]:
         equal(explorer.ask("GET", "/", Host=host)[0], 403)
         equal(explorer.ask("POST", "/api/state", "{}", Host=host, Content_Type="application/json")[0], 403)
-    equal(explorer.ask("POST", "/api/state", '{"model":"pair"}')[0], 415)
+    equal(explorer.ask("POST", "/api/state", '{"model":"two-clients"}')[0], 415)
     equal(explorer.ask("POST", "/api/state", " " * 70_000, Content_Type="application/json")[0], 413)
-    for body in ["", "[", "{}", '{"model":"none"}', '{"model":"pair","path":[99]}', '{"model":"pair","path":[-1]}',
-                 json.dumps({"model": "pair", "path": [0] * 501})]:
+    for body in ["", "[", "{}", '{"model":"none"}', '{"model":"two-clients","path":[99]}', '{"model":"two-clients","path":[-1]}',
+                 json.dumps({"model": "two-clients", "path": [0] * 501})]:
         status, text = explorer.ask("POST", "/api/state", body, Content_Type="application/json")
         assert status == 400 and text.strip(), (body, status, text)
     equal(explorer.ask("GET", "/nothing")[0], 404)
@@ -339,7 +339,7 @@ def it_fits_a_phone_and_needs_nothing_from_elsewhere(page, explorer, pictures):
             page.picture(os.path.join(pictures, f"explorer-{name}.png"))
     page.look(1280, 960)
     if pictures:
-        page.open(explorer.base + "#run=c03_single_pass&bug=makes+a+single+pass")
+        page.open(explorer.base + "#run=c03_unblocked_at_once&bug=scans+blocked+updates+only+once")
         page.wait("document.getElementById('read-only') && document.querySelector('.violated')")
         page.picture(os.path.join(pictures, "scenario.png"))
     loaded = page.evaluate("performance.getEntriesByType('resource').map((entry) => entry.name).join(' ')")
@@ -355,7 +355,7 @@ def main():
     directory, chromium = sys.argv[1:3]
     pictures = sys.argv[3] if len(sys.argv) > 3 else None
     program, *others = [os.path.join(directory, name) for name in ["check", "simulate", "chinwag"]]
-    explorer = Explorer(program, "pair")
+    explorer = Explorer(program, "two-clients")
     page = Chromium(chromium)
     try:
         page.look(1280, 960)

@@ -11,7 +11,7 @@ import tempfile
 
 from chromium import Chromium
 
-BUG, MODEL = "answers too early", "pair"
+BUG, MODEL = "answers too early", "two-clients"
 
 
 def run(program, directory, expected, *words):

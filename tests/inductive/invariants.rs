@@ -32,17 +32,17 @@ pub static INVARIANTS: &[Invariant] = &[
     Invariant {
         name: "the log has all received records that were not discarded",
         holds: has_no_holes,
-        slip: "believes claims without records",
+        slip: "counts records that gossip omitted",
     },
     Invariant {
         name: "a record's timestamp is its dependencies with one new count",
         holds: stamps_are_the_past_plus_one,
-        slip: "stamps with all it holds",
+        slip: "stamps with the replica timestamp",
     },
     Invariant {
         name: "exactly the records with missing dependencies are blocked",
         holds: exactly_the_unstable_wait,
-        slip: "makes a single pass",
+        slip: "scans blocked updates only once",
     },
     Invariant {
         name: "the value reflects the stamp of every record that does not wait",
@@ -55,12 +55,12 @@ pub static INVARIANTS: &[Invariant] = &[
             let replica = &s.after.replica;
             replica.executed().values().all(|ts| replica.value_ts().covers(ts))
         },
-        slip: "reflects no update",
+        slip: "never advances the value timestamp",
     },
     Invariant {
         name: "an applied update is in the deduplication table or acknowledged",
         holds: what_ran_is_known,
-        slip: "forgets with the record",
+        slip: "drops an identifier with its record",
     },
     Invariant {
         name: "no update in the deduplication table is applied again",
@@ -80,12 +80,12 @@ pub static INVARIANTS: &[Invariant] = &[
     Invariant {
         name: "no row of the table is ahead of the replica's timestamp",
         holds: |s| s.after.known_by_peer.iter().all(|row| s.after.replica.replica_ts().covers(row)),
-        slip: "learns across a gap",
+        slip: "updates its timestamp table across a gap",
     },
     Invariant {
         name: "timestamps never decrease",
         holds: timestamps_grow,
-        slip: "overwrites its knowledge of a peer",
+        slip: "overwrites a row of its timestamp table",
     },
     Invariant {
         name: "an acknowledgement is pending only if there is no news",
@@ -97,7 +97,7 @@ pub static INVARIANTS: &[Invariant] = &[
             let newsworthy = |peer: ReplicaId| s.manager.has_reason(&quiet, peer);
             peers(s.manager).all(|peer| !(s.after.pending_acks[peer.index()] && newsworthy(peer)))
         },
-        slip: "finds nothing new",
+        slip: "never has news for a peer",
     },
     Invariant {
         name: "no query stays blocked once its dependencies are applied",

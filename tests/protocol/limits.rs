@@ -180,7 +180,7 @@ fn client_follows_its_rules() {
     };
     assert_eq!(numbers_under(&STANDARD), [0, 0, 0]);
     assert_eq!(
-        numbers_under(mutants::find("repeats under a new number").unwrap().rules),
+        numbers_under(mutants::find("retries with a new request number").unwrap().rules),
         [0, 1, 2]
     );
 }

@@ -182,8 +182,8 @@ fn subscriber_never_loses_or_repeats_an_update() {
 #[test]
 fn model_finds_each_seeded_bug_of_subscriptions() {
     let bugs = [
-        "continues at any replica",
-        "resumes from any position",
+        "continues a subscription at any replica",
+        "resumes a subscription from any position",
         "ignores other records of an update",
         "compares only the origin's entry",
         "never raises the feed's floor",

@@ -1,6 +1,6 @@
 //! The command line.
 
-use crate::numbers::{parse_number, parse_seconds, parse_size, parse_positive, parse_threads};
+use crate::numbers::{parse_number, parse_positive, parse_seconds, parse_size, parse_threads};
 use chinwag_history::formats::Format;
 use chinwag_models::shard::Shard;
 use clap::{
@@ -187,7 +187,7 @@ pub struct ScenarioArgs {
 #[derive(Args, Debug)]
 pub struct ExploreArgs {
     /// A model, a file of --trace-dir, a scenario (NAME.txt) or a directory of `chinwag cluster --record`;
-    /// otherwise the model `pair`
+    /// otherwise the model `two-clients`
     #[arg(value_name = "MODEL | FILE | DIR")]
     pub what: Option<String>,
     /// Enable this seeded bug

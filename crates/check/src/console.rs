@@ -63,7 +63,9 @@ impl Console {
 
     /// Writes a line for the user.
     pub fn print_line(&self, line: &str) {
-        self.write(&visible(line).replace(STYLE_MARKERS[0], "\x1b[").replace(STYLE_MARKERS[1], "\x1b[0m"));
+        self.write(
+            &visible(line).replace(STYLE_MARKERS[0], "\x1b[").replace(STYLE_MARKERS[1], "\x1b[0m"),
+        );
     }
 
     /// If the reader has closed standard output, further lines are dropped. The exit code still reports the
@@ -115,7 +117,11 @@ impl Console {
             Style::Bold => "1",
             Style::Dim => "2",
         };
-        if self.colour { format!("{}{code}m{text}{}", STYLE_MARKERS[0], STYLE_MARKERS[1]) } else { text.to_owned() }
+        if self.colour {
+            format!("{}{code}m{text}{}", STYLE_MARKERS[0], STYLE_MARKERS[1])
+        } else {
+            text.to_owned()
+        }
     }
 
     /// The run as a diagram.

@@ -2,7 +2,7 @@
 
 use crate::{
     CliError, CommandResult, Exit,
-    cli::{ConsistencyArg, Common, HistoryArgs},
+    cli::{Common, ConsistencyArg, HistoryArgs},
     console::{Console, Style, count, plural, seconds},
     input::{InputKind, stem},
     json,
@@ -30,7 +30,11 @@ pub fn history(args: &HistoryArgs, common: &Common, console: &Console) -> Comman
             name.push('+'); // Another input file has the same name.
         }
         if args.files.len() > 1 {
-            console.print_line(&format!("{}{}:", if all.is_empty() { "" } else { "\n" }, file.display()));
+            console.print_line(&format!(
+                "{}{}:",
+                if all.is_empty() { "" } else { "\n" },
+                file.display()
+            ));
         }
         match check_file(file, &name, args, common, console) {
             Ok((exit, told)) => {

@@ -4,8 +4,8 @@ use crate::{
     CliError, Exit,
     cli::Common,
     console::{self, is_standard_output},
-    runner::SearchRunner,
     mutants::MutantResult,
+    runner::SearchRunner,
     summary, vacuity,
     verify::ModelResult,
 };
@@ -138,7 +138,12 @@ fn finding(found: &Finding) -> Value {
 }
 
 /// A kill matrix.
-pub fn studied(runner: &SearchRunner, all: &[MutantResult], kills: &[(&str, Vec<&str>)], exit: Exit) -> Value {
+pub fn studied(
+    runner: &SearchRunner,
+    all: &[MutantResult],
+    kills: &[(&str, Vec<&str>)],
+    exit: Exit,
+) -> Value {
     let mutants = all.iter().map(|one| {
         let killers = one.killers.iter();
         let killers = killers.map(|(p, depth)| json!({ "property": p, "depth": depth }));

@@ -3,13 +3,13 @@
 //! The program starts searches in the engine, compares the results with the expectations in the catalogue,
 //! and reports them. `check --help` lists the exit codes.
 
+mod actions;
 mod cli;
 mod console;
 mod explore;
 mod history;
 mod input;
 mod json;
-mod runner;
 mod list;
 mod matrix;
 mod merge;
@@ -18,9 +18,9 @@ mod names;
 mod numbers;
 mod progress;
 mod report;
+mod runner;
 mod scenario;
 mod show;
-mod actions;
 mod subject;
 mod summary;
 mod table;

@@ -36,7 +36,8 @@ pub fn list(console: &Console, _: &Common) -> CommandResult {
     let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes);
     let witnesses = witnesses.map(|p| p.name).collect();
     let promised: Vec<_> = invariants().map(|p| p.name).collect();
-    for (heading, property_names) in [("Properties", promised), ("Reachability checks", witnesses)] {
+    for (heading, property_names) in [("Properties", promised), ("Reachability checks", witnesses)]
+    {
         console.print_line("");
         console.print_line(&console.style(Style::Bold, heading));
         for property_name in property_names {

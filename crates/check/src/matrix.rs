@@ -3,8 +3,8 @@
 use crate::{
     Exit,
     console::{Console, Style, count, plural, seconds},
-    runner::SearchRunner,
     mutants::MutantResult,
+    runner::SearchRunner,
     summary::Conclusion,
 };
 use chinwag_models::properties;
@@ -19,7 +19,8 @@ pub fn heading(console: &Console) {
 
 /// Prints the line of one seeded bug, and differences from the expected result.
 pub fn line(console: &Console, one: &MutantResult) {
-    let killer = one.killers.iter().find(|(property_name, _)| Some(*property_name) == one.expected_property);
+    let killer =
+        one.killers.iter().find(|(property_name, _)| Some(*property_name) == one.expected_property);
     let depth = killer.map_or_else(String::new, |(_, depth)| depth.to_string());
     let by = match (killer, one.expected_property) {
         _ if one.is_cut_off => console.style(Style::Warn, "CUT OFF"),
@@ -33,33 +34,46 @@ pub fn line(console: &Console, one: &MutantResult) {
     if let Some(problem) = &one.problem {
         console.print_line(&format!("    {}", console.style(Style::Bad, problem)));
     }
-    let others = one.killers.iter().filter(|(property_name, _)| Some(*property_name) != one.expected_property);
-    let others: Vec<_> = others.map(|(property_name, depth)| format!("{property_name} ({depth})")).collect();
+    let others = one
+        .killers
+        .iter()
+        .filter(|(property_name, _)| Some(*property_name) != one.expected_property);
+    let others: Vec<_> =
+        others.map(|(property_name, depth)| format!("{property_name} ({depth})")).collect();
     if !others.is_empty() {
-        console.print_line(&console.style(Style::Dim, &format!("    also by: {}", others.join(", "))));
+        console
+            .print_line(&console.style(Style::Dim, &format!("    also by: {}", others.join(", "))));
     }
 }
 
 fn row(name: &str, model: &str, depth: &str, states: &str, time: &str, by: &str) -> String {
-    format!("{name:<45} {model:<14} {depth:>5} {states:>9} {time:>7}  {by}")
+    format!("{name:<45} {model:<20} {depth:>5} {states:>9} {time:>7}  {by}")
 }
 
 /// Returns the seeded bugs that each property finds.
 pub fn kills(all: &[MutantResult]) -> Vec<(&'static str, Vec<&'static str>)> {
     let of = |property_name: &'static str| {
-        let killed = all.iter().filter(|one| one.killers.iter().any(|(by, _)| *by == property_name));
+        let killed =
+            all.iter().filter(|one| one.killers.iter().any(|(by, _)| *by == property_name));
         (property_name, killed.map(|one| one.mutant.name).collect())
     };
-    // One property checks only the properties that users write. A service of `models/src/tests/user.rs` violates
-    // it.
-    let is_of_a_bug = |invariant: &properties::Invariant| invariant.name != properties::SERVICE_INVARIANTS;
+    // One property checks only the properties that users write. A service of `models/src/tests/user.rs`
+    // violates it.
+    let is_of_a_bug =
+        |invariant: &properties::Invariant| invariant.name != properties::SERVICE_INVARIANTS;
     properties::invariants().filter(is_of_a_bug).map(|invariant| of(invariant.name)).collect()
 }
 
 /// Prints the seeded bugs that each property finds.
-pub fn invariants(console: &Console, all: &[MutantResult], kills: &[(&'static str, Vec<&'static str>)]) {
+pub fn invariants(
+    console: &Console,
+    all: &[MutantResult],
+    kills: &[(&'static str, Vec<&'static str>)],
+) {
     console.print_line("");
-    console.print_line(&console.style(Style::Bold, "Properties, and the seeded bugs that each one finds"));
+    console.print_line(
+        &console.style(Style::Bold, "Properties, and the seeded bugs that each one finds"),
+    );
     let cut = all.iter().any(|one| one.is_cut_off);
     for (property_name, killed) in kills {
         let number = killed.len();

@@ -4,9 +4,9 @@ use crate::{
     CliError, CommandResult, Exit,
     cli::Common,
     console::{Console, Style, count, plural, seconds},
-    json,
-    runner::{self, SearchRunner, Panicked, SearchLimits, PathResult},
-    matrix, names, report, show,
+    json, matrix, names, report,
+    runner::{self, Panicked, PathResult, SearchLimits, SearchRunner},
+    show,
 };
 use chinwag_models::{
     catalogue::{self, CATALOGUE},
@@ -87,7 +87,8 @@ pub fn all(limits: SearchLimits, common: &Common, console: &Console) -> CommandR
 
 /// Writes the counterexample for the property that finds a seeded bug. Returns the number of files.
 fn trace(runner: &SearchRunner, one: &MutantResult, common: &Common) -> Result<usize, CliError> {
-    let killer = one.killers.iter().find(|(property_name, _)| Some(*property_name) == one.expected_property);
+    let killer =
+        one.killers.iter().find(|(property_name, _)| Some(*property_name) == one.expected_property);
     let killer = killer.or(one.killers.first());
     let (Some((property_name, _)), Some(model)) = (killer, catalogue::find(one.model)) else {
         return Ok(0);
@@ -123,13 +124,21 @@ pub fn one(name: &str, common: &Common, console: &Console) -> CommandResult {
                 (None, true) => (Style::Warn, "CUT OFF before it was studied in every model"),
                 (None, false) => (Style::Good, "survives, as expected"),
             };
-            console.print_line(&format!("{}: {found} ({})", console.style(style, words), one.model));
+            console.print_line(&format!(
+                "{}: {found} ({})",
+                console.style(style, words),
+                one.model
+            ));
             Ok(one.exit())
         }
     }
 }
 
-fn run_mutant(runner: &SearchRunner, mutant: &'static Mutant, limits: SearchLimits) -> MutantResult {
+fn run_mutant(
+    runner: &SearchRunner,
+    mutant: &'static Mutant,
+    limits: SearchLimits,
+) -> MutantResult {
     let started = Instant::now();
     let blank = MutantResult {
         mutant,
@@ -147,7 +156,9 @@ fn run_mutant(runner: &SearchRunner, mutant: &'static Mutant, limits: SearchLimi
             let one = MutantResult { model, expected_property: Some(by), ..blank };
             match catalogue::find(model) {
                 Some(model) => expect_killed(runner, one, model, by, limits),
-                None => MutantResult { problem: Some(format!("there is no model \"{model}\"")), ..one },
+                None => {
+                    MutantResult { problem: Some(format!("there is no model \"{model}\"")), ..one }
+                }
             }
         }
         Expected::Equivalent(_) => expect_survival(runner, blank),
@@ -156,7 +167,13 @@ fn run_mutant(runner: &SearchRunner, mutant: &'static Mutant, limits: SearchLimi
     one
 }
 
-fn expect_killed(runner: &SearchRunner, mut one: MutantResult, model: &Model, by: &str, limits: SearchLimits) -> MutantResult {
+fn expect_killed(
+    runner: &SearchRunner,
+    mut one: MutantResult,
+    model: &Model,
+    by: &str,
+    limits: SearchLimits,
+) -> MutantResult {
     let tables = runner::tables(model, Some(one.mutant));
     match runner.search(&tables, one.mutant.name, limits) {
         Ok(report) => {

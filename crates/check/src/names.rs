@@ -3,7 +3,7 @@
 use crate::{CliError, subject::subject};
 use chinwag_models::{
     catalogue,
-    engine::{Expectation, PropertyInfo, TERMINATION, System as _},
+    engine::{Expectation, PropertyInfo, System as _, TERMINATION},
     model::Model,
     mutants::{self, MUTANTS, Mutant},
     properties,

@@ -11,7 +11,7 @@ use chinwag_models::{
     mutants::Mutant,
     recording::Verdict,
     render,
-    scenario::{Mismatch, PROTOCOL, ScenarioResult, ProtocolVariant, Script, DiffSide},
+    scenario::{DiffSide, Mismatch, PROTOCOL, ProtocolVariant, ScenarioResult, Script},
 };
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -109,7 +109,11 @@ fn is_good(played: &ScenarioResult) -> bool {
 fn print_line(file: &Path, played: &ScenarioResult, console: &Console) {
     let recording = &played.recording;
     let style = if is_good(played) { Style::Good } else { Style::Bad };
-    console.print_line(&format!("{}: {}", file.display(), console.style(style, &recording.headline)));
+    console.print_line(&format!(
+        "{}: {}",
+        file.display(),
+        console.style(style, &recording.headline)
+    ));
     if console.quiet || is_good(played) {
         return;
     }

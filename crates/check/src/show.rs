@@ -4,9 +4,8 @@ use crate::{
     CliError, CommandResult, Exit,
     cli::Common,
     console::{Console, Style},
-    json,
-    runner::{self, SearchRunner, Panicked, SearchLimits, PathResult},
-    names,
+    json, names,
+    runner::{self, Panicked, PathResult, SearchLimits, SearchRunner},
     subject::subject,
     table,
 };
@@ -128,7 +127,8 @@ pub fn counterexample(
     let found = runner.shortest(tables, property, None);
     let trace = found.unwrap_or_else(|Panicked(text)| panic!("{text}"));
     let command = recompute(&tables.system().model, mutant, property);
-    Ok(trace.map(|trace| Counterexample::of(tables.system(), &trace, mutant, Some(property), &command)))
+    Ok(trace
+        .map(|trace| Counterexample::of(tables.system(), &trace, mutant, Some(property), &command)))
 }
 
 /// Shows a run.
@@ -165,8 +165,10 @@ pub fn show(
     let shown = match counterexample(&runner, &tables, mutant, &property)? {
         PathResult::Found(shown) => shown,
         PathResult::None => {
-            console
-                .print_line(&format!("\"{}\" is never {words} in model {}.", property.name, model.name));
+            console.print_line(&format!(
+                "\"{}\" is never {words} in model {}.",
+                property.name, model.name
+            ));
             return Ok(Exit::AsExpected);
         }
         PathResult::CutOff(end) => {

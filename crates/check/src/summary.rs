@@ -4,8 +4,8 @@ use crate::{
     Exit,
     cli::Cli,
     console::{Console, Style, bytes, count, plural, seconds},
-    runner::SearchRunner,
     progress,
+    runner::SearchRunner,
     subject::subject,
     vacuity,
     verify::ModelResult,
@@ -99,13 +99,19 @@ fn unused_actions(console: &Console, all: &[ModelResult]) {
 }
 
 /// Where a witness was first seen, or why it was not, in words.
-pub fn where_seen(all: &[ModelResult], property_name: &str, unseen: &[&str]) -> (Option<Style>, String) {
+pub fn where_seen(
+    all: &[ModelResult],
+    property_name: &str,
+    unseen: &[&str],
+) -> (Option<Style>, String) {
     match first_seen(all, property_name) {
         Some((model, depth)) => {
             let after = length(model, depth).map_or_else(String::new, |n| format!(", after {n}"));
             (None, format!("{}{after}", model.name))
         }
-        None if all.iter().any(ModelResult::is_cut_off) => (Some(Style::Dim), "not before the cut".into()),
+        None if all.iter().any(ModelResult::is_cut_off) => {
+            (Some(Style::Dim), "not before the cut".into())
+        }
         None if all.iter().any(ModelResult::ended_early) => {
             (Some(Style::Dim), "not before the violation".into())
         }
@@ -149,7 +155,8 @@ fn numbers(console: &Console, runner: &SearchRunner, all: &[ModelResult]) {
     let collision: f64 = reports().map(|r| r.collision_probability).fold(0.0, |a, b| a + b);
     let peak = reports().map(|r| r.peak_rss).max().unwrap_or(0);
     let field = |name: &str, text: String| {
-        console.print_line(&format!("{} {text}", console.style(Style::Dim, &format!("{name:<11}"))));
+        console
+            .print_line(&format!("{} {text}", console.style(Style::Dim, &format!("{name:<11}"))));
     };
     if reports().next().is_none() {
         return;
@@ -196,9 +203,11 @@ pub fn verdict(
     exit: Exit,
 ) -> Conclusion {
     let mut verdict = match exit {
-        Exit::AsExpected => {
-            Conclusion { style: Style::Good, head: "AS EXPECTED.", paragraphs: vec![as_expected(all)] }
-        }
+        Exit::AsExpected => Conclusion {
+            style: Style::Good,
+            head: "AS EXPECTED.",
+            paragraphs: vec![as_expected(all)],
+        },
         Exit::CutOff => {
             Conclusion { style: Style::Warn, head: "CUT OFF.", paragraphs: vec![cut_off(all)] }
         }
@@ -214,8 +223,9 @@ pub fn verdict(
             Exit::Violation => "FOUND.",
             _ => verdict.head,
         };
-        let words =
-            format!("The protocol contains the seeded bug \"{name}\", which assumes: {assumption}.");
+        let words = format!(
+            "The protocol contains the seeded bug \"{name}\", which assumes: {assumption}."
+        );
         verdict.paragraphs.insert(0, words);
     }
     verdict

@@ -124,7 +124,9 @@ pub fn outcome(one: &ModelResult, report: &Report) -> (Style, String) {
         ExpectedVerdict::Violated(_) => "refuted, as expected",
     };
     match one.model.expected_size {
-        (0, 0) if !subject().is_user_service => (Style::Warn, format!("{words} (no expected count)")),
+        (0, 0) if !subject().is_user_service => {
+            (Style::Warn, format!("{words} (no expected count)"))
+        }
         _ => (Style::Good, words.into()),
     }
 }
@@ -137,7 +139,7 @@ fn problems(console: &Console, one: &ModelResult) {
 
 fn row(cells: [&str; 9]) -> String {
     let [name, unique, generated, depth, time, rate, size, end, verdict] = cells;
-    let counts = format!("{name:<16} {unique:>11} {generated:>12} {depth:>5}");
+    let counts = format!("{name:<21} {unique:>11} {generated:>12} {depth:>5}");
     format!("{counts} {time:>7} {rate:>9} {size:>7}  {end:<10}  {verdict}")
 }
 
@@ -150,9 +152,8 @@ pub fn print_expected_sizes(console: &Console, all: &[ModelResult]) {
                 "        name: \"{}\",  pinned: ({}, {}),",
                 one.model.name, r.unique, r.depth
             )),
-            None => {
-                console.print_line(&format!("        name: \"{}\",  // not exhaustive", one.model.name))
-            }
+            None => console
+                .print_line(&format!("        name: \"{}\",  // not exhaustive", one.model.name)),
         }
     }
 }

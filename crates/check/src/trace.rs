@@ -53,7 +53,11 @@ fn print_accepted(summary: &Summary, elapsed: f64, console: &Console) {
         "the replicas end with different updates: convergence was not checked"
     });
     let rate = *steps as f64 / elapsed.max(1e-3);
-    console.print_line(&format!("checked in {}, {} steps/s\n", seconds(elapsed), count(rate as u64)));
+    console.print_line(&format!(
+        "checked in {}, {} steps/s\n",
+        seconds(elapsed),
+        count(rate as u64)
+    ));
     if summary.missing.is_empty() {
         console.print_line(&console.style(Style::Good, "ACCEPTED: an execution of the model."));
         return;

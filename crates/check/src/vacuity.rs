@@ -11,7 +11,9 @@ use chinwag_models::{
 /// Returns whether the premise of a property occurred in this search.
 pub fn is_premise_met(report: &Report, invariant: &str) -> bool {
     match premise_of(invariant) {
-        Some(Premise::Witness(witness)) => report.finding(witness).is_some_and(|w| w.depth.is_some()),
+        Some(Premise::Witness(witness)) => {
+            report.finding(witness).is_some_and(|w| w.depth.is_some())
+        }
         Some(Premise::Action(kind)) => happened(report, kind),
         // Every search that checks it follows fair continuations.
         None => invariant == TERMINATION.name,

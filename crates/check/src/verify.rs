@@ -4,9 +4,9 @@ use crate::{
     CliError, CommandResult, Exit,
     cli::Cli,
     console::{Console, Style, plural},
-    json,
-    runner::{self, SearchRunner, Panicked, SearchLimits, PathResult},
-    names, report, show,
+    json, names, report,
+    runner::{self, Panicked, PathResult, SearchLimits, SearchRunner},
+    show,
     subject::subject,
     summary::{self, Vacuous},
     table,
@@ -127,7 +127,11 @@ fn overall(all: &[ModelResult], vacuous: &Vacuous) -> Exit {
     worst.or(first(Exit::CutOff)).or(vacuous).unwrap_or(Exit::AsExpected)
 }
 
-fn verify_model(runner: &SearchRunner, model: &'static Model, mutant: Option<&'static Mutant>) -> ModelResult {
+fn verify_model(
+    runner: &SearchRunner,
+    model: &'static Model,
+    mutant: Option<&'static Mutant>,
+) -> ModelResult {
     let problems = Vec::new();
     let panicked = false;
     if runner.is_out_of_time() {
@@ -182,7 +186,9 @@ fn problems_of(model: &Model, report: &Report) -> Vec<String> {
     if !report.is_exhaustive() {
         return problems; // Witnesses and counts need a complete search.
     }
-    if let Some(property_name) = refutes.filter(|s| report.violations().all(|f| f.property.name != *s)) {
+    if let Some(property_name) =
+        refutes.filter(|s| report.violations().all(|f| f.property.name != *s))
+    {
         problems.push(format!("NOT VIOLATED, although expected: {property_name}"));
     }
     problems.extend(unseen(required_witnesses(model.name), report));
@@ -279,7 +285,7 @@ mod tests {
 
     #[test]
     fn unreached_situation_fails_the_run() {
-        let all = [verified("reader", &Options { liveness: true, ..Options::default() })];
+        let all = [verified("monotonic-reads", &Options { liveness: true, ..Options::default() })];
 
         let Vacuous { unseen, .. } = Vacuous::find(&all);
 
@@ -292,7 +298,7 @@ mod tests {
 
     #[test]
     fn unexercised_property_fails_the_run() {
-        let all = [verified("reader", &Options { liveness: true, ..Options::default() })];
+        let all = [verified("monotonic-reads", &Options { liveness: true, ..Options::default() })];
 
         let Vacuous { untested, .. } = Vacuous::find(&all);
 
@@ -304,7 +310,7 @@ mod tests {
 
     #[test]
     fn model_must_reach_its_expected_situations() {
-        let one = verified("reader", &Options { liveness: true, ..Options::default() });
+        let one = verified("monotonic-reads", &Options { liveness: true, ..Options::default() });
         let report = one.report.expect("it was searched");
 
         let found: Vec<_> =
@@ -319,7 +325,8 @@ mod tests {
 
     #[test]
     fn incomplete_search_is_not_reported_as_vacuous() {
-        let all = [verified("pair", &Options { states_max: Some(10), ..Options::default() })];
+        let all =
+            [verified("two-clients", &Options { states_max: Some(10), ..Options::default() })];
 
         assert_eq!(overall(&all, &Vacuous::find(&all)), Exit::CutOff);
     }

@@ -1,14 +1,12 @@
 //! Random walks. They prove nothing, but reach greater depths than a complete search.
 
 use crate::{
-    CliError, CommandResult, Exit,
+    CliError, CommandResult, Exit, actions,
     cli::{Common, WalkArgs},
     console::{Console, Style, count},
-    json,
-    runner::{self, SearchRunner, Panicked},
-    names,
+    json, names,
+    runner::{self, Panicked, SearchRunner},
     show::{self, Counterexample},
-    actions,
     subject::subject,
     table,
 };
@@ -56,7 +54,9 @@ pub fn walk(args: &WalkArgs, common: &Common, console: &Console) -> CommandResul
             let found = (&walked.actions[..], Some(property));
             let command = command(args, seed.wrapping_add(number));
             present(&tables, found, mutant, &command, common, console)?;
-            console.print_line(&console.style(Style::Bad, &format!("VIOLATED: {} ({again})", property.name)));
+            console.print_line(
+                &console.style(Style::Bad, &format!("VIOLATED: {} ({again})", property.name)),
+            );
             return Ok(Exit::Violation);
         }
         last = walked.actions;
@@ -68,7 +68,10 @@ pub fn walk(args: &WalkArgs, common: &Common, console: &Console) -> CommandResul
     }
     let witnessed = properties.iter().filter(|p| p.expectation == Expectation::Sometimes);
     let witnessed: Vec<_> = witnessed.filter(|p| p.is_found_by(seen)).map(|p| p.name).collect();
-    console.print_line(&format!("{} steps, nothing violated; liveness was not checked.", count(steps)));
+    console.print_line(&format!(
+        "{} steps, nothing violated; liveness was not checked.",
+        count(steps)
+    ));
     console.paragraph(&format!("Situations reached: {}.", witnessed.join("; ")));
     Ok(Exit::AsExpected)
 }

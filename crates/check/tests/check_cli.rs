@@ -54,7 +54,7 @@ fn counterexample(name: &str) -> (PathBuf, PathBuf) {
 
 #[test]
 fn a_model_that_holds_is_as_expected() {
-    let output = check(&["--model", "hearsay"]);
+    let output = check(&["--model", "client-messages"]);
 
     assert_exit(&output, 0);
     assert!(stdout(&output).contains("exhaustive"), "{}", stdout(&output));
@@ -63,7 +63,7 @@ fn a_model_that_holds_is_as_expected() {
 
 #[test]
 fn timed_out_search_is_not_called_exhaustive() {
-    let output = check(&["--model", "pair", "--timeout", "0"]);
+    let output = check(&["--model", "two-clients", "--timeout", "0"]);
 
     assert_exit(&output, 3);
     assert!(stdout(&output).contains("CUT OFF"), "{}", stdout(&output));
@@ -97,7 +97,8 @@ fn begun(args: &[&str], words: &str) -> (Child, BufReader<impl Read + use<>>) {
 #[cfg(unix)]
 #[test]
 fn interrupt_prints_a_summary() {
-    let (mut child, mut said) = begun(&["--model", "hearsay", "--model", "mesh"], "hearsay");
+    let (mut child, mut said) =
+        begun(&["--model", "client-messages", "--model", "mesh"], "client-messages");
 
     let kill = Command::new("kill").args(["-INT", &child.id().to_string()]).status();
     assert!(kill.expect("there is a kill").success());
@@ -107,7 +108,9 @@ fn interrupt_prints_a_summary() {
     assert_eq!(child.wait().expect("it ends").code(), Some(3), "{rest}");
     assert!(rest.contains("CUT OFF.") && rest.contains("interrupted"), "{rest}");
     assert!(
-        rest.contains("a client is told about an update before it has read it             hearsay"),
+        rest.contains(
+            "a client is told about an update before it has read it             client-messages"
+        ),
         "{rest}"
     );
     assert!(!rest.contains("exhaustive"), "{rest}");
@@ -118,8 +121,10 @@ fn explorer_prints_its_address() {
     let free = TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
     let port = free.expect("there is a loopback").port().to_string();
 
-    let (mut child, _) =
-        begun(&["explore", "reader", "--port", &port], &format!("http://127.0.0.1:{port}/"));
+    let (mut child, _) = begun(
+        &["explore", "monotonic-reads", "--port", &port],
+        &format!("http://127.0.0.1:{port}/"),
+    );
 
     child.kill().expect("it serves until it is stopped");
     child.wait().expect("it was killed");
@@ -131,19 +136,19 @@ fn options_without_an_effect_are_rejected() {
         &["--seed", "7"][..],
         &["mutants", "--seed=7"],
         &["show", "bank-naive", "--seed", "7"],
-        &["--model", "pair", "mutants"],
+        &["--model", "two-clients", "mutants"],
         &["--deep", "show", "bank-naive"],
-        &["--list", "--model", "pair"],
+        &["--list", "--model", "two-clients"],
         &["--list", "--timeout", "1"],
         &["conformance", ".", "--timeout", "1"],
         &["--timeout", "1", "conformance", "."],
         &["history", "fine.jsonl", "--memory-limit", "1GiB"],
         &["mutants", MUTANT, "--keep-going"],
-        &["explore", "pair", "--json", "it.json"],
-        &["explore", "pair", "--trace-dir", "out"],
-        &["--model", "pair", "--trace-dir", "-"],
-        &["random", "pair", "--walks", "0"],
-        &["random", "pair", "--steps", "0"],
+        &["explore", "two-clients", "--json", "it.json"],
+        &["explore", "two-clients", "--trace-dir", "out"],
+        &["--model", "two-clients", "--trace-dir", "-"],
+        &["random", "two-clients", "--walks", "0"],
+        &["random", "two-clients", "--steps", "0"],
     ] {
         assert_exit(&check(args), 2);
     }
@@ -200,10 +205,10 @@ fn mutants_write_their_counterexamples_when_asked() {
 #[test]
 fn json_on_standard_output_is_alone_there() {
     for (args, command) in [
-        (&["--model", "hearsay", "--json", "-"][..], "verify"),
+        (&["--model", "client-messages", "--json", "-"][..], "verify"),
         (&["show", "bank-naive", "--json", "-"], "show"),
-        (&["show", "pair", "--json=-"], "show"),
-        (&["random", "pair", "--walks", "1", "--json", "/dev/stdout"], "random"),
+        (&["show", "two-clients", "--json=-"], "show"),
+        (&["random", "two-clients", "--walks", "1", "--json", "/dev/stdout"], "random"),
     ] {
         let output = check(args);
         let told: Value = serde_json::from_str(&stdout(&output)).expect("only JSON is there");
@@ -216,8 +221,8 @@ fn json_on_standard_output_is_alone_there() {
 #[test]
 fn closed_pipe_does_not_change_the_exit_code() {
     for (args, code) in [
-        (&["--model", "pair"][..], 0),
-        (&["--model", "pair", "--mutant", "answers too early"], 1),
+        (&["--model", "two-clients"][..], 0),
+        (&["--model", "two-clients", "--mutant", "answers too early"], 1),
         (&["--model", "mesh", "--timeout", "0"], 3),
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_check"));
@@ -231,9 +236,10 @@ fn closed_pipe_does_not_change_the_exit_code() {
 #[cfg(target_os = "linux")]
 #[test]
 fn failure_to_write_output_is_an_error() {
-    for (args, code) in
-        [(&["--model", "pair"][..], 4), (&["--model", "pair", "--mutant", "answers too early"], 1)]
-    {
+    for (args, code) in [
+        (&["--model", "two-clients"][..], 4),
+        (&["--model", "two-clients", "--mutant", "answers too early"], 1),
+    ] {
         let full = fs::OpenOptions::new().write(true).open("/dev/full").expect("Linux has it");
         let mut command = Command::new(env!("CARGO_BIN_EXE_check"));
         let output = command.args(args).stdout(full).output().expect("the binary exists");
@@ -264,10 +270,10 @@ fn unknown_name_gets_a_suggestion() {
     for args in [&["--model", "piar"][..], &["show", "piar"], &["random", "piar"]] {
         let output = check(args);
         assert_exit(&output, 2);
-        assert!(stderr(&output).contains("\"pair\""), "{}", stderr(&output));
+        assert!(stderr(&output).contains("\"two-clients\""), "{}", stderr(&output));
     }
     assert_exit(&check(&["mutants", "no such mutant"]), 2);
-    assert_exit(&check(&["show", "pair", "no such property"]), 2);
+    assert_exit(&check(&["show", "two-clients", "no such property"]), 2);
     assert_exit(&check(&["--no-such-option"]), 2);
 }
 
@@ -277,7 +283,7 @@ fn everything_is_listed() {
 
     assert_exit(&output, 0);
     let bugs = [MUTANT, "accepts every epoch", "storage: never syncs"];
-    let others = ["pair", "updates are applied in causal order", "a query waits"];
+    let others = ["two-clients", "updates are applied in causal order", "a query waits"];
     for name in bugs.into_iter().chain(others) {
         assert!(stdout(&output).contains(name), "{name} is not listed");
     }
@@ -287,13 +293,13 @@ fn everything_is_listed() {
 fn json_report_matches_the_table() {
     let file = directory("json").join("report.json");
 
-    assert_exit(&check(&["--model", "hearsay", "--json", &file.to_string_lossy()]), 0);
+    assert_exit(&check(&["--model", "client-messages", "--json", &file.to_string_lossy()]), 0);
 
     let text = fs::read_to_string(&file).expect("the report was written");
     let report: Value = serde_json::from_str(&text).expect("the report is JSON");
     assert_eq!(report["format"], "chinwag-check/1");
     assert_eq!(report["exhaustive"], true);
-    assert_eq!(report["models"][0]["name"], "hearsay");
+    assert_eq!(report["models"][0]["name"], "client-messages");
     assert!(report["models"][0]["unique"].as_u64() > Some(1000), "{report}");
     assert_eq!(report["models"][0]["violations"], Value::Array(Vec::new()));
 }
@@ -341,7 +347,7 @@ fn without_the_bug_a_counterexample_prints_something_else() {
 
 #[test]
 fn equal_seeds_give_equal_walks() {
-    let walk = || check(&["random", "pair", "--mutant", MUTANT, "--seed", "7"]);
+    let walk = || check(&["random", "two-clients", "--mutant", MUTANT, "--seed", "7"]);
 
     let one = walk();
     let other = walk();
@@ -353,7 +359,7 @@ fn equal_seeds_give_equal_walks() {
 
 #[test]
 fn showing_a_reachability_check_succeeds() {
-    let output = check(&["show", "pair", "a query waits"]);
+    let output = check(&["show", "two-clients", "a query waits"]);
 
     assert_exit(&output, 0);
     assert!(stdout(&output).contains("seen at step"), "{}", stdout(&output));
@@ -404,11 +410,11 @@ fn scenario_mismatch_is_shown_line_by_line() {
 fn scenario_passes_only_with_expected_output_and_violations() {
     let named =
         |name: &str| format!("{}/../../models/scenarios/{name}.txt", env!("CARGO_MANIFEST_DIR"));
-    let holds = named("c03_single_pass");
-    let refutes = named("c25_what_must_not_be_built");
+    let holds = named("c03_unblocked_at_once");
+    let refutes = named("c25_conditional_updates_diverge");
     assert_exit(&check(&["scenario", &holds, &refutes]), 0);
 
-    let output = check(&["scenario", &holds, "--mutant", "makes a single pass"]);
+    let output = check(&["scenario", &holds, "--mutant", "scans blocked updates only once"]);
     assert_exit(&output, 1);
     let said = stdout(&output);
     assert!(

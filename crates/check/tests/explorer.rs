@@ -76,9 +76,9 @@ impl Explorer {
 
 #[test]
 fn the_explorer_answers_only_pages_of_this_host() {
-    let explorer = explorer(&["reader"]);
+    let explorer = explorer(&["monotonic-reads"]);
     let good = explorer.host();
-    let body = r#"{"model":"reader"}"#;
+    let body = r#"{"model":"monotonic-reads"}"#;
     let status = |host: &str, kind: &str| explorer.ask(host, kind, "/api/state", body).0;
 
     assert_eq!(status(&good, "application/json"), 200);
@@ -94,11 +94,16 @@ fn the_explorer_answers_only_pages_of_this_host() {
 
 #[test]
 fn explorer_survives_invalid_requests() {
-    let explorer = explorer(&["reader"]);
+    let explorer = explorer(&["monotonic-reads"]);
     let host = explorer.host();
-    let long = format!(r#"{{"model":"reader","path":{:?}}}"#, vec![0; 501]);
-    let mut bad = vec!["", "[", "{}", r#"{"model":"none"}"#, r#"{"model":"reader","path":[99]}"#];
-    bad.extend([r#"{"model":"reader","path":[-1]}"#, r#"{"model":"reader","on":1}"#, &long]);
+    let long = format!(r#"{{"model":"monotonic-reads","path":{:?}}}"#, vec![0; 501]);
+    let mut bad =
+        vec!["", "[", "{}", r#"{"model":"none"}"#, r#"{"model":"monotonic-reads","path":[99]}"#];
+    bad.extend([
+        r#"{"model":"monotonic-reads","path":[-1]}"#,
+        r#"{"model":"monotonic-reads","on":1}"#,
+        &long,
+    ]);
     for body in bad {
         let (status, said) = explorer.ask(&host, "application/json", "/api/state", body);
         assert_eq!(status, 400, "{body}: {said}");
@@ -108,14 +113,14 @@ fn explorer_survives_invalid_requests() {
     assert_eq!(explorer.ask(&host, "application/json", "/api/state", &large).0, 413);
     assert_eq!(explorer.ask(&host, "application/json", "/api/none", "{}").0, 400);
 
-    let start = explorer.state(&json!({ "model": "reader" }));
+    let start = explorer.state(&json!({ "model": "monotonic-reads" }));
     assert_eq!(start["at"], 0);
 }
 
 #[test]
 fn path_reaches_the_same_state_in_every_process() {
-    let place = json!({ "model": "pair", "path": [3, 0, 2, 1, 0, 2] });
-    let state = explorer(&["pair"]).state(&place);
+    let place = json!({ "model": "two-clients", "path": [3, 0, 2, 1, 0, 2] });
+    let state = explorer(&["two-clients"]).state(&place);
 
     assert_eq!(state["length"], 6);
     assert_eq!(explorer(&["loss"]).state(&place), state);
@@ -147,9 +152,9 @@ fn card_shows_the_progress_of_a_replacement() {
 
 #[test]
 fn link_to_an_absent_event_is_reported() {
-    let explorer = explorer(&["pair"]);
+    let explorer = explorer(&["two-clients"]);
     let note = |until: &str| {
-        let place = json!({ "model": "pair", "path": [3, 0], "until": until });
+        let place = json!({ "model": "two-clients", "path": [3, 0], "until": until });
         explorer.state(&place)["note"].clone()
     };
     let holds = "The address says that the path leads to “an update is applied at most once”; but that \
@@ -238,7 +243,7 @@ fn scenario_can_be_opened_rewound_and_exported() {
 
 #[test]
 fn every_scenario_is_built_in_and_viewable() {
-    let explorer = explorer(&["reader"]);
+    let explorer = explorer(&["monotonic-reads"]);
     let (_, all) = explorer.send(&format!(
         "GET /api/catalogue HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n",
         explorer.host()
@@ -254,7 +259,8 @@ fn every_scenario_is_built_in_and_viewable() {
     there.sort();
     assert_eq!(listed, there);
 
-    let bug = json!({ "run": "c03_single_pass", "mutant": "makes a single pass" });
+    let bug =
+        json!({ "run": "c03_unblocked_at_once", "mutant": "scans blocked updates only once" });
     let state = explorer.post("/api/run", &bug);
     assert_eq!(state["found"], "nothing stays blocked once its dependencies are met");
     assert_eq!(state["headline"], "Violated: nothing stays blocked once its dependencies are met");

@@ -6,7 +6,8 @@ use crate::check_cli::{assert_exit, check, stdout};
 fn merged_verdict_needs_every_shard() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
-    let models = ["--model", "reader", "--model", "alone", "--model", "liar"];
+    let models =
+        ["--model", "monotonic-reads", "--model", "single-replica", "--model", "forged-timestamp"];
     for shard in ["1/2", "2/2"] {
         let file = path(&format!("{}.json", &shard[..1]));
         let args = [&models[..], &["--quiet", "--shard", shard, "--json", &file]].concat();
@@ -22,7 +23,7 @@ fn merged_verdict_needs_every_shard() {
     assert!(stdout(&part).contains("1 shard missing: 1/2"), "{}", stdout(&part));
     assert_exit(&check(&["merge", &path("2.json"), &path("2.json")]), 2);
 
-    let bug = ["--model", "pair", "--mutant", "answers too early", "--quiet", "--json"];
+    let bug = ["--model", "two-clients", "--mutant", "answers too early", "--quiet", "--json"];
     assert_exit(&check(&[&bug[..], &[&path("bug.json")]].concat()), 1);
     assert_exit(&check(&["merge", &path("bug.json")]), 1);
 }

@@ -40,16 +40,16 @@ fn example(name: &str) -> String {
 fn invalid_number_is_not_reported_as_unknown_option() {
     for (args, words) in [
         (
-            &["random", "pair", "--seed", "-1"][..],
+            &["random", "two-clients", "--seed", "-1"][..],
             "`-1` is not a number from 0 to 18446744073709551615",
         ),
-        (&["random", "pair", "--steps", "-3"], "`-3` is not a number from 1 to"),
-        (&["--model", "reader", "--threads", "-1"], "`-1` is not a number from 0 to 256"),
-        (&["--model", "reader", "--timeout", "-1"], "`-1` is not a number of seconds"),
-        (&["--model", "reader", "--timeout", "nan"], "`nan` is not a number of seconds"),
-        (&["--model", "reader", "--memory-limit", "-5GiB"], "`-5GiB` is negative"),
+        (&["random", "two-clients", "--steps", "-3"], "`-3` is not a number from 1 to"),
+        (&["--model", "monotonic-reads", "--threads", "-1"], "`-1` is not a number from 0 to 256"),
+        (&["--model", "monotonic-reads", "--timeout", "-1"], "`-1` is not a number of seconds"),
+        (&["--model", "monotonic-reads", "--timeout", "nan"], "`nan` is not a number of seconds"),
+        (&["--model", "monotonic-reads", "--memory-limit", "-5GiB"], "`-5GiB` is negative"),
         (&["mutants", "--states-max", "-1"], "`-1` is not a number from 1 to"),
-        (&["explore", "pair", "--port", "-1"], "`-1` is not a number from 0 to 65535"),
+        (&["explore", "two-clients", "--port", "-1"], "`-1` is not a number from 0 to 65535"),
     ] {
         let (code, said) = said(args);
         assert_eq!(code, Some(2), "{args:?}: {said}");

@@ -33,7 +33,7 @@ fn assert_well_formed(page: &str) {
 fn report_is_self_contained_and_matches_the_summary() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("report-page");
     let dir_name = dir.to_string_lossy();
-    let names = ["hearsay", "reader"];
+    let names = ["client-messages", "monotonic-reads"];
 
     let (code, said, _) =
         check(&["--model", names[0], "--model", names[1], "--width", "200", "--report", &dir_name]);
@@ -71,7 +71,7 @@ fn report_is_self_contained_and_matches_the_summary() {
 fn report_shows_the_counterexample_of_a_seeded_bug() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("report-with-a-bug");
     let dir_name = dir.to_string_lossy();
-    let args = ["--model", "pair", "--mutant", "answers too early", "--quiet"];
+    let args = ["--model", "two-clients", "--mutant", "answers too early", "--quiet"];
 
     let (code, said, _) = check(&[&args[..], &["--report", &dir_name]].concat());
 
@@ -85,7 +85,7 @@ fn report_shows_the_counterexample_of_a_seeded_bug() {
     let (diagram, _) = diagram.split_once("</svg>").expect("and whole");
     assert!(diagram.contains("VIOLATED: fe0 had written a"), "{diagram}");
     let (code, said, _) =
-        check(&["--model", "reader", "--mutant", "accepts any dependencies", "--quiet"]);
+        check(&["--model", "monotonic-reads", "--mutant", "accepts any dependencies", "--quiet"]);
     assert!(code == Some(0) && said.contains("NOT FOUND."), "{said}");
     assert_eq!(check(&["--mutant", "answers too early", "show", "bank-naive"]).0, Some(2));
 }

@@ -32,7 +32,7 @@ fn directory(name: &str) -> PathBuf {
 #[test]
 fn violating_step_prints_its_messages() {
     let dir = directory("words-last-step");
-    let bug = "forgets with the record";
+    let bug = "drops an identifier with its record";
     check(&["mutants", bug, "--quiet", "--trace-dir", &dir.to_string_lossy()]);
     let files = fs::read_dir(&dir).expect("it was just written");
     let mut paths = files.map(|entry| entry.expect("it can be listed").path());
@@ -56,10 +56,10 @@ fn gossip_termination_is_listed_as_a_property() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn gossip_termination_appears_in_the_report() {
     let dir = directory("words-report");
-    check(&["--model", "hearsay", "--quiet", "--report", &dir.to_string_lossy()]);
+    check(&["--model", "client-messages", "--quiet", "--report", &dir.to_string_lossy()]);
     let page = fs::read_to_string(dir.join("report.html")).expect("it was written");
     let row = page.lines().find(|line| line.contains("<td>gossip terminates"));
-    assert!(row.is_some_and(|row| row.contains("1 of 1<small>hearsay</small>")), "{row:?}");
+    assert!(row.is_some_and(|row| row.contains("1 of 1<small>client-messages</small>")), "{row:?}");
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn gossip_termination_appears_in_the_report() {
 fn report_links_to_an_existing_seeded_bug_page() {
     let dir = directory("words-link");
     let page = || {
-        check(&["--model", "hearsay", "--quiet", "--report", &dir.to_string_lossy()]);
+        check(&["--model", "client-messages", "--quiet", "--report", &dir.to_string_lossy()]);
         fs::read_to_string(dir.join("report.html")).expect("it was written")
     };
     let link = "<a href=\"mutants.html\">mutants.html</a>";
@@ -80,7 +80,7 @@ fn report_links_to_an_existing_seeded_bug_page() {
 
 #[test]
 fn fair_continuation_mentions_lost_messages() {
-    let said = told("acknowledges too early");
+    let said = told("acknowledges unanswered requests");
     let words = "no more faults: messages in flight are lost, and all later ones arrive";
     assert!(said.contains(words), "{said}");
     assert!(!said.contains("from here on, every message arrives"), "{said}");
@@ -88,10 +88,10 @@ fn fair_continuation_mentions_lost_messages() {
 
 #[test]
 fn reason_appears_once_and_names_its_subject() {
-    let said = told("reflects all that came with it");
+    let said = told("merges the replica timestamp on apply");
     assert_eq!(said.matches("• rm1's value is at [0,0,2]").count(), 1, "{said}");
 
-    let said = told("continues under the old name");
+    let said = told("replacement reuses the old replica's number");
     let why = "rm0:1 belongs to two updates: rm0 received fe0#0 a at [1,0,0], rm2 received fe1#0 b at \
         [1,0,0].";
     assert!(said.contains(why), "{said}");
@@ -99,7 +99,7 @@ fn reason_appears_once_and_names_its_subject() {
 
 #[test]
 fn one_update_is_counted_as_one() {
-    let said = told("a lying disk");
+    let said = told("loses synced writes");
     assert!(said.contains(" counts 1 update from ") && !said.contains("1 updates"), "{said}");
 }
 

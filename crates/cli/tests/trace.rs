@@ -70,7 +70,7 @@ fn recording_with_kills_conforms_to_the_model() {
     let summary = accepted(trace::check_directory(&path, &READY_MADE).unwrap());
     assert_eq!(summary.missing, Vec::<String>::new());
     assert_eq!((summary.boots, summary.killed, summary.updates), (9, 6, 126));
-    assert!(summary.quiescent && summary.lies == 0, "{summary:?}");
+    assert!(summary.quiescent && summary.forged_requests == 0, "{summary:?}");
     eprintln!("{summary:?}");
 
     // The explorer omits timers that caused no message.
@@ -82,7 +82,7 @@ fn recording_with_kills_conforms_to_the_model() {
         shown.notes.iter().find_map(|note| note.strip_prefix("Timer steps")?.strip_suffix('.'));
     let left_out = note.and_then(|note| note.rsplit(' ').next()?.parse::<usize>().ok()).unwrap();
     let most = summary.steps - left_out;
-    assert!(left_out > 0 && shown.moments.len() <= most.min(5_000), "{left_out} of {most}");
+    assert!(left_out > 0 && shown.frames.len() <= most.min(5_000), "{left_out} of {most}");
 }
 
 /// Records three processes, one of which is killed, with some updates and queries. The recording is short

@@ -1,16 +1,16 @@
 //! One thread's view of the tables: small caches in front of them, and the steps of a whole state.
 
 use super::{
-    packed::PackedState,
     options::Network,
+    packed::PackedState,
     system::{Evaluation, System},
     tables::{Delivery, KeyHasher, MessageEntry, Tables, delivery_key},
 };
 
 /// log2 of the entries of a thread's cache of facts (16 MiB).
 const DELIVERY_CACHE_BITS: u32 = 20;
-/// log2 of the entries of a thread's cache of checked pairs (12 MiB). Pairs are remembered nowhere else: there
-/// can be as many of them as states.
+/// log2 of the entries of a thread's cache of checked pairs (12 MiB). Pairs are remembered nowhere else:
+/// there can be as many of them as states.
 const PAIR_CACHE_BITS: u32 = 19;
 
 /// log2 of the entries of a new cache: a small search does not pay for a large one.
@@ -131,7 +131,10 @@ impl<'t, S: System> Cursor<'t, S> {
             self.eager_conflicts += u64::from(nodes & entry.receivers != 0);
             nodes |= entry.receivers;
             if best.is_none_or(|(fingerprint, _)| entry.fingerprint < fingerprint) {
-                best = Some((entry.fingerprint, GlobalStep::Deliver { message_id, node, step, kind: entry.kind }));
+                best = Some((
+                    entry.fingerprint,
+                    GlobalStep::Deliver { message_id, node, step, kind: entry.kind },
+                ));
             }
         }
         best.map(|(_, global_step)| global_step)
@@ -153,7 +156,9 @@ impl<'t, S: System> Cursor<'t, S> {
     /// Takes a step; a message that it delivers has left the network before, or stays.
     pub fn advance(&mut self, state: &mut PackedState, global_step: GlobalStep) -> Changed {
         let (node, step) = match global_step {
-            GlobalStep::Deliver { node, step, .. } | GlobalStep::Fire { node, step, .. } => (node, step),
+            GlobalStep::Deliver { node, step, .. } | GlobalStep::Fire { node, step, .. } => {
+                (node, step)
+            }
             GlobalStep::Drop { message_id } => {
                 self.remove(state, message_id);
                 return Changed { nodes: 0, step: None };
@@ -178,7 +183,11 @@ impl<'t, S: System> Cursor<'t, S> {
     fn send(&self, state: &mut PackedState, sends: &[u32]) {
         let counts_copies = self.tables.rules.network == Network::Bag;
         for &message_id in sends {
-            state.insert(message_id, self.tables.messages.get(message_id).fingerprint, counts_copies);
+            state.insert(
+                message_id,
+                self.tables.messages.get(message_id).fingerprint,
+                counts_copies,
+            );
         }
     }
 
@@ -205,14 +214,19 @@ impl<'t, S: System> Cursor<'t, S> {
     fn concerns(&self, message_id: u32, touched: Changed) -> bool {
         let entry = self.tables.messages.get(message_id);
         (entry.receivers | entry.obsoleted_by) & touched.nodes != 0
-            || touched.step.is_some_and(|step| self.tables.steps.get(step).sends.contains(&message_id))
+            || touched
+                .step
+                .is_some_and(|step| self.tables.steps.get(step).sends.contains(&message_id))
     }
 
     /// Whether a message is dead at all its receivers, or obsolete.
     pub fn is_dead(&mut self, state: &PackedState, message_id: u32) -> bool {
         let entry = self.tables.messages.get(message_id);
-        let is_moot = bits(entry.obsoleted_by).any(|node| self.delivery(state.nodes[node], message_id).is_dead());
-        is_moot || bits(entry.receivers).all(|node| self.delivery(state.nodes[node], message_id).is_dead())
+        let is_moot = bits(entry.obsoleted_by)
+            .any(|node| self.delivery(state.nodes[node], message_id).is_dead());
+        is_moot
+            || bits(entry.receivers)
+                .all(|node| self.delivery(state.nodes[node], message_id).is_dead())
     }
 
     /// Whether all is quiet: no node has a fair event, and no delivery changes anything.
@@ -225,7 +239,9 @@ impl<'t, S: System> Cursor<'t, S> {
     fn has_no_effect_anywhere(&mut self, state: &PackedState, message_id: u32) -> bool {
         let MessageEntry { receivers, kind, stays, .. } = *self.tables.messages.get(message_id);
         bits(receivers).all(|node| {
-            let Some(step) = self.delivery(state.nodes[node], message_id).step() else { return true };
+            let Some(step) = self.delivery(state.nodes[node], message_id).step() else {
+                return true;
+            };
             stays && {
                 let mut next = state.clone();
                 self.take(&mut next, GlobalStep::Deliver { message_id, node, step, kind });

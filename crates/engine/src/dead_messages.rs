@@ -66,7 +66,8 @@ fn check_node<S: System>(
         .collect();
     // For each node state, the messages that are dead there: one bit for each of `messages`.
     let mut dead = DeadSets::new(tables.states.ids().len(), messages.len());
-    for state_id in tables.states.ids().filter(|state_id| tables.states.get(*state_id).node == node) {
+    for state_id in tables.states.ids().filter(|state_id| tables.states.get(*state_id).node == node)
+    {
         for (bit, message_id) in messages.iter().enumerate() {
             if is_dead(tables, state_id, *message_id) {
                 dead.add(state_id, bit);

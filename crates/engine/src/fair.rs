@@ -4,9 +4,9 @@
 //! passed need not be passed again, and the cost is about one step for each state they reach together.
 
 use super::{
+    cursor::{Cursor, GlobalStep, bits},
     packed::PackedState,
-    cursor::{GlobalStep, Cursor, bits},
-    system::{Evaluation, TERMINATION, System},
+    system::{Evaluation, System, TERMINATION},
     tables::{EnabledEvent, Tables},
     visited::Visited,
 };
@@ -99,16 +99,26 @@ pub(super) fn lose_all<S: System>(cursor: &Cursor<'_, S>, state: &mut PackedStat
 /// The next steps of the fair continuation: the message with the lowest stamp, to the first node that does
 /// not ignore it; if nothing is in flight, a round in which every node takes its fair steps; if there are
 /// none, the end.
-pub(super) fn fair_steps<S: System>(cursor: &mut Cursor<'_, S>, state: &PackedState) -> Vec<FairStep> {
+pub(super) fn fair_steps<S: System>(
+    cursor: &mut Cursor<'_, S>,
+    state: &PackedState,
+) -> Vec<FairStep> {
     let tables = cursor.tables;
-    let Some(&message_id) = state.net.iter().min_by_key(|message_id| tables.messages.get(**message_id).fingerprint) else {
+    let Some(&message_id) =
+        state.net.iter().min_by_key(|message_id| tables.messages.get(**message_id).fingerprint)
+    else {
         let nodes = state.nodes.iter().enumerate();
         return nodes.flat_map(|(node, state_id)| turn(tables, node, *state_id)).collect();
     };
     let entry = tables.messages.get(message_id);
     for node in bits(entry.receivers) {
         if let Some(step) = cursor.delivery(state.nodes[node], message_id).step() {
-            return vec![FairStep::GlobalStep(GlobalStep::Deliver { message_id, node, step, kind: entry.kind })];
+            return vec![FairStep::GlobalStep(GlobalStep::Deliver {
+                message_id,
+                node,
+                step,
+                kind: entry.kind,
+            })];
         }
     }
     vec![FairStep::Ignored(message_id)]
@@ -122,7 +132,12 @@ fn turn<S: System>(tables: &Tables<S>, node: usize, mut state_id: u32) -> Vec<Fa
         let Some(at) = now.iter().position(|fired| fired.event == wanted.event) else { continue };
         let EnabledEvent { step, kind, .. } = now[at];
         // The index is only for steps of the search; this event may not be among them.
-        steps.push(FairStep::GlobalStep(GlobalStep::Fire { node, index: usize::MAX - at, step, kind }));
+        steps.push(FairStep::GlobalStep(GlobalStep::Fire {
+            node,
+            index: usize::MAX - at,
+            step,
+            kind,
+        }));
         state_id = tables.steps.get(step).next;
     }
     steps

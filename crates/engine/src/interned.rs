@@ -6,9 +6,9 @@
 //! out.
 
 use super::{
-    packed::PackedState,
+    cursor::{Changed, Cursor, GlobalStep},
     options::ModelOptions,
-    cursor::{GlobalStep, Cursor, Changed},
+    packed::PackedState,
     system::{Evaluation, Expectation, System},
     tables::Tables,
     trace::{Action, Snapshot, action_of, snapshot},
@@ -48,7 +48,9 @@ impl<S: System> Interned<S> {
 
     /// Checks a state, including idle states, but without fair continuations.
     pub fn check(&self, state: &InternedState<S>) -> Evaluation {
-        let examine = || Evaluator::new(Cursor::with_small_caches(&self.tables)).evaluate(&state.flat, ALL, None);
+        let examine = || {
+            Evaluator::new(Cursor::with_small_caches(&self.tables)).evaluate(&state.flat, ALL, None)
+        };
         *state.verdict.get_or_init(|| examine().verdict)
     }
 

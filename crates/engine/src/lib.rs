@@ -19,24 +19,24 @@
 //! not depend on numbers, so counts, depths and verdicts do not depend on the number of threads.
 
 mod arena;
+mod budget;
+mod cursor;
 mod dead_messages;
 mod fair;
-mod packed;
 mod interned;
 mod level;
+mod local_transitions;
 mod options;
-mod cursor;
+mod packed;
+mod replay;
 mod report;
 mod search;
 mod shortest;
 mod show;
 mod system;
 mod tables;
-mod local_transitions;
-mod replay;
 mod trace;
 mod visited;
-mod budget;
 mod worker;
 
 #[cfg(test)]
@@ -45,15 +45,15 @@ mod tests;
 pub use dead_messages::{Checked, DeadMessageError, DeadReason, check_dead};
 pub use fair::FAIR_STEPS_MAX;
 pub use interned::{Interned, InternedState, Move};
+pub use local_transitions::{LocalTransition, Trigger};
 pub use options::{ModelOptions, Network, Options};
+pub use replay::{replay, replay_to};
 pub use report::{End, Finding, Progress, Report};
 pub use search::search;
 pub use shortest::shortest;
 pub use system::{
-    Envelope, Evaluation, Expectation, NODES_MAX, PropertyInfo, Receivers, TERMINATION, System,
+    Envelope, Evaluation, Expectation, NODES_MAX, PropertyInfo, Receivers, System, TERMINATION,
     Transition,
 };
 pub use tables::Tables;
-pub use local_transitions::{LocalTransition, Trigger};
-pub use replay::{replay, replay_to};
 pub use trace::{Action, PathStep, ReplayError, Snapshot, Stage, Target, Trace};

@@ -1,10 +1,10 @@
 //! Takes given steps and describes them, for replays and for found violations.
 
 use super::{
-    fair::{FAIR_STEPS_MAX, FairStep, FairRunner, fair_steps, lose_all, take_fair_step},
+    cursor::{Changed, Cursor, GlobalStep},
+    fair::{FAIR_STEPS_MAX, FairRunner, FairStep, fair_steps, lose_all, take_fair_step},
     packed::PackedState,
-    cursor::{GlobalStep, Cursor, Changed},
-    system::{Evaluation, TERMINATION, System},
+    system::{Evaluation, System, TERMINATION},
     tables::Tables,
     trace::{Action, PathStep, ReplayError, Snapshot, Stage, Target, Trace, action_in, snapshot},
     visited::Visited,
@@ -40,7 +40,11 @@ pub fn replay_to<S: System>(
 }
 
 /// Takes the steps with these numbers, and if the target is met only later, a fair continuation.
-pub(super) fn replay_choices<S: System>(tables: &Tables<S>, choices: &[u16], target: Target) -> Trace<S> {
+pub(super) fn replay_choices<S: System>(
+    tables: &Tables<S>,
+    choices: &[u16],
+    target: Target,
+) -> Trace<S> {
     let mut teller = Replayer::new(tables);
     for choice in choices {
         teller.evaluator.cursor.global_steps(&teller.state, &mut teller.global_steps);
@@ -89,7 +93,9 @@ impl<'t, S: System> Replayer<'t, S> {
     fn choose_all(&mut self, actions: &[Action<S::Message, S::Event>]) -> Result<(), ReplayError> {
         for (index, action) in actions.iter().enumerate() {
             self.evaluator.cursor.global_steps(&self.state, &mut self.global_steps);
-            let is_it = |global_step: &&GlobalStep| action_in(self.tables, &self.state, **global_step) == *action;
+            let is_it = |global_step: &&GlobalStep| {
+                action_in(self.tables, &self.state, **global_step) == *action
+            };
             let global_step = *self.global_steps.iter().find(is_it).ok_or(ReplayError { index })?;
             self.choose(global_step);
         }
@@ -145,7 +151,9 @@ impl<'t, S: System> Replayer<'t, S> {
 
     fn record_fair_step(&mut self, step: FairStep) {
         let action = match step {
-            FairStep::Ignored(message_id) => Action::Drop(self.tables.messages.get(message_id).envelope.clone()),
+            FairStep::Ignored(message_id) => {
+                Action::Drop(self.tables.messages.get(message_id).envelope.clone())
+            }
             FairStep::GlobalStep(global_step) => action_in(self.tables, &self.state, global_step),
         };
         take_fair_step(&mut self.evaluator.cursor, &mut self.state, step);

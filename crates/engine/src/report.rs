@@ -59,8 +59,11 @@ impl Finding {
     }
 
     /// The engine's own liveness property.
-    pub(super) const TERMINATION: PropertyInfo =
-        PropertyInfo { name: "gossip terminates", expectation: Expectation::Finally, bit: TERMINATION };
+    pub(super) const TERMINATION: PropertyInfo = PropertyInfo {
+        name: "gossip terminates",
+        expectation: Expectation::Finally,
+        bit: TERMINATION,
+    };
 }
 
 /// The result of a search.

@@ -1,14 +1,14 @@
 //! The packed search: breadth first, level by level, with several threads.
 
 use super::{
+    budget::Budget,
+    cursor::Cursor,
     level::Shared,
     options::Options,
-    cursor::Cursor,
     report::{End, Finding, Progress, Report, collision_probability, peak_resident_bytes},
     system::{Evaluation, Expectation, PropertyInfo, System},
     tables::Tables,
     visited::Visited,
-    budget::Budget,
     worker::{Counts, Worker},
 };
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,16 +1,16 @@
 //! The shortest way to a violation or a witness.
 
 use super::{
-    packed::PackedState,
+    budget::Budget,
+    cursor::{Changed, Cursor},
     options::Options,
-    cursor::{Cursor, Changed},
+    packed::PackedState,
+    replay::replay_choices,
     report::End,
     system::{Evaluation, System},
     tables::Tables,
-    replay::replay_choices,
     trace::{Target, Trace},
     visited::Visited,
-    budget::Budget,
     worker::Evaluator,
 };
 
@@ -85,7 +85,8 @@ impl<S: System> Finder<'_, S> {
                     return Err(End::States);
                 }
                 if self.budget.is_due()
-                    && let Some(bound) = self.budget.bound_met(self.bytes(level.len() + found.len()))
+                    && let Some(bound) =
+                        self.budget.bound_met(self.bytes(level.len() + found.len()))
                 {
                     return Err(bound);
                 }

@@ -3,10 +3,10 @@
 //! Each local step is computed once by the system's own handler and looked up ever after.
 
 use super::{
-    arena::{Arena, Interner, Fingerprinted},
+    arena::{Arena, Fingerprinted, Interner},
     options::{ModelOptions, Network},
     system::{
-        Envelope, Evaluation, Expectation, NODES_MAX, Receivers, TERMINATION, System, Transition,
+        Envelope, Evaluation, Expectation, NODES_MAX, Receivers, System, TERMINATION, Transition,
     },
 };
 use ahash::RandomState;
@@ -212,7 +212,8 @@ impl<S: System> Tables<S> {
         if self.system.is_dead(node, local, src, message) {
             flags |= Delivery::DEAD;
         }
-        let may_be_eager = self.rules.eager && message_id.receivers.is_power_of_two() && step.is_some();
+        let may_be_eager =
+            self.rules.eager && message_id.receivers.is_power_of_two() && step.is_some();
         if may_be_eager && self.system.is_eager(node, local, src, message) {
             flags |= Delivery::EAGER;
         }
@@ -252,7 +253,8 @@ impl<S: System> Tables<S> {
 
     fn intern(&self, node: usize, outcome: Transition<S>) -> LocalStep {
         let next = self.intern_state(node, outcome.local);
-        let sends = outcome.sends.into_iter().map(|(to, message)| self.intern_message(node, to, message));
+        let sends =
+            outcome.sends.into_iter().map(|(to, message)| self.intern_message(node, to, message));
         LocalStep { next, sends: sends.collect() }
     }
 
@@ -290,8 +292,9 @@ impl<S: System> Tables<S> {
                     stays: self.rules.network == Network::Set
                         || self.system.repeats(&envelope.message),
                     obsoleted_by: u32::from(self.system.may_be_obsolete(&envelope.message)) << src,
-                    sticky: (to.receivers().len() > 1 && self.system.keeps_receiver(&envelope.message))
-                        .then(|| (0..nodes).map(|_| OnceLock::new()).collect()),
+                    sticky: (to.receivers().len() > 1
+                        && self.system.keeps_receiver(&envelope.message))
+                    .then(|| (0..nodes).map(|_| OnceLock::new()).collect()),
                     envelope: envelope.clone(),
                 }
             },
@@ -303,7 +306,8 @@ impl<S: System> Tables<S> {
         let entry = self.messages.get(message_id);
         let Some(sticky) = &entry.sticky else { return message_id };
         let Envelope { src, message, .. } = &entry.envelope;
-        *sticky[node].get_or_init(|| self.intern_message(*src, Receivers::Node(node), message.clone()))
+        *sticky[node]
+            .get_or_init(|| self.intern_message(*src, Receivers::Node(node), message.clone()))
     }
 
     /// The number of a kind of action.
@@ -335,8 +339,12 @@ impl<S: System> Tables<S> {
         x ^ (x >> 31)
     }
 
-    pub(super) fn delivery_maps(&self) -> impl Iterator<Item = std::sync::MutexGuard<'_, DeliveryMap>> {
-        self.deliveries.iter().map(|map| map.lock().expect("a thread panicked while it stored a fact"))
+    pub(super) fn delivery_maps(
+        &self,
+    ) -> impl Iterator<Item = std::sync::MutexGuard<'_, DeliveryMap>> {
+        self.deliveries
+            .iter()
+            .map(|map| map.lock().expect("a thread panicked while it stored a fact"))
     }
 }
 

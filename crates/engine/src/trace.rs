@@ -1,8 +1,8 @@
 //! Counterexamples and witnesses in real node states and messages.
 
 use super::{
-    packed::PackedState,
     cursor::GlobalStep,
+    packed::PackedState,
     system::{Envelope, Evaluation, Expectation, PropertyInfo, System},
     tables::Tables,
 };
@@ -167,7 +167,9 @@ pub(super) fn action_of<S: System>(
 ) -> Action<S::Message, S::Event> {
     let envelope = |message_id| tables.messages.get(message_id).envelope.clone();
     match global_step {
-        GlobalStep::Deliver { message_id, node, .. } => Action::Deliver { envelope: envelope(message_id), node },
+        GlobalStep::Deliver { message_id, node, .. } => {
+            Action::Deliver { envelope: envelope(message_id), node }
+        }
         GlobalStep::Drop { message_id } => Action::Drop(envelope(message_id)),
         GlobalStep::Fire { node, index, .. } => {
             // A fair step counts down from the last index.

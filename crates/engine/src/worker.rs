@@ -1,10 +1,10 @@
 //! One thread of a search. It expands states and examines the new ones.
 
 use super::{
+    cursor::{Changed, Cursor, GlobalStep},
     fair::FairRunner,
-    packed::PackedState,
     level::{Block, Shared},
-    cursor::{GlobalStep, Cursor, Changed},
+    packed::PackedState,
     system::{Evaluation, System},
     visited::Visited,
 };
@@ -70,7 +70,12 @@ impl<'t, S: System> Evaluator<'t, S> {
     }
 
     /// Checks a new state: the changed nodes, quiescence, and if `known` is given, its fair continuations.
-    pub fn evaluate(&mut self, state: &PackedState, changed: u32, known: Option<&Visited>) -> StateEvaluation {
+    pub fn evaluate(
+        &mut self,
+        state: &PackedState,
+        changed: u32,
+        known: Option<&Visited>,
+    ) -> StateEvaluation {
         let mut verdict = self.cursor.check(state, changed);
         let is_idle = self.cursor.is_idle(state);
         if is_idle {
@@ -136,7 +141,9 @@ impl<'t, S: System> Worker<'t, S> {
     pub fn begin(&mut self, shared: &Shared) {
         self.next = self.evaluator.cursor.start();
         let counts = &mut self.counts;
-        let between = self.evaluator.settle(&mut self.next, Changed::ALL, |global_step| counts.note(global_step));
+        let between = self
+            .evaluator
+            .settle(&mut self.next, Changed::ALL, |global_step| counts.note(global_step));
         counts.verdict = counts.verdict.and(between);
         counts.generated += 1;
         self.offer(shared, u32::MAX);
@@ -165,7 +172,9 @@ impl<'t, S: System> Worker<'t, S> {
         for global_step in &global_steps {
             self.next.copy_from(&self.state);
             let counts = &mut self.counts;
-            let between = self.evaluator.step(&mut self.next, *global_step, |global_step| counts.note(global_step));
+            let between = self
+                .evaluator
+                .step(&mut self.next, *global_step, |global_step| counts.note(global_step));
             counts.verdict = counts.verdict.and(between);
             if self.next.fingerprint != self.state.fingerprint {
                 self.offer(shared, self.next.changed_since(&self.state));

@@ -4,15 +4,15 @@
 use super::{
     explain::{Derived, Explainer, Stale},
     order::Order,
+    paths::{Graph, OrderConstraint, PathSearch, shortest_cycle},
     reads::Read,
     record::NONE,
     violation::{Pattern, Violation},
-    paths::{Graph, OrderConstraint, PathSearch, shortest_cycle},
 };
 use std::ops::ControlFlow;
 
-/// Maximum number of order constraints: pairs of writes that a read orders although causality does not. A history with
-/// more is not checked for causal convergence.
+/// Maximum number of order constraints: pairs of writes that a read orders although causality does not. A
+/// history with more is not checked for causal convergence.
 pub const CONSTRAINTS_MAX: usize = 100_000_000;
 
 /// The conflicts that follow from all reads.
@@ -67,7 +67,11 @@ impl Conflicts {
     }
 }
 
-fn group_is_stale(order: &Order<'_>, readers: &[u32], constraints: &mut Vec<OrderConstraint>) -> bool {
+fn group_is_stale(
+    order: &Order<'_>,
+    readers: &[u32],
+    constraints: &mut Vec<OrderConstraint>,
+) -> bool {
     let Read { key, source, .. } = order.reads[readers[0] as usize];
     let mut stale = false;
     for number in order.writes.of_key(key) {
@@ -103,8 +107,12 @@ pub fn causal(order: &Order<'_>, conflicts: &Conflicts) -> Option<Violation> {
 
 /// The stale read that takes the fewest steps to show.
 fn shortest_stale(order: &Order<'_>, conflicts: &Conflicts) -> Violation {
-    let graph =
-        Graph { history: order.history, reads: order.reads, links: &order.links, constraints: None };
+    let graph = Graph {
+        history: order.history,
+        reads: order.reads,
+        links: &order.links,
+        constraints: None,
+    };
     let mut walk = PathSearch::on(graph);
     let mut best = None;
     for range in &conflicts.stale {
@@ -210,7 +218,12 @@ fn fractured(order: &Order<'_>) -> Option<Violation> {
         }
         if constraints_are_cyclic(order, &constraints) {
             constraints.sort_unstable();
-            return Some(cyclic(order, &constraints, Pattern::FracturedRead, &starts(&constraints)));
+            return Some(cyclic(
+                order,
+                &constraints,
+                Pattern::FracturedRead,
+                &starts(&constraints),
+            ));
         }
     }
     None
@@ -219,11 +232,15 @@ fn fractured(order: &Order<'_>) -> Option<Violation> {
 /// Returns whether a small set of constraints forms a cycle together with the causal order.
 fn constraints_are_cyclic(order: &Order<'_>, constraints: &[OrderConstraint]) -> bool {
     let mut left = starts(constraints);
-    let follows =
-        |first: u32, constraint: &OrderConstraint| first == constraint.first || order.is_before(first, constraint.first);
+    let follows = |first: u32, constraint: &OrderConstraint| {
+        first == constraint.first || order.is_before(first, constraint.first)
+    };
     let mut edges = Vec::new();
     for first in &left {
-        let next = constraints.iter().filter(|constraint| follows(*first, constraint)).map(|constraint| constraint.second);
+        let next = constraints
+            .iter()
+            .filter(|constraint| follows(*first, constraint))
+            .map(|constraint| constraint.second);
         edges.extend(next.map(|second| (*first, second)));
     }
     edges.sort_unstable();
@@ -252,11 +269,17 @@ fn starts(constraints: &[OrderConstraint]) -> Vec<u32> {
 pub fn convergence(order: &Order<'_>, conflicts: &Conflicts) -> Option<Violation> {
     let constraints = &conflicts.constraints;
     let core = core(order, constraints);
-    let starts: Vec<u32> = starts(constraints).into_iter().filter(|txn| core[*txn as usize]).collect();
+    let starts: Vec<u32> =
+        starts(constraints).into_iter().filter(|txn| core[*txn as usize]).collect();
     (!starts.is_empty()).then(|| cyclic(order, constraints, Pattern::CyclicCF, &starts))
 }
 
-fn cyclic(order: &Order<'_>, constraints: &[OrderConstraint], pattern: Pattern, starts: &[u32]) -> Violation {
+fn cyclic(
+    order: &Order<'_>,
+    constraints: &[OrderConstraint],
+    pattern: Pattern,
+    starts: &[u32],
+) -> Violation {
     let graph = Graph {
         history: order.history,
         reads: order.reads,
@@ -271,7 +294,8 @@ fn cyclic(order: &Order<'_>, constraints: &[OrderConstraint], pattern: Pattern, 
 
 /// Which transactions are on cycles of causality and constraints, or between cycles.
 fn core(order: &Order<'_>, constraints: &[OrderConstraint]) -> Vec<bool> {
-    let mut after: Vec<(u32, u32)> = constraints.iter().map(|constraint| (constraint.first, constraint.second)).collect();
+    let mut after: Vec<(u32, u32)> =
+        constraints.iter().map(|constraint| (constraint.first, constraint.second)).collect();
     after.sort_unstable();
     let mut before: Vec<(u32, u32)> = after.iter().map(|(a, b)| (*b, *a)).collect();
     before.sort_unstable();

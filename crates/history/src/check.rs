@@ -1,15 +1,15 @@
 //! Asks all questions of a history, in an order that answers the cheap ones first.
 
 use super::{
-    causal::{Conflicts, CONSTRAINTS_MAX, causal, convergence},
+    causal::{CONSTRAINTS_MAX, Conflicts, causal, convergence},
     explain::Explainer,
     guarantees::{GUARANTEES, guarantees},
     memory::{MEMORY_TRANSACTIONS_MAX, MemoryVerdict, memory},
     order::{CLOCK_BYTES_MAX, Links, Order, clock_bytes},
+    paths::{Graph, PathSearch, shortest_cycle},
     reads::{BadRead, Read, resolve},
     record::History,
     violation::Violation,
-    paths::{Graph, PathSearch, shortest_cycle},
 };
 
 /// A question about a history.
@@ -158,8 +158,7 @@ fn ordered(
     models: &[ConsistencyModel],
 ) -> Vec<(ConsistencyModel, Verdict)> {
     let explain = |fault: &BadRead| Explainer::new(order.history, order.reads).fault(*fault);
-    let asked =
-        |wanted: &[ConsistencyModel]| models.iter().any(|model| wanted.contains(model));
+    let asked = |wanted: &[ConsistencyModel]| models.iter().any(|model| wanted.contains(model));
     let conflicts = Conflicts::of(order);
     let broken = faults.first().map(explain).or_else(|| causal(order, &conflicts));
     let initial: Vec<Read> = faults.iter().filter_map(|f| f.of_initial(order.history)).collect();

@@ -3,10 +3,10 @@
 use super::{
     names::{key_name, session_name, value_name},
     order::Order,
+    paths::{Edge, EdgeKind, Graph, OrderConstraint, PathSearch},
     reads::{BadRead, Read},
     record::{History, NONE, Op},
-    violation::{Link, Operation, Pattern, Reason, Violation, LinkKind},
-    paths::{Edge, Graph, EdgeKind, OrderConstraint, PathSearch},
+    violation::{Link, LinkKind, Operation, Pattern, Reason, Violation},
 };
 
 /// Maximum number of operations to name in one transaction. The others are only counted.
@@ -22,12 +22,14 @@ pub struct Explainer<'a> {
     reasons: Vec<Reason>,
 }
 
-/// From which constraints a constraint may follow: all that were derived before it, for readers of one session.
+/// From which constraints a constraint may follow: all that were derived before it, for readers of one
+/// session.
 #[derive(Clone, Copy)]
 pub struct Derived<'a> {
     /// In the order of derivation.
     pub constraints: &'a [OrderConstraint],
-    /// A transaction of the session; [`NONE`] if constraints follow from causality alone, for readers anywhere.
+    /// A transaction of the session; [`NONE`] if constraints follow from causality alone, for readers
+    /// anywhere.
     pub session: u32,
 }
 
@@ -113,7 +115,11 @@ impl<'a> Explainer<'a> {
         let key = self.key(read.key);
         let reader = self.node(read.txn);
         self.reasons.push(Reason { first, second, key, reader, past });
-        cycle.push(Link { from: first, to: second, why: LinkKind::Constraint(self.reasons.len() - 1) });
+        cycle.push(Link {
+            from: first,
+            to: second,
+            why: LinkKind::Constraint(self.reasons.len() - 1),
+        });
         self.cycle = cycle;
         self.finish(pattern, Some(&order.rank), is_shortest)
     }
@@ -256,8 +262,10 @@ impl<'a> Explainer<'a> {
 
 /// The constraints that were known when this one was derived.
 fn earlier<'a>(derived: Derived<'a>, step: &Edge, run: u32, order: &Order<'_>) -> Derived<'a> {
-    let is_it =
-        |constraint: &OrderConstraint| (constraint.run, constraint.second) == (run, step.to) && constraint.pos >= order.pos(step.from);
+    let is_it = |constraint: &OrderConstraint| {
+        (constraint.run, constraint.second) == (run, step.to)
+            && constraint.pos >= order.pos(step.from)
+    };
     let known = derived.constraints.iter().position(is_it).unwrap_or(0);
     Derived { constraints: &derived.constraints[..known], session: derived.session }
 }
@@ -277,7 +285,8 @@ fn path_to_reader(
         links: &order.links,
         constraints: Some((order, &constraints)),
     });
-    let readers = order.links.readers_of(constraint.to).iter().map(|place| order.reads[*place as usize]);
+    let readers =
+        order.links.readers_of(constraint.to).iter().map(|place| order.reads[*place as usize]);
     let counts = |read: &Read| {
         let in_session = || {
             let session = order.links.session(order.history, earlier.session);

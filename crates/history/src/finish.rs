@@ -4,7 +4,8 @@
 use super::{
     names::{key_name, session_name, value_name},
     record::{
-        RecordedTxn, History, HistoryError, NONE, OPERATIONS_MAX, Op, Outcome, Recorder, Txn, Writer,
+        History, HistoryError, NONE, OPERATIONS_MAX, Op, Outcome, RecordedTxn, Recorder, Txn,
+        Writer,
     },
 };
 use hashbrown::HashMap;
@@ -63,7 +64,8 @@ impl Recorder {
     }
 
     fn range(&self, recorded: usize) -> Range<usize> {
-        let end = self.recorded.get(recorded + 1).map_or(self.ops.len(), |next| next.first as usize);
+        let end =
+            self.recorded.get(recorded + 1).map_or(self.ops.len(), |next| next.first as usize);
         self.recorded[recorded].first as usize..end
     }
 
@@ -94,8 +96,11 @@ impl Recorder {
         let recorded = [self.recorded[first], self.recorded[second]];
         let by = |recorded: RecordedTxn| {
             let session = session_name(&self.sessions.texts[recorded.session as usize]);
-            let line =
-                if recorded.line > 0 { format!(" in line {}", recorded.line) } else { String::new() };
+            let line = if recorded.line > 0 {
+                format!(" in line {}", recorded.line)
+            } else {
+                String::new()
+            };
             format!("by {session}{line}")
         };
         let remedy = if recorded.iter().any(|recorded| recorded.outcome == Outcome::Unknown) {
@@ -156,7 +161,8 @@ impl Recorder {
         let Some(initial) = initial.copied() else { return };
         for op in 0..self.ops.len() {
             let Op { key, value, is_write } = self.ops[op];
-            let source = sources.get(&(key, value)).filter(|(recorded, _)| !self.has_failed(*recorded));
+            let source =
+                sources.get(&(key, value)).filter(|(recorded, _)| !self.has_failed(*recorded));
             if !is_write && value == initial {
                 match source {
                     None => self.ops[op].value = NONE,
@@ -191,7 +197,8 @@ impl Recorder {
         if !self.recorded.iter().any(is(Outcome::Unknown)) {
             return took_place;
         }
-        for recorded in (0..self.recorded.len()).filter(|b| self.recorded[*b].outcome == Outcome::Committed)
+        for recorded in
+            (0..self.recorded.len()).filter(|b| self.recorded[*b].outcome == Outcome::Committed)
         {
             for op in self.range(recorded).filter(|op| !self.ops[*op].is_write) {
                 let source = sources.get(&(self.ops[op].key, self.ops[op].value));

@@ -17,13 +17,13 @@
 
 use super::{
     causal::Conflicts,
-    explain::{Derived, Explainer, Stale},
     check::ConsistencyModel,
+    explain::{Derived, Explainer, Stale},
     order::Order,
+    paths::{Edge, EdgeKind, Graph, PathSearch},
     reads::Read,
     record::NONE,
     violation::{Pattern, Violation},
-    paths::{Edge, Graph, EdgeKind, PathSearch},
 };
 use hashbrown::HashMap;
 
@@ -212,7 +212,8 @@ impl CheckedRead<'_> {
             let mut reads = self.reads_of_key(start, until).inspect(|_| *steps += 1);
             let newer = reads.find(|place| self.is_older_than(self.order.reads[*place].source))?;
             let read = self.order.reads[newer];
-            let first = Edge { from: read.source, to: read.txn, kind: EdgeKind::Reads(newer as u32) };
+            let first =
+                Edge { from: read.source, to: read.txn, kind: EdgeKind::Reads(newer as u32) };
             let then = self.session_step(read.txn, written);
             Some([first].into_iter().chain(then).chain(self.read_edge(place)).collect())
         })

@@ -25,24 +25,24 @@
 //! `crates/history/tests/small.rs` compares with the definitions on all small histories.
 
 mod causal;
+mod check;
 mod explain;
 mod finish;
 pub mod formats;
 mod guarantees;
-mod check;
 mod memory;
 mod names;
 mod order;
+mod paths;
 mod reads;
 mod record;
 mod violation;
-mod paths;
 
 pub use causal::CONSTRAINTS_MAX;
-pub use guarantees::GUARANTEE_STEPS_MAX;
 pub use check::{ConsistencyModel, Report, Verdict, check};
+pub use guarantees::GUARANTEE_STEPS_MAX;
 pub use memory::{MEMORY_STEPS_MAX, MEMORY_TRANSACTIONS_MAX};
 pub use order::CLOCK_BYTES_MAX;
-pub use record::{History, HistoryError, OPERATIONS_MAX, Outcome, Recorder};
-pub use violation::{Link, Operation, Pattern, Reason, Violation, LinkKind, letter};
 pub use paths::WALK_STEPS_MAX;
+pub use record::{History, HistoryError, OPERATIONS_MAX, Outcome, Recorder};
+pub use violation::{Link, LinkKind, Operation, Pattern, Reason, Violation, letter};

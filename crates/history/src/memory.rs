@@ -7,10 +7,10 @@
 use super::{
     explain::{Derived, Explainer, Stale},
     order::Order,
+    paths::{Graph, OrderConstraint, PathSearch, shortest_cycle},
     reads::Read,
     record::NONE,
     violation::{Pattern, Violation},
-    paths::{Graph, OrderConstraint, PathSearch, shortest_cycle},
 };
 use hashbrown::HashMap;
 use std::{

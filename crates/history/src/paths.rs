@@ -190,7 +190,9 @@ impl<'a> PathSearch<'a> {
         from: u32,
         distance: u32,
     ) {
-        let first = constraints.partition_point(|constraint| (constraint.run, constraint.pos) < (run, order.pos(from)));
+        let first = constraints.partition_point(|constraint| {
+            (constraint.run, constraint.pos) < (run, order.pos(from))
+        });
         let known = self.runs[run as usize] as usize;
         let new = &constraints[first..constraints.len().min(known.max(first))];
         let mut all = true;

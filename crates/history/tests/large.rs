@@ -60,7 +60,8 @@ fn fast_and_exact_checkers_agree_on_simple_stores() {
     let mut all = 0;
     let mut found = [0; 3];
     for seed in 1..=400 {
-        for kind in [Kind::Convergent, Kind::LastArrivalWins, Kind::AnyConcurrent, Kind::Unordered] {
+        for kind in [Kind::Convergent, Kind::LastArrivalWins, Kind::AnyConcurrent, Kind::Unordered]
+        {
             for (operations, grouped, keys) in [(11, 1, 1), (14, 1, 2), (16, 2, 2)] {
                 let plan = Plan { kind, sessions: 3, keys, operations, grouped, seed, ..PLAN };
                 let [causal, memory, convergence] = levels(&plan);
@@ -88,9 +89,11 @@ fn stores_keep_their_guarantees_in_long_histories() {
     let fine = ["-"; 3];
     let diverges = ["-", "-", "CyclicCF"];
     for (grouped, convergent, sloppy) in [(1, fine, stale), (5, ["-", "CyclicHB", "-"], initial)] {
-        for (kind, expected) in
-            [(Kind::Convergent, convergent), (Kind::LastArrivalWins, diverges), (Kind::Unordered, sloppy)]
-        {
+        for (kind, expected) in [
+            (Kind::Convergent, convergent),
+            (Kind::LastArrivalWins, diverges),
+            (Kind::Unordered, sloppy),
+        ] {
             let found = levels(&Plan { kind, grouped, ..PLAN });
             assert_eq!(found, expected, "{kind:?}, {grouped} per transaction");
         }

@@ -8,26 +8,26 @@
 //! Timers and the index of blocked records are not compared, because the functions of Coq do not have them.
 //! The client is not compared either.
 
-mod recovery;
 mod error;
 mod eval;
 mod guard;
+mod host_trace;
 mod oracle;
 mod ordered;
 mod program;
-mod host_trace;
+mod recovery;
 mod reference;
 mod reference_ordered;
 mod registers;
-mod translate;
 mod trace;
+mod translate;
 mod value;
 
 pub use error::{Error, Mismatch};
 pub use eval::{DEPTH_MAX, STEPS_MAX};
 pub use guard::Guard;
+pub use host_trace::events;
 pub use oracle::Oracle;
 pub use program::{FILE_BYTES_MAX, Program, TERMS_MAX};
-pub use host_trace::events;
 pub use registers::{Registers, Sibling};
 pub use trace::{Refused, TraceEvent, TraceEventKind};

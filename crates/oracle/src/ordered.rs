@@ -5,7 +5,8 @@ use crate::{
     oracle::{ComparedStep, Oracle, same, same_state},
     reference::{Manager, Record, Ts},
     reference_ordered::{
-        Ballot, Given, Note, OrderedWork, Orderer, Promise, Proposal, Role, Seat, View, PendingRequests,
+        Ballot, Given, Note, OrderedWork, Orderer, PendingRequests, Promise, Proposal, Role, Seat,
+        View,
     },
     translate::{self, Names, replay, ts},
     value::{CoqValue, Value},

@@ -1,5 +1,5 @@
-//! The arguments and results of Coq's functions as Rust types. `crates/oracle/README.md` lists them in the same
-//! order.
+//! The arguments and results of Coq's functions as Rust types. `crates/oracle/README.md` lists them in the
+//! same order.
 //!
 //! Both sides of a comparison are translated into these types. Lists whose order carries no meaning are
 //! sorted.

@@ -98,15 +98,15 @@ fn steps_in_the_deep_models_equal_the_proved_ones() {
 
 /// Models of different kinds, in which the test looks for a seeded bug.
 const HUNTED_IN: [&str; 11] = [
-    "liar",
-    "phantom",
-    "refused",
-    "reader",
+    "forged-timestamp",
+    "forged-peer-entry",
+    "read-only-refusal",
+    "monotonic-reads",
     "pull",
-    "hearsay",
+    "client-messages",
     "set",
     "fragments",
-    "late",
+    "late-duplicates",
     "replace",
     "bank-crash",
 ];
@@ -117,18 +117,18 @@ const HUNTED_STATES_MAX: u64 = 5_000;
 /// The seeded bugs of clients and limits, which the proofs do not cover.
 const OF_FRONT_ENDS: [&str; 13] = [
     "does not wait for timestamps",
-    "forgets update replies",
-    "overwrites with update replies",
-    "forgets answers' timestamps",
+    "ignores timestamps of update replies",
+    "overwrites its timestamp with a reply's",
+    "ignores timestamps of answers",
     "ignores other clients' timestamps",
-    "acknowledges too early",
-    "repeats under a new number",
-    "acknowledges nothing",
-    "repeats under the next number",
+    "acknowledges unanswered requests",
+    "retries with a new request number",
+    "never acknowledges requests",
+    "increments the number of a retry",
     "overwrites with another client's timestamp",
     "drops the position from the session",
-    "refuses nothing",
-    "has room for one",
+    "ignores its limits",
+    "allows only one request at a time",
 ];
 
 /// Returns the model that reveals a seeded bug, and the part that differs there.

@@ -261,12 +261,12 @@ fn each_strategy_finds_seeded_bugs() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     for bug in [
         "records duplicates",
-        "stamps with all it holds",
+        "stamps with the replica timestamp",
         "applies duplicates",
         "drops queries that must wait",
         "records known updates again",
         "sends only its own records",
-        "overwrites its knowledge of a peer",
+        "overwrites a row of its timestamp table",
         "never acknowledges gossip",
         "discards records that a majority has",
     ] {

@@ -94,7 +94,8 @@ impl<'a> Canvas<'a> {
     pub fn step_rows(&mut self, index: usize) -> Vec<Vec<Span>> {
         let step = &self.run.steps[index];
         let mut row = self.background();
-        let taken = self.message_paths.iter().position(|message_path| message_path.ends.contains(&index));
+        let taken =
+            self.message_paths.iter().position(|message_path| message_path.ends.contains(&index));
         if let Some(message_path) = taken {
             self.draw_end(&mut row, message_path, index);
         }
@@ -128,9 +129,12 @@ impl<'a> Canvas<'a> {
                 && message_path.from.is_some()
                 && message_path.heading(self.run) != Some(lane)
         };
-        let mut sends: Vec<usize> =
-            (0..self.message_paths.len()).filter(|message_path| leaves(&self.message_paths[*message_path])).collect();
-        sends.sort_by_key(|message_path| std::cmp::Reverse(self.message_paths[*message_path].ends.last().copied()));
+        let mut sends: Vec<usize> = (0..self.message_paths.len())
+            .filter(|message_path| leaves(&self.message_paths[*message_path]))
+            .collect();
+        sends.sort_by_key(|message_path| {
+            std::cmp::Reverse(self.message_paths[*message_path].ends.last().copied())
+        });
         sends
     }
 
@@ -189,7 +193,9 @@ impl<'a> Canvas<'a> {
     fn draw_send(&mut self, row: &mut [Cell], message_path: usize) {
         let Some(sender) = self.message_paths[message_path].from else { return };
         let from = self.column(sender);
-        let Some(rightwards) = self.message_paths[message_path].rightwards(self.run) else { return };
+        let Some(rightwards) = self.message_paths[message_path].rightwards(self.run) else {
+            return;
+        };
         let step_by = |offset: usize| if rightwards { from + offset } else { from - offset };
         let offsets = (2..self.spacing - 1).step_by(2).chain((3..self.spacing - 1).step_by(2));
         let free = offsets.map(step_by).find(|column| self.tracks.get(*column) == Some(&None));

@@ -6,8 +6,8 @@
 mod canvas;
 mod chart;
 mod diff;
-mod message_paths;
 mod itf;
+mod message_paths;
 mod svg;
 mod text;
 mod width;

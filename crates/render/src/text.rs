@@ -3,7 +3,7 @@
 
 use super::{
     Change, Ending, Run, RunStep, StepKind,
-    canvas::{Canvas, Style, Span},
+    canvas::{Canvas, Span, Style},
     width::{one_line, shorten, width, wrap},
 };
 

@@ -101,13 +101,13 @@ fn sessions_continue_in_other_processes() {
     let outcome = run(&plan, None, false);
     assert_eq!(outcome.end, End::Passed);
     assert_eq!(outcome.counts.faults[&Kind::Renew], 2);
-    assert!(violation(&plan, "client: keeps its incarnation").is_some());
+    assert!(violation(&plan, "client: reuses its incarnation").is_some());
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_failing_replacement_is_made_small() {
-    let name = "does not count the replacement";
+    let name = "discards records that the replacement lacks";
     let (small, _) = shrink(&Plan::of_seed(47, false), Some(slip(name)));
     assert!(
         violation(&small, name)

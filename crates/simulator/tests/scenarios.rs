@@ -12,7 +12,11 @@ use std::{collections::BTreeMap, fs, path::Path};
 const SCENARIOS: usize = 45;
 
 /// Scenarios in which a replica with data crashes once.
-const CRASHES: [&str; 3] = ["c17_counter_survives", "c17b_gossip_is_journalled", "c19_phantom"];
+const CRASHES: [&str; 3] = [
+    "c17_counter_survives_a_crash",
+    "c17b_gossip_is_journalled",
+    "c19_dependency_on_a_lost_update",
+];
 
 fn scenarios() -> BTreeMap<String, Script> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../models/scenarios");

@@ -55,29 +55,29 @@ fn seeded_bugs_of_every_layer_are_found() {
 
 const FOUND: usize = 18;
 const FINDS: [(&str, u64, &str); FOUND] = [
-    ("repeats under a new number", 0, "an update is applied at most once"),
+    ("retries with a new request number", 0, "an update is applied at most once"),
     ("assumes that sent messages arrive", 0, "a replica never overestimates the data of a peer"),
-    ("makes a single pass", 1, "nothing stays blocked once its dependencies are met"),
+    ("scans blocked updates only once", 1, "nothing stays blocked once its dependencies are met"),
     ("answers too early", 1, "read your writes"),
     ("records known updates again", 0, "a record is journalled once"),
     ("storage: never syncs", 6, "sent data survives a power failure"),
     ("wire: leaves out the dependencies", 1, "read your writes"),
-    ("wire: swaps entries", 0, "timestamps refer only to existing updates"),
-    ("disk: does not sync names", 6, "written data can be read back"),
-    ("host: stops at garbage", 3, "a replica runs as long as its disk works"),
+    ("wire: swaps timestamp entries", 0, "timestamps refer only to existing updates"),
+    ("disk: does not sync directories", 6, "written data can be read back"),
+    ("host: stops at an invalid datagram", 3, "a replica runs as long as its disk works"),
     ("sends only its own records", 0, "idle replicas are equal"),
-    ("a read-only replica takes updates", 3, "a read-only replica records no updates"),
+    ("accepts updates although read-only", 3, "a read-only replica records no updates"),
     (
         "ignores other clients' timestamps",
         21,
         "updates are applied after everything their clients had seen",
     ),
     ("applies in key order", 668, "updates are applied in causal order"),
-    ("host: starts without a grace", 106, "every replica restarts"),
-    ("host: sends one datagram of many", 192, "every request is eventually answered"),
+    ("host: starts without a grace period", 106, "every replica restarts"),
+    ("host: sends only the first datagram", 192, "every request is eventually answered"),
     ("wire: every fragment is complete", 12, "a late duplicate is never recorded again"),
     (
-        "credits the new replica with the old one's data",
+        "assumes that the replacement has all records",
         0,
         "a replica without data loss is never refused",
     ),
@@ -87,17 +87,17 @@ const FINDS: [(&str, u64, &str); FOUND] = [
 /// property.
 const SPECIAL: [(Kind, &str, u64, &str); 5] = [
     (Kind::CrashStart, "storage: recovers by rewriting", 22, "written data can be read back"),
-    (Kind::Return, "client: comes back under old numbers", 11, "every request"),
+    (Kind::Return, "client: reuses request numbers", 11, "every request"),
     (Kind::FalseDependencies, "accepts any dependencies", 0, "the log has no gaps"),
     (
         Kind::Renew,
-        "client: keeps its incarnation",
+        "client: reuses its incarnation",
         0,
         "updates are applied after everything their clients had seen",
     ),
     (
         Kind::Replace,
-        "does not count the replacement",
+        "discards records that the replacement lacks",
         47,
         "a log record is discarded only after every replica has it",
     ),
@@ -125,8 +125,8 @@ fn each_later_fault_finds_a_bug_of_its_own() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_failing_run_is_made_small() {
     let plan = Plan::of_seed(1, false);
-    let (small, _) = shrink(&plan, Some(slip("makes a single pass")));
-    let what = violation(&small, "makes a single pass");
+    let (small, _) = shrink(&plan, Some(slip("scans blocked updates only once")));
+    let what = violation(&small, "scans blocked updates only once");
     assert_eq!(what.as_deref(), Some("nothing stays blocked once its dependencies are met"));
     assert!(small.operations.len() <= 6 && small.faults.len() <= 1, "{small}");
     assert!(small.operations.len() < plan.operations.len(), "{small}");
@@ -199,7 +199,7 @@ fn updates_find_their_way_around_a_severed_link() {
         stuck.as_deref(),
         Some("idle replicas are equal (within 60000 ms after the faults)")
     );
-    let logs = violation(&plan, "never discards");
+    let logs = violation(&plan, "never discards records");
     assert_eq!(
         logs.as_deref(),
         Some("logs are eventually empty (within 60000 ms after the faults)")
@@ -250,7 +250,7 @@ fn simulation_recording_conforms_to_the_model() {
         let verdict = trace::check_directory(&directory, &[]).expect("it is a trace");
         assert!(!verdict.is_refused(), "seed {seed}: {verdict:?}");
         let recording = trace::record_directory(&directory, &[]).expect("it is a trace");
-        assert!(recording.moments.len() > 100 && recording.violated.is_empty(), "seed {seed}");
+        assert!(recording.frames.len() > 100 && recording.violated.is_empty(), "seed {seed}");
     }
 }
 
@@ -259,7 +259,7 @@ fn recorded_seeded_bug_is_rejected_at_its_step() {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("recorded-bug");
     let _ = std::fs::remove_dir_all(&directory); // It need not be there.
     let plan = Plan::of_seed(RECORDED[0], false);
-    recorded(&plan, Some(slip("never discards")), false, &directory);
+    recorded(&plan, Some(slip("never discards records")), false, &directory);
     let recording = trace::record_directory(&directory, &[]).expect("it is a trace");
     let [why] = &recording.violated[..] else { panic!("{:?}", recording.violated) };
     assert!(why.contains("is refused: the handlers compute a different result"), "{why}");
@@ -267,8 +267,8 @@ fn recorded_seeded_bug_is_rejected_at_its_step() {
     let last = recording.run.steps.last().expect("it has steps");
     assert!(last.violates.as_ref().is_some_and(|why| why.contains("different result")), "{last:?}");
     assert_eq!(recording.verdict, Verdict::Unexpected);
-    assert_eq!(recording.beside.columns, ["recorded", "computed"]);
-    let (what, [was, is]) = &recording.beside.rows[0];
+    assert_eq!(recording.comparison.columns, ["recorded", "computed"]);
+    let (what, [was, is]) = &recording.comparison.rows[0];
     assert_eq!((what.as_str(), was.as_str()), ("journalled", "nothing"));
     assert!(is.starts_with("discards all up to ["), "{is}");
 }

@@ -17,7 +17,7 @@ const LOW_LIMITS: Limits = Limits {
 
 /// Blocked updates beyond the limit, and logs on both sides that need several messages.
 pub const LIMIT_UPDATES: Model = Model {
-    name: "full",
+    name: "limit-updates",
     purpose: "room for one blocked update, and for one record in each gossip message",
     scripts: &["uu", "uu"],
     replica_choice: ReplicaChoice::Route(&[&[0, 1], &[0, 1]]),
@@ -28,7 +28,7 @@ pub const LIMIT_UPDATES: Model = Model {
 
 /// Blocked queries beyond the limit.
 pub const LIMIT_QUERIES: Model = Model {
-    name: "full-queries",
+    name: "limit-queries",
     purpose: "room for one blocked query, and clients that repeat their queries",
     scripts: &["uq", "uq"],
     replica_choice: ReplicaChoice::Route(&[&[0, 1], &[0, 1]]),
@@ -41,7 +41,7 @@ pub const LIMIT_QUERIES: Model = Model {
 
 /// More requests than a client may have in progress.
 pub const LIMIT_IN_FLIGHT: Model = Model {
-    name: "busy",
+    name: "limit-in-flight",
     purpose: "a client with more independent updates than may be in progress at once",
     scripts: &["aiii"],
     replica_choice: ReplicaChoice::Home(&[0]),
@@ -52,7 +52,7 @@ pub const LIMIT_IN_FLIGHT: Model = Model {
 
 /// Several requests in progress, which can all get lost.
 pub const CONCURRENT_RETRIES: Model = Model {
-    name: "patience",
+    name: "concurrent-retries",
     purpose: "several requests of one client in progress, each repeated until its reply arrives",
     scripts: &["ii"],
     replica_choice: ReplicaChoice::Home(&[0]),
@@ -63,7 +63,7 @@ pub const CONCURRENT_RETRIES: Model = Model {
 
 /// Timestamps that do not fit inline.
 pub const LONG_TIMESTAMPS: Model = Model {
-    name: "wide",
+    name: "long-timestamps",
     purpose: "two replicas that remain after five replacements: long timestamps",
     writable: 7,
     replaced_before: &[1, 2, 3, 4, 5],
@@ -76,7 +76,7 @@ pub const LONG_TIMESTAMPS: Model = Model {
 
 /// A replica with several gossip partners.
 pub const GOSSIP_FAN_OUT: Model = Model {
-    name: "fan",
+    name: "gossip-fan-out",
     purpose: "a full batch for two partners, and a missing update that only one partner has",
     writable: 3,
     scripts: &["uu"],
@@ -90,7 +90,7 @@ pub const GOSSIP_FAN_OUT: Model = Model {
 
 /// No gossip at all.
 pub const SINGLE_REPLICA: Model = Model {
-    name: "alone",
+    name: "single-replica",
     purpose: "a single replica, which empties its log without a peer",
     writable: 1,
     scripts: &["uu", "q"],
@@ -100,7 +100,7 @@ pub const SINGLE_REPLICA: Model = Model {
 
 /// A read-only replica refuses every copy of an update.
 pub const READ_ONLY_RETRY: Model = Model {
-    name: "refused-twice",
+    name: "read-only-retry",
     purpose: "an update that is sent to a read-only replica first, and is repeated",
     writable: 1,
     read_only: 1,
@@ -114,7 +114,7 @@ pub const READ_ONLY_RETRY: Model = Model {
 
 /// Read-only replicas keep no records for each other.
 pub const TWO_READ_ONLY: Model = Model {
-    name: "two-readers",
+    name: "two-read-only",
     purpose: "two read-only replicas that can crash",
     writable: 1,
     read_only: 2,
@@ -126,7 +126,7 @@ pub const TWO_READ_ONLY: Model = Model {
 
 /// Fragments of gossip that contains a timestamp table.
 pub const RING_FRAGMENTS: Model = Model {
-    name: "relays",
+    name: "ring-fragments",
     purpose: "two replicas that relay knowledge about others, in fragments",
     scripts: &["uu", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 1]),
@@ -138,7 +138,7 @@ pub const RING_FRAGMENTS: Model = Model {
 
 /// A blocked update, and later updates from the same replica that are not blocked.
 pub const BLOCKED_UPDATE: Model = Model {
-    name: "overtaken",
+    name: "blocked-update",
     purpose: "an update that depends on an update which does not exist yet",
     scripts: &["u", "u", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 1, 1]),
@@ -149,7 +149,7 @@ pub const BLOCKED_UPDATE: Model = Model {
 
 /// A query that is blocked until the next update.
 pub const BLOCKED_QUERY: Model = Model {
-    name: "early-query",
+    name: "blocked-query",
     purpose: "a query that depends on an update which does not exist yet",
     scripts: &["u", "q"],
     replica_choice: ReplicaChoice::Home(&[0, 0]),
@@ -185,7 +185,7 @@ pub const RESTARTED_CLIENT: Model = Model {
 
 /// Messages between clients at any time.
 pub const CLIENT_MESSAGE_RACE: Model = Model {
-    name: "interrupted",
+    name: "client-message-race",
     purpose: "a client is told about an update while its own requests are in progress",
     scripts: &["ut1", "au"],
     expected_size: (2_568, 17),
@@ -194,7 +194,7 @@ pub const CLIENT_MESSAGE_RACE: Model = Model {
 
 /// The second replacement.
 pub const REPLACE_TWICE: Model = Model {
-    name: "replace-again",
+    name: "replace-twice",
     purpose: "a second replacement in the same cluster",
     writable: 4,
     replaced_before: &[0],
@@ -206,7 +206,7 @@ pub const REPLACE_TWICE: Model = Model {
 
 /// One replica has two records of an update, and can apply neither of them.
 pub const TWO_BLOCKED_RECORDS: Model = Model {
-    name: "twins",
+    name: "two-blocked-records",
     purpose: "two records of one update that are blocked at a third replica",
     writable: 3,
     scripts: &["uu"],

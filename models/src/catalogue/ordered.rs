@@ -27,7 +27,7 @@ pub const CRASH: Model = Model {
 
 /// Three replicas, so that a majority need not include all of them.
 pub const THREE_REPLICAS: Model = Model {
-    name: "bank-three",
+    name: "bank-3-replicas",
     purpose: "three replicas that exchange the ordered updates only, with two leaders",
     writable: 3,
     scripts: &["u", "u"],
@@ -49,7 +49,7 @@ pub const INTEREST: Model = Model {
 
 /// The second leader completes a withdrawal that its client has already acknowledged.
 pub const LEADER_CHANGE: Model = Model {
-    name: "bank-session",
+    name: "bank-leader-change",
     purpose: "a client withdraws and deposits at different replicas while the leader changes",
     scripts: &["uu", "u"],
     service: ServiceKind::Bank("wdw"),
@@ -62,7 +62,7 @@ pub const LEADER_CHANGE: Model = Model {
 
 /// The second leader hears of two different proposals.
 pub const TWO_LEADERS: Model = Model {
-    name: "bank-leaders",
+    name: "bank-two-leaders",
     purpose: "three withdrawals at two leaders that reach only the third replica",
     scripts: &["ut1u", "wu"],
     service: ServiceKind::Bank("w"),
@@ -75,7 +75,7 @@ pub const TWO_LEADERS: Model = Model {
 
 /// A proposal from before the crash arrives after it.
 pub const LEADER_RESTART: Model = Model {
-    name: "bank-restart",
+    name: "bank-leader-restart",
     purpose: "a leader that restarts between two withdrawals",
     scripts: &["u", "u"],
     service: ServiceKind::Bank("w"),
@@ -110,7 +110,7 @@ pub const INTEREST_CRASH: Model = Model {
 
 /// Another replica finishes the barrier or the vote, although no client has asked it.
 pub const INTEREST_TAKEOVER: Model = Model {
-    name: "interest-lost",
+    name: "interest-takeover",
     purpose: "a replica takes over a payment of interest from a silent leader",
     scripts: &["u"],
     service: ServiceKind::Bank("i"),
@@ -124,7 +124,7 @@ pub const INTEREST_TAKEOVER: Model = Model {
 
 /// A majority of barriers is not enough.
 pub const INTEREST_THREE_REPLICAS: Model = Model {
-    name: "interest-three",
+    name: "interest-3-replicas",
     purpose: "interest and a deposit at three replicas",
     writable: 3,
     scripts: &["u", "u"],
@@ -149,7 +149,7 @@ pub const INTEREST_TWICE: Model = Model {
 
 /// The repeated request reaches a replica that has the update, but does not know that its peer has it.
 pub const INTEREST_RETRY: Model = Model {
-    name: "interest-again",
+    name: "interest-retry",
     purpose: "a payment of interest that its client repeats at another replica",
     scripts: &["u"],
     service: ServiceKind::Bank("i"),

@@ -25,7 +25,7 @@ pub const LOSS: Model = Model {
 
 /// A replacement with late duplicates of requests.
 pub const LATE_DUPLICATE: Model = Model {
-    name: "replace-late",
+    name: "replace-duplicates",
     purpose: "the same with repeated requests, also after records and identifiers are discarded",
     scripts: &["uu"],
     tracks_late_duplicates: true,
@@ -36,7 +36,7 @@ pub const LATE_DUPLICATE: Model = Model {
 
 /// A replacement with two remaining replicas.
 pub const TWO_PEERS: Model = Model {
-    name: "replace-two",
+    name: "replace-two-peers",
     purpose: "the same with two remaining replicas, which must both record the replacement",
     writable: 4,
     scripts: &["u"],

@@ -13,12 +13,12 @@ pub use describe::{describe, describe_envelope, label};
 pub(crate) use field_names::with_readable_names;
 pub use state_view::state_view;
 pub(crate) use steps::describe_receipt;
-pub use steps::{describe_event, describe_action};
+pub use steps::{describe_action, describe_event};
 pub(crate) use violation::explain_violation;
 
 use crate::{
     application::name,
-    engine::{self, Expectation, PropertyInfo, TERMINATION, Stage, System as _, Trace},
+    engine::{self, Expectation, PropertyInfo, Stage, System as _, TERMINATION, Trace},
     model::{Links, Model, NetworkModel, ReplicaChoice},
     mutants::Mutant,
     node::{ClientAction, NodeState, UNLIMITED},
@@ -115,7 +115,8 @@ fn add_verdict(
     run.explain = culprits;
     if let Some(mutant) = about.mutant {
         let Mutant { name, assumption, .. } = mutant;
-        run.explain.push(format!("The seeded bug \"{name}\" rests on a wrong assumption: {assumption}."));
+        run.explain
+            .push(format!("The seeded bug \"{name}\" rests on a wrong assumption: {assumption}."));
     }
 }
 

@@ -1,6 +1,6 @@
 //! The state of a node field by field, for a page that lays it out in tables; [`describe`] has it in lines.
 
-use super::describe::{describe_request, describe, entries};
+use super::describe::{describe, describe_request, entries};
 use crate::{
     application::name,
     node::{ClientNodeState, NodeState, ReplicaNodeState},

@@ -23,7 +23,11 @@ use serde_json::Value;
 type MessageEnvelope = Envelope<Message<Application>>;
 
 /// Adds a lane for each node, and the first requests of all clients.
-pub(super) fn add_start(builder: &mut RunBuilder<MessageEnvelope>, system: &System, start: &Snapshot) {
+pub(super) fn add_start(
+    builder: &mut RunBuilder<MessageEnvelope>,
+    system: &System,
+    start: &Snapshot,
+) {
     let scripts = system.model.client_scripts();
     for (node, local) in start.locals.iter().enumerate() {
         builder.add_lane(lane(system.node_name(node), local), Value::Null);
@@ -35,7 +39,11 @@ pub(super) fn add_start(builder: &mut RunBuilder<MessageEnvelope>, system: &Syst
 }
 
 /// Adds one step of a path.
-pub(super) fn add_step(builder: &mut RunBuilder<MessageEnvelope>, system: &System, step: &PathStep<System>) {
+pub(super) fn add_step(
+    builder: &mut RunBuilder<MessageEnvelope>,
+    system: &System,
+    step: &PathStep<System>,
+) {
     let fair = step.stage == Stage::Fair;
     let (kind, received) = match &step.action {
         Action::Deliver { envelope, .. } => (
@@ -76,7 +84,11 @@ fn add_with_sends(
 ) {
     for (to, message) in sends {
         let label = label(&message);
-        step.sent.push(builder.send(MessageEnvelope { src: step.lane, to, message }, only_receiver(to), label));
+        step.sent.push(builder.send(
+            MessageEnvelope { src: step.lane, to, message },
+            only_receiver(to),
+            label,
+        ));
     }
     builder.push(step, Frame::default());
 }
@@ -106,7 +118,9 @@ pub fn describe_action(
         Action::Fire { node, event } => {
             let outcome = system.fire(*node, &before.locals[*node], event);
             let words = match event {
-                NodeEvent::Timer(Timer::Gossip { to }) if outcome.sends.is_empty() => describe_idle_gossip(*to),
+                NodeEvent::Timer(Timer::Gossip { to }) if outcome.sends.is_empty() => {
+                    describe_idle_gossip(*to)
+                }
                 _ => describe_event(event),
             };
             (*node, words, outcome.sends)

@@ -4,8 +4,8 @@
 
 mod final_states;
 mod ordered;
-mod well_formedness;
 mod timestamps;
+mod well_formedness;
 
 use super::{capitalised, describe::order};
 use crate::{
@@ -24,9 +24,11 @@ pub fn explain_violation(
 ) -> Vec<String> {
     let mut found = match property_name {
         "updates are applied in causal order" => against_timestamps(view),
-        "updates are applied after everything their clients had seen" => {
-            applied_too_early(view, |c| c.own.union(c.read).union(c.told), "had written, read or heard of")
-        }
+        "updates are applied after everything their clients had seen" => applied_too_early(
+            view,
+            |c| c.own.union(c.read).union(c.told),
+            "had written, read or heard of",
+        ),
         "monotonic writes" => applied_too_early(view, |c| c.own, "had written"),
         "writes follow reads" => applied_too_early(view, |c| c.read, "had read"),
         "read your writes" => unseen(was, view, |c| c.own, "had written"),
@@ -57,7 +59,9 @@ pub fn explain_violation(
         "a log record is discarded only after every replica has it" => {
             timestamps::discarded_early(view)
         }
-        "a log record is discarded only after it is applied" => timestamps::discarded_unapplied(view),
+        "a log record is discarded only after it is applied" => {
+            timestamps::discarded_unapplied(view)
+        }
         "timestamps are unique" => timestamps::duplicate_timestamps(view),
         "the journal reproduces the replica" => timestamps::journals(view),
         "nothing is sent before it is durable" => timestamps::not_durable(view),
@@ -65,18 +69,28 @@ pub fn explain_violation(
         "a late duplicate is never recorded again" => timestamps::late_duplicate_recorded(view),
         "replica state is well-formed" => well_formedness::malformed_state(view),
         "timestamps refer only to existing updates" => well_formedness::nonexistent_updates(view),
-        "an update's timestamp is its dependencies plus itself" => well_formedness::wrong_timestamps(view),
+        "an update's timestamp is its dependencies plus itself" => {
+            well_formedness::wrong_timestamps(view)
+        }
         "the value contains only received updates" => well_formedness::ahead_of_the_log(view),
         "the log has no gaps" => well_formedness::log_gaps(view),
         "timestamps are causally closed" => well_formedness::not_closed(view),
         "a replica records an update once" => well_formedness::recorded_again(view),
         "timestamps never decrease" => well_formedness::decreased_timestamps(was, view),
-        "a reply covers every record of its update" => well_formedness::reply_timestamp_too_small(was, view),
+        "a reply covers every record of its update" => {
+            well_formedness::reply_timestamp_too_small(was, view)
+        }
         "a read-only replica records no updates" => well_formedness::read_only_updates(was, view),
-        "an isolated replica still serves clients" => well_formedness::unanswered_requests(was, view),
+        "an isolated replica still serves clients" => {
+            well_formedness::unanswered_requests(was, view)
+        }
         "a record is journalled once" => well_formedness::journalled_twice(was, view),
-        "an answer contains the updates that its timestamp covers" => well_formedness::answers_without(view),
-        "nothing stays blocked once its dependencies are met" => final_states::blocked_requests(view),
+        "an answer contains the updates that its timestamp covers" => {
+            well_formedness::answers_without(view)
+        }
+        "nothing stays blocked once its dependencies are met" => {
+            final_states::blocked_requests(view)
+        }
         "idle replicas are equal" => final_states::unequal(view),
         "every update is eventually applied everywhere" => final_states::not_applied(view),
         "every query is eventually answered" => final_states::not_answered(view),

@@ -404,4 +404,5 @@ fn tag(request: &Request<Application>) -> Option<Tag> {
     }
 }
 
-const NO_DEPENDENCIES: Dependencies = Dependencies { tag: 0, own: Tags(0), read: Tags(0), told: Tags(0) };
+const NO_DEPENDENCIES: Dependencies =
+    Dependencies { tag: 0, own: Tags(0), read: Tags(0), told: Tags(0) };

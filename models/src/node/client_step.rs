@@ -1,4 +1,4 @@
-//! The step properties of a client in each single step. The evaluation uses only this step: the state before and
+//! The step properties of a client. Each uses only one step: the state before and
 //! after it, the input and the effects.
 //!
 //! `ClientNode` keeps the ghost state for properties over time.
@@ -42,7 +42,10 @@ impl ClientStep<'_> {
             (self.after.in_flight.len() <= self.node.limits.in_flight, violation::LIMIT),
             (self.timers_run(), violation::TIMERS),
         ];
-        invariants.iter().filter(|(holds, _)| !holds).fold(0, |found, (_, invariant)| found | invariant)
+        invariants
+            .iter()
+            .filter(|(holds, _)| !holds)
+            .fold(0, |found, (_, invariant)| found | invariant)
     }
 
     /// Requests that this step issued.
@@ -116,8 +119,10 @@ impl ClientStep<'_> {
             None => self.before.contact,
         };
         let issued = self.issued();
-        let issued = issued.map(|(n, sent)| (n, self.destinations(sent, contact, self.node.copies)));
-        let again = repeated.map(|n| (n, self.destinations(&self.before.in_flight[&n], contact, copies)));
+        let issued =
+            issued.map(|(n, sent)| (n, self.destinations(sent, contact, self.node.copies)));
+        let again =
+            repeated.map(|n| (n, self.destinations(&self.before.in_flight[&n], contact, copies)));
         let due = again
             .into_iter()
             .chain(issued)

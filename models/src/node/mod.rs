@@ -1,4 +1,5 @@
-//! The nodes of a model: the protocol's own nodes, with a script for the client and ghost state for the checker.
+//! The nodes of a model: the protocol's own nodes, with a script for the client and ghost state for the
+//! checker.
 //!
 //! Ghost state is information for properties that no handler reads, such as the updates that a client had
 //! seen. It is part of the state that the checker enumerates, so it is as small as possible.

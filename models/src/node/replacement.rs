@@ -130,7 +130,9 @@ impl ReplicaNode {
             });
             events.push(MembershipEvent::RequestConfirmations);
         }
-        events.retain(|event| !matches!(event, MembershipEvent::BackedUp | MembershipEvent::Restored));
+        events.retain(|event| {
+            !matches!(event, MembershipEvent::BackedUp | MembershipEvent::Restored)
+        });
         events.truncate(1);
         events
     }
@@ -160,17 +162,26 @@ impl ReplicaNode {
                 next.gossiped_to = 0;
                 let starts_epoch =
                     self.protocol_node(&next).membership.epoch == self.node.membership.epoch + 1;
-                if self.step_properties && !(starts_epoch && widening_adds_only_zeros(&local.disk)) {
+                if self.step_properties && !(starts_epoch && widening_adds_only_zeros(&local.disk))
+                {
                     next.violations |= violation::MALFORMED;
                 }
                 self.restart_from_disk(&mut next);
                 let newcomers = self.protocol_node(&next).membership;
                 let newcomer = newcomers.members().filter(|peer| newcomers.is_newcomer(*peer));
-                return (next, newcomer.map(|to| self.membership_message(to, CONFIRMATION.to_vec())).collect());
+                return (
+                    next,
+                    newcomer.map(|to| self.membership_message(to, CONFIRMATION.to_vec())).collect(),
+                );
             }
             MembershipEvent::RequestConfirmations => {
                 let peers = self.node.membership.members().filter(|peer| *peer != self.node.id);
-                return (next, peers.map(|to| self.membership_message(to, CONFIRMATION_REQUEST.to_vec())).collect());
+                return (
+                    next,
+                    peers
+                        .map(|to| self.membership_message(to, CONFIRMATION_REQUEST.to_vec()))
+                        .collect(),
+                );
             }
             MembershipEvent::RequestSnapshot(from) => {
                 let MemberState::Joining { confirmed, .. } = local.member_state else {
@@ -221,7 +232,9 @@ impl ReplicaNode {
             (
                 MemberState::Reconfigured,
                 Input::Message(Sender::Replica(from), Message::Tell { body, .. }),
-            ) if body == CONFIRMATION_REQUEST => Some((local.clone(), vec![self.membership_message(*from, CONFIRMATION.to_vec())])),
+            ) if body == CONFIRMATION_REQUEST => {
+                Some((local.clone(), vec![self.membership_message(*from, CONFIRMATION.to_vec())]))
+            }
             _ => None,
         }
     }

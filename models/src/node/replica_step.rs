@@ -1,4 +1,4 @@
-//! The step properties of a replica in each single step. The evaluation uses only this step: the state before and
+//! The step properties of a replica. Each uses only one step: the state before and
 //! after it, the input and the effects.
 //!
 //! `ReplicaNode` keeps the ghost state for properties over time.
@@ -50,7 +50,10 @@ impl ReplicaStep<'_> {
             (self.timers_run(), violation::TIMERS),
             (self.vote_timer_runs(), violation::VOTE_TIMER),
         ];
-        invariants.iter().filter(|(holds, _)| !holds).fold(0, |found, (_, invariant)| found | invariant)
+        invariants
+            .iter()
+            .filter(|(holds, _)| !holds)
+            .fold(0, |found, (_, invariant)| found | invariant)
     }
 
     fn peers(&self) -> impl Iterator<Item = ReplicaId> + use<> {

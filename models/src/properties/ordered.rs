@@ -12,7 +12,8 @@ use chinwag::{Order, ReplicaId, Service};
 /// See `docs/properties.md#an-ordered-update-has-one-outcome`.
 pub fn one_outcome(view: &View<'_>) -> bool {
     let agree = |a, b| ordered(a).all(|r| ordered(b).all(|s| r.update.id != s.update.id || r == s));
-    holds_in_steps(view, violation::OUTCOME) && view.all_pairs().all(|(a, b)| agree(a, a) && agree(a, b))
+    holds_in_steps(view, violation::OUTCOME)
+        && view.all_pairs().all(|(a, b)| agree(a, a) && agree(a, b))
 }
 
 /// A client hears only of chosen updates, and each voter holds the dependencies of its vote.
@@ -21,7 +22,8 @@ pub fn survive_a_loss(view: &View<'_>) -> bool {
     // A replacement replica takes over the votes of others, and gets their dependencies by gossip.
     let mut voters =
         view.replicas.iter().filter(|(id, _)| !view.constants.membership.is_newcomer(*id));
-    holds_in_steps(view, violation::UNCHOSEN) && voters.all(|(_, m)| vote_without_dependencies(m).is_none())
+    holds_in_steps(view, violation::UNCHOSEN)
+        && voters.all(|(_, m)| vote_without_dependencies(m).is_none())
 }
 
 /// Returns the update that a replica has accepted without holding its dependencies.

@@ -11,7 +11,10 @@ pub enum Premise {
 
 /// Returns the premise of a property. Witnesses have none.
 pub fn premise_of(invariant: &str) -> Option<Premise> {
-    PREMISES.iter().find(|(_, invariants)| invariants.contains(&invariant)).map(|(premise, _)| *premise)
+    PREMISES
+        .iter()
+        .find(|(_, invariants)| invariants.contains(&invariant))
+        .map(|(premise, _)| *premise)
 }
 
 const PREMISES: &[(Premise, &[&str])] = &[
@@ -175,7 +178,11 @@ mod tests {
     /// Every property that is not in the table, or more than once, and every premise that is no witness.
     fn misplaced() -> Vec<&'static str> {
         let times = |invariant: &str| {
-            PREMISES.iter().flat_map(|(_, invariants)| *invariants).filter(|p| **p == invariant).count()
+            PREMISES
+                .iter()
+                .flat_map(|(_, invariants)| *invariants)
+                .filter(|p| **p == invariant)
+                .count()
         };
         let of = |kind| PROPERTIES.iter().filter(move |p| p.kind == kind).map(|p| p.name);
         let unplaced = of(Kind::Always).filter(|invariant| times(invariant) != 1);

@@ -67,7 +67,8 @@ holds_in_steps! {
     logs_are_collected => COLLECTED;
 }
 
-/// Returns whether no node has violated this step property, including replicas that have lost their state since.
+/// Returns whether no node has violated this step property, including replicas that have lost their state
+/// since.
 fn holds_for_all(view: &View<'_>, invariant: u32) -> bool {
     holds_in_steps(view, invariant) && view.lost.iter().all(|(_, m)| m.violations & invariant == 0)
 }

@@ -251,7 +251,11 @@ impl<F: SystemUnderTest> Cluster<F> {
             same.map_err(StopReason::Diverged)?;
             self.halted[node] |= manager.member_state == MemberState::Lost;
         }
-        self.commit_step(RunStep { lane: node, action, received, ..RunStep::default() }, local, sends)
+        self.commit_step(
+            RunStep { lane: node, action, received, ..RunStep::default() },
+            local,
+            sends,
+        )
     }
 
     /// Lets a client act.
@@ -306,7 +310,8 @@ impl<F: SystemUnderTest> Cluster<F> {
         let whole = |scope| setting.connected || !matches!(scope, Scope::Idle | Scope::End);
         let view = View::of(&setting, self.locals.iter().enumerate());
         let claimed = |property_name| self.claim.is_none_or(|claim| claim == property_name);
-        let judged = PROPERTIES.iter().filter(|p| p.kind == PropertyKind::Always && claimed(p.name));
+        let judged =
+            PROPERTIES.iter().filter(|p| p.kind == PropertyKind::Always && claimed(p.name));
         let fails =
             judged.filter(|p| whole(p.scope) && scopes.contains(&p.scope) && !(p.holds)(&view));
         let property_names: Vec<_> = fails.map(|property| property.name).collect();

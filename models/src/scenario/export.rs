@@ -4,7 +4,8 @@
 //! language cannot express are an error, so no exported text leads to another state.
 
 use super::{
-    Block, Command, PROTOCOL, MessageSelector, Run, Script, StopReason, Selector, network::kind_of, cluster::Packet,
+    Block, Command, MessageSelector, PROTOCOL, Run, Script, Selector, StopReason, cluster::Packet,
+    network::kind_of,
 };
 use crate::{
     application::{Application, name},
@@ -285,7 +286,9 @@ impl Writer<'_> {
         for envelope in &model.in_flight {
             let receivers = envelope.to.receivers();
             let fits = |p: &&Packet| {
-                is_same_message(p, envelope) && p.possible_receivers.start <= receivers.start && receivers.end <= p.possible_receivers.end
+                is_same_message(p, envelope)
+                    && p.possible_receivers.start <= receivers.start
+                    && receivers.end <= p.possible_receivers.end
             };
             let place = beyond.iter().position(fits);
             let missing = || format!("{} is not in flight", explain::label(&envelope.message));
@@ -316,7 +319,9 @@ impl Writer<'_> {
         let patiently = if self.system.model.retries_forever() { "" } else { " patiently" };
         self.add_paragraph(vec![format!("settle{patiently}")])?;
         match &self.stop {
-            Some(StopReason::Violated(property_names)) if property_names.contains(&claim.name) => Ok(()),
+            Some(StopReason::Violated(property_names)) if property_names.contains(&claim.name) => {
+                Ok(())
+            }
             _ => {
                 Err(format!("a scenario cannot express this: at its end, \"{}\" holds", claim.name))
             }

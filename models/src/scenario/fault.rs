@@ -1,6 +1,6 @@
 //! Faults of a replica in a scenario: a restart, and a restart with an old copy of its data.
 
-use super::{StopReason, SystemUnderTest, record::fault_step, cluster::Cluster};
+use super::{StopReason, SystemUnderTest, cluster::Cluster, record::fault_step};
 use crate::{
     node::{MemberState, MembershipEvent, Node, NodeState, ReplicaNodeState},
     system::NodeEvent,
@@ -65,7 +65,9 @@ impl<F: SystemUnderTest> Cluster<F> {
         event: MembershipEvent,
     ) -> Result<(ReplicaNodeState, ReplicaId), StopReason> {
         match (&self.nodes[node], self.manager(node)) {
-            (Node::Replica(actor), Some(local)) => Ok((actor.apply_event(local, event).0, actor.node.id)),
+            (Node::Replica(actor), Some(local)) => {
+                Ok((actor.apply_event(local, event).0, actor.node.id))
+            }
             _ => Err(StopReason::InvalidCommand("that is not a replica".into())),
         }
     }
@@ -86,7 +88,11 @@ impl<F: SystemUnderTest> Cluster<F> {
     }
 
     /// A replica is lost, records a replacement, or asks for confirmations or a copy.
-    pub fn step_replacement(&mut self, node: usize, event: MembershipEvent) -> Result<(), StopReason> {
+    pub fn step_replacement(
+        &mut self,
+        node: usize,
+        event: MembershipEvent,
+    ) -> Result<(), StopReason> {
         let (Node::Replica(actor), Some(local)) = (&self.nodes[node], self.manager(node)) else {
             return Err(StopReason::InvalidCommand("that is not a replica".into()));
         };

@@ -1,31 +1,31 @@
 //! Scenarios as text: commands and their output. Every safety property is checked after each step.
 //!
-//! A scenario runs on the nodes of the models. A [`SystemUnderTest`], such as the simulator's hosts, may take the
-//! same steps and must reach the same states. `models/scenarios/README.md` has the language. Nothing is left
-//! to chance: no message moves and no timer fires unless the scenario says so.
+//! A scenario runs on the nodes of the models. A [`SystemUnderTest`], such as the simulator's hosts, may take
+//! the same steps and must reach the same states. `models/scenarios/README.md` has the language. Nothing is
+//! left to chance: no message moves and no timer fires unless the scenario says so.
 
-mod record;
+mod cluster;
 mod command;
 mod diff;
 mod examples;
 mod export;
 mod fault;
-mod network;
 pub mod lockstep;
+mod network;
+mod record;
+mod result;
 mod run;
 mod script;
 mod settle;
 mod show;
-mod cluster;
-mod result;
 
 pub use command::{ClientRequest, Command, Kind, MessageSelector, Selector};
 pub use diff::DiffSide;
 pub use examples::{NamedScenario, SCENARIOS};
 pub use export::{export, is_exportable};
+pub use result::ScenarioResult;
 pub use run::Run;
 pub use script::{Block, Mismatch, Script};
-pub use result::ScenarioResult;
 
 use crate::{
     application::Application,

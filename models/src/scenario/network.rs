@@ -1,8 +1,9 @@
 //! Messages in flight between the nodes of a scenario.
 
 use super::{
-    Kind, MessageSelector, StopReason, SystemUnderTest, Selector, show,
-    cluster::{Packet, Cluster},
+    Kind, MessageSelector, Selector, StopReason, SystemUnderTest,
+    cluster::{Cluster, Packet},
+    show,
 };
 use crate::{
     application::Application,
@@ -52,8 +53,9 @@ impl<F: SystemUnderTest> Cluster<F> {
         to: usize,
     ) -> impl DoubleEndedIterator<Item = usize> {
         let all = self.in_flight.iter().enumerate();
-        let fits =
-            move |p: &Packet| p.from == from && p.possible_receivers.contains(&to) && kind_of(&p.message) == kind;
+        let fits = move |p: &Packet| {
+            p.from == from && p.possible_receivers.contains(&to) && kind_of(&p.message) == kind
+        };
         all.filter(move |(_, packet)| fits(packet)).map(|(place, _)| place)
     }
 

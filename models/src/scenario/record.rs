@@ -2,13 +2,13 @@
 
 use super::{
     SystemUnderTest,
-    cluster::{Packet, Cluster},
+    cluster::{Cluster, Packet},
 };
 use crate::{
     explain::{self, label},
     model::{Links, Model},
     node::NodeState,
-    recording::{InFlightMessage, Frame},
+    recording::{Frame, InFlightMessage},
     render::{MessageRef, RunStep, StepKind},
     system::NodeEvent,
 };
@@ -102,5 +102,10 @@ impl<F: SystemUnderTest> Cluster<F> {
 
 /// Describes an event of a replica.
 pub(super) fn fault_step(node: usize, what: &NodeEvent) -> RunStep {
-    RunStep { lane: node, action: explain::describe_event(what), kind: StepKind::Fault, ..RunStep::default() }
+    RunStep {
+        lane: node,
+        action: explain::describe_event(what),
+        kind: StepKind::Fault,
+        ..RunStep::default()
+    }
 }

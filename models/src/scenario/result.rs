@@ -39,7 +39,9 @@ impl Script {
         let why = broken.iter().enumerate().flat_map(|(number, property_name)| {
             // The first violated property determines the title.
             let of = if number == 0 { String::new() } else { format!("“{property_name}”: ") };
-            run.explain_violation(property_name).into_iter().map(move |reason| format!("{of}{reason}"))
+            run.explain_violation(property_name)
+                .into_iter()
+                .map(move |reason| format!("{of}{reason}"))
         });
         let why = why.collect();
         let mut recording = run.recording();
@@ -69,7 +71,11 @@ impl Script {
         } else {
             recording.mark_passed(self.has_expected_output());
         }
-        let told = [recording.reasons.clone(), recording.comparison.describe_rows(), recording.description.clone()];
+        let told = [
+            recording.reasons.clone(),
+            recording.comparison.describe_rows(),
+            recording.description.clone(),
+        ];
         recording.run.explain = told.concat();
         Ok(ScenarioResult { recording, violated: broken, mismatches })
     }

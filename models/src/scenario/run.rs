@@ -1,8 +1,9 @@
 //! Executes the commands of a scenario in order.
 
 use super::{
-    ClientRequest, Command, MessageSelector, ProtocolVariant, StopReason, SystemUnderTest, show,
-    cluster::{Packet, Cluster},
+    ClientRequest, Command, MessageSelector, ProtocolVariant, StopReason, SystemUnderTest,
+    cluster::{Cluster, Packet},
+    show,
 };
 use crate::{
     application::{Tag, name},
@@ -107,7 +108,9 @@ impl<F: SystemUnderTest> Run<F> {
                 Ok(())
             }
             Command::Flight => {
-                out.extend(cluster.in_flight.iter().map(|packet| show::message_line(cluster, packet)));
+                out.extend(
+                    cluster.in_flight.iter().map(|packet| show::message_line(cluster, packet)),
+                );
                 Ok(())
             }
             Command::Settle { patiently } => {
@@ -161,7 +164,8 @@ impl<F: SystemUnderTest> Run<F> {
         let node = self.cluster.node(client)?;
         // After a timeout, a client turns to the next replica by itself.
         let before = self.contact(via, self.cluster.model.membership().replicas - 1)?;
-        if let (Some(contact), NodeState::Client(local)) = (before, &mut self.cluster.locals[node]) {
+        if let (Some(contact), NodeState::Client(local)) = (before, &mut self.cluster.locals[node])
+        {
             local.state.contact = contact;
         }
         let numbers: Vec<_> = match &self.cluster.locals[node] {
@@ -325,7 +329,9 @@ impl<F: SystemUnderTest> Run<F> {
 fn words(asked: &ClientRequest) -> String {
     match asked {
         ClientRequest::Update(tag) => format!("requests update {}", name(*tag)),
-        ClientRequest::Independent(tag) => format!("requests update {}, without waiting", name(*tag)),
+        ClientRequest::Independent(tag) => {
+            format!("requests update {}, without waiting", name(*tag))
+        }
         ClientRequest::Query => "requests a query".into(),
         ClientRequest::Tell(other) => format!("sends its timestamp to {other}"),
         ClientRequest::Wait => "waits for a message from another client".into(),

@@ -2,7 +2,7 @@
 
 use super::{
     StopReason, SystemUnderTest,
-    cluster::{TERMINATION, Cluster},
+    cluster::{Cluster, TERMINATION},
 };
 use crate::{
     node::{MembershipEvent, Node, NodeState},
@@ -72,7 +72,8 @@ impl<F: SystemUnderTest> Cluster<F> {
                     due.extend(speaker.awaits_order(&local.state).then_some((node, Timer::Order)));
                 }
                 (_, NodeState::Client(_)) if patiently => {}
-                (_, NodeState::Client(local)) if local.unanswered_retries >= UNANSWERED_RETRIES_MAX => {}
+                (_, NodeState::Client(local))
+                    if local.unanswered_retries >= UNANSWERED_RETRIES_MAX => {}
                 (_, NodeState::Client(local)) => {
                     let numbers = local.state.in_flight.keys();
                     due.extend(numbers.map(|n| (node, Timer::Retry { number: *n })));
@@ -88,7 +89,9 @@ impl<F: SystemUnderTest> Cluster<F> {
         let mut due = Vec::new();
         for (node, (actor, local)) in self.nodes.iter().zip(&self.locals).enumerate() {
             if let (Node::Replica(actor), NodeState::Replica(local)) = (actor, local) {
-                due.extend(actor.fair_membership_events(local).into_iter().map(|event| (node, event)));
+                due.extend(
+                    actor.fair_membership_events(local).into_iter().map(|event| (node, event)),
+                );
             }
         }
         due

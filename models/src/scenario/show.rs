@@ -2,7 +2,7 @@
 
 use super::{
     SystemUnderTest,
-    cluster::{Packet, Cluster},
+    cluster::{Cluster, Packet},
 };
 use crate::{
     application::{Application, Tags, name, names},
@@ -32,7 +32,8 @@ pub(super) fn arrival<F: SystemUnderTest>(
             format!("{to} stops: {from} has seen {known} of its updates, but it has only {own}")
         }
         (NodeState::Replica(_), Message::Query { id, prev, .. }) if sent.is_empty() => {
-            let waits = cluster.manager(packet.to).is_some_and(|m| m.state.waiting.contains_key(id));
+            let waits =
+                cluster.manager(packet.to).is_some_and(|m| m.state.waiting.contains_key(id));
             if waits {
                 format!("{to} blocks it until its value covers {prev:?}")
             } else {
@@ -121,7 +122,11 @@ pub(super) fn node<F: SystemUnderTest>(cluster: &Cluster<F>, node: usize, out: &
     }
 }
 
-fn manager<F: SystemUnderTest>(cluster: &Cluster<F>, local: &ReplicaNodeState, out: &mut Vec<String>) {
+fn manager<F: SystemUnderTest>(
+    cluster: &Cluster<F>,
+    local: &ReplicaNodeState,
+    out: &mut Vec<String>,
+) {
     let replica = &local.state.replica;
     let shown = replica.value().value.show();
     let value = format!("value {} {shown}", names(local.order()));

@@ -11,11 +11,22 @@ use small::{SMALL, bug, explore};
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn judging_nodes_and_pairs_is_judging_the_whole() {
-    let names = ["hearsay", "copies", "crash", "late", "ring", "liar", "bank-naive"];
+    let names = [
+        "client-messages",
+        "copies",
+        "crash",
+        "late-duplicates",
+        "ring",
+        "forged-timestamp",
+        "bank-naive",
+    ];
     for model in SMALL.iter().filter(|model| names.contains(&model.name)) {
-        for name in
-            ["no bug", "answers too early", "applies duplicates", "stamps with all it holds"]
-        {
+        for name in [
+            "no bug",
+            "answers too early",
+            "applies duplicates",
+            "stamps with the replica timestamp",
+        ] {
             let (_, rules, disk) = bug(name);
             let system = System::new(model, rules, disk);
             let plain = UnreducedModel::new(model, rules, disk);

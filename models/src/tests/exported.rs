@@ -118,9 +118,12 @@ fn exported_counterexamples_violate_the_same_property() {
         complaints.extend(violated.err().map(|why| format!("{}: {why}\n{text}", mutant.name)));
     }
     nothing_in(&complaints);
-    let limited =
-        ["overwrites with another client's timestamp", "refuses nothing", "has room for one"];
-    assert_eq!(refused, [&limited[..], &["forgets timers"]].concat());
+    let limited = [
+        "overwrites with another client's timestamp",
+        "ignores its limits",
+        "allows only one request at a time",
+    ];
+    assert_eq!(refused, [&limited[..], &["never starts timers"]].concat());
     assert!(exported > 55, "{exported}");
 }
 

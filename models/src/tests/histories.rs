@@ -18,12 +18,13 @@ const TOLD: &[Model] = &[
     Model { name: "writes", scripts: &["uq", "uq"], histories: true, replica_choice: ReplicaChoice::Home(&[0, 1]), ..DEFAULTS },
     Model { name: "reads", scripts: &["u", "qq"], histories: true, ..DEFAULTS },
     Model { name: "roams", scripts: &["uuq"], histories: true, ..DEFAULTS },
-    Model { name: "hearsay", scripts: &["ut1", "wqq"], histories: true, ..DEFAULTS },
+    Model { name: "client-messages", scripts: &["ut1", "wqq"], histories: true, ..DEFAULTS },
     Model { name: "told twice", scripts: &["ut1t1", "wqu"], histories: true, ..DEFAULTS },
     Model { name: "retries", scripts: &["uq"], retries: 1, histories: true, ..DEFAULTS },
 ];
 
-/// How many different histories there are, and how many of them are refuted. Panics where the checkers differ.
+/// How many different histories there are, and how many of them are refuted. Panics where the checkers
+/// differ.
 fn judged(model: &Model, name: &str) -> (usize, usize) {
     let (_, rules, disk) = bug(name);
     let plain = UnreducedModel::new(model, rules, disk);
@@ -59,9 +60,9 @@ fn all_that_clients_see_is_causal() {
 fn session_violations_are_detected() {
     for (name, model) in [
         ("does not wait for timestamps", "roams"),
-        ("forgets update replies", "roams"),
-        ("forgets answers' timestamps", "reads"),
-        ("ignores other clients' timestamps", "hearsay"),
+        ("ignores timestamps of update replies", "roams"),
+        ("ignores timestamps of answers", "reads"),
+        ("ignores other clients' timestamps", "client-messages"),
         ("answers too early", "roams"),
         ("applies duplicates", "retries"),
     ] {

@@ -16,9 +16,9 @@ const STATES_MAX: u64 = 2_000;
 /// states that grow forever: ten thousand steps of those take gigabytes.
 #[rustfmt::skip]
 const FAIR: &[&str] = &[
-    "no bug", "drops queries that must wait", "makes a single pass", "drops a second record",
-    "sends only its own records", "gossips records only", "assumes that sent messages arrive", "never acknowledges gossip",
-    "believes claims without records", "takes records beyond a gap", "never forgets",
+    "no bug", "drops queries that must wait", "scans blocked updates only once", "drops an update's second record",
+    "sends only its own records", "sends no gossip without records", "assumes that sent messages arrive", "never acknowledges gossip",
+    "counts records that gossip omitted", "accepts records beyond a gap", "never drops identifiers",
 ];
 
 /// The findings with and without reductions, or nothing if the complete search is too large.
@@ -40,7 +40,7 @@ fn compare(model: &Model, bug: Bug, eager: bool) -> Option<[BTreeSet<&'static st
 
 /// Bugs with which a node forgets state. The reduction of dead messages assumes that nodes do not do this, so
 /// it may find fewer violations of these bugs. It still finds each bug (`check mutants`).
-const WITHOUT_MONOTONICITY: &[&str] = &["overwrites with update replies"];
+const WITHOUT_MONOTONICITY: &[&str] = &["overwrites its timestamp with a reply's"];
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]

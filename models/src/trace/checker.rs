@@ -4,7 +4,7 @@
 //! state. The cost depends on the changes of a step and on the updates that some replica still lacks, not
 //! on the length of the run.
 
-use super::{replay::Replayer, instrumented::Instrumented};
+use super::{instrumented::Instrumented, replay::Replayer};
 use chinwag::{
     ReplicaId, RequestId, Service, Timestamp,
     protocol::{Change, LogRecord, Membership, RecordKey},
@@ -53,7 +53,13 @@ impl<S: Service> Checker<S> {
     /// Creates the checker of a new cluster.
     pub fn new(membership: Membership) -> Self {
         let histories = vec![ReplicaHistory::default(); usize::from(membership.replicas)];
-        Self { membership, records: BTreeMap::new(), keys: HashMap::new(), histories, are_equal: S::eq }
+        Self {
+            membership,
+            records: BTreeMap::new(),
+            keys: HashMap::new(),
+            histories,
+            are_equal: S::eq,
+        }
     }
 
     /// Sets the function that compares values for equality.
@@ -109,7 +115,12 @@ impl<S: Service> Checker<S> {
     }
 
     /// A record is discarded only after every replica that needs it has it.
-    fn check_discarded(&self, replayers: &[Replayer<S>], me: ReplicaId, upto: &Timestamp) -> CheckResult {
+    fn check_discarded(
+        &self,
+        replayers: &[Replayer<S>],
+        me: ReplicaId,
+        upto: &Timestamp,
+    ) -> CheckResult {
         let needs = |peer: ReplicaId| {
             peer != me && (self.membership.is_writable(me) || self.membership.is_writable(peer))
         };
@@ -190,9 +201,7 @@ impl<S: Service> Checker<S> {
             })?;
             let same = state.replica.value_ts() == first.replica.value_ts()
                 && (self.are_equal)(&state.replica.value().value, &first.replica.value().value);
-            ensure(same, || {
-                format!("rm0 and {me:?} have the same records, but different values")
-            })?;
+            ensure(same, || format!("rm0 and {me:?} have the same records, but different values"))?;
         }
         Ok(true)
     }

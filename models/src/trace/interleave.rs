@@ -6,9 +6,9 @@
 
 use super::{
     Boot, Conformance, End, Instrumented, Refused, Summary, Trace, ValueOps,
-    record::TraceRecorder,
     checker::Checker,
-    replay::{StepMismatch, Replayer},
+    record::TraceRecorder,
+    replay::{Replayer, StepMismatch},
     sent::{SentMessages, is_part},
     shadow::Shadow,
 };
@@ -172,7 +172,11 @@ impl<'a, S: Service> Interleaving<'a, S> {
                 | Message::Query { prev, .. },
             ) => {
                 let exists = |(origin, count)| count <= self.made.get(origin);
-                Ok(if prev.entries().all(exists) { Readiness::Ready } else { Readiness::AwaitsDependencies })
+                Ok(if prev.entries().all(exists) {
+                    Readiness::Ready
+                } else {
+                    Readiness::AwaitsDependencies
+                })
             }
             _ => Ok(Readiness::Ready),
         }
@@ -248,7 +252,9 @@ impl<'a, S: Service> Interleaving<'a, S> {
         };
         let asked = (*from, bytes);
         if *self.asked.entry(id).or_insert_with(|| asked.clone()) != asked {
-            return Err(StepMismatch::new(format!("{id:?} was sent before with different content")));
+            return Err(StepMismatch::new(format!(
+                "{id:?} was sent before with different content"
+            )));
         }
         Ok(())
     }
@@ -314,7 +320,11 @@ impl<'a, S: Service> Interleaving<'a, S> {
         Refused { details: because.into(), ..self.refused(place, StepMismatch::new(why)) }
     }
 
-    fn refused(&self, place: StepIndex, StepMismatch { why, differences }: StepMismatch) -> Refused {
+    fn refused(
+        &self,
+        place: StepIndex,
+        StepMismatch { why, differences }: StepMismatch,
+    ) -> Refused {
         let boot = &self.trace.boots[place.boot];
         let step = self.step(place);
         let input = match &step.input {

@@ -15,18 +15,18 @@
 //! every message between replicas was sent before it arrived, with gossip perhaps in parts. Clients can
 //! send any requests, but one identifier must have one content.
 
-mod record;
 mod checker;
+mod instrumented;
 mod interleave;
-mod replay;
 mod read;
+mod record;
+mod replay;
 mod sent;
 mod shadow;
 mod validate;
-mod instrumented;
 
-pub use read::{BOOTS_MAX, Boot, End, FILE_BYTES_MAX, Trace, TraceError};
 pub use instrumented::Instrumented;
+pub use read::{BOOTS_MAX, Boot, End, FILE_BYTES_MAX, Trace, TraceError};
 
 use crate::{application::Application, recording::Recording};
 use chinwag::{
@@ -126,7 +126,8 @@ impl Conformance {
     }
 }
 
-/// Checks all trace files of a directory. They must belong to one of these services, or to that of the models.
+/// Checks all trace files of a directory. They must belong to one of these services, or to that of the
+/// models.
 ///
 /// # Errors
 ///
@@ -138,7 +139,8 @@ pub fn check_directory(
     with_trace(directory, services, interleave::merge)
 }
 
-/// Returns the run in all trace files of a directory, step by step, as far as it is an execution of the model.
+/// Returns the run in all trace files of a directory, step by step, as far as it is an execution of the
+/// model.
 ///
 /// # Errors
 ///
@@ -182,7 +184,10 @@ fn with_trace<T>(
         (ServiceTable::of::<Application>(), value_ops)
     } else {
         let unknown = || TraceError::of(directory, format!("no service is called {name:?}"));
-        (*services.iter().find(|service| service.name() == name).ok_or_else(unknown)?, ValueOps::of())
+        (
+            *services.iter().find(|service| service.name() == name).ok_or_else(unknown)?,
+            ValueOps::of(),
+        )
     };
     service.scope(|| {
         let trace = Trace::read(directory)?;

@@ -124,7 +124,8 @@ impl TraceRecorder {
             Ok(summary) => recording.accepted(summary),
             Err(refused) => recording.refused(refused),
         }
-        recording.run.explain = [recording.reasons.clone(), recording.comparison.describe_rows()].concat();
+        recording.run.explain =
+            [recording.reasons.clone(), recording.comparison.describe_rows()].concat();
         recording
     }
 

@@ -1,7 +1,7 @@
 //! Replays one replica of a trace: the handlers compute each step, and the result is compared with the
 //! recorded one.
 
-use super::{Difference, validate, instrumented::Instrumented};
+use super::{Difference, instrumented::Instrumented, validate};
 use chinwag::{
     Service,
     protocol::{

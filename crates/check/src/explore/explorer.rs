@@ -1,12 +1,13 @@
 //! Answers the requests of the page: the current state, the possible steps, and the way to a violation.
 
 use super::{
-    links, path,
+    links,
+    location::{Location, PATH_MAX, Walk},
     nearest::{self, Nearest},
+    path,
     view::{self, View},
-    location::{PATH_MAX, Location, Walk},
 };
-use crate::{CliError, cli::Common, runner, names, show::Counterexample, actions};
+use crate::{CliError, actions, cli::Common, names, runner, show::Counterexample};
 use chinwag_models::{
     engine::{self, End, Expectation, Interned, Options, PropertyInfo, Target, Trace},
     explain::Action,
@@ -72,7 +73,8 @@ impl Explorer {
         let explored = self.explored(place)?;
         let view = view(&explored, place)?;
         let system = explored.model.tables().system();
-        let shown = Counterexample::of(system, &view.trace, explored.mutant, view.property.as_ref(), "");
+        let shown =
+            Counterexample::of(system, &view.trace, explored.mutant, view.property.as_ref(), "");
         let (name, text) = shown.repeated_by(Path::new("")).exported(format)?;
         Ok(json!({ "name": name, "text": text }))
     }
@@ -213,7 +215,8 @@ fn view(explored: &ExploredModel, place: &Location) -> Result<View, CliError> {
     let ends = path::positions(&trace);
     let mut texts = whole.texts;
     let fair = ends.iter().skip(texts.len()).map(|end| &trace.steps[end - 1].action);
-    texts.extend(fair.map(|action| format!("fair: {}", actions::describe(tables.system(), action))));
+    texts
+        .extend(fair.map(|action| format!("fair: {}", actions::describe(tables.system(), action))));
     let at = place.at.unwrap_or(usize::MAX).min(ends.len());
     let is_whole = at == ends.len();
     let here = path::follow(model, &place.path[..at.min(place.path.len())])?;

@@ -22,7 +22,7 @@ pub fn catalogue() -> Value {
     let mutants = MUTANTS.iter().map(|mutant| {
         let (model, by, why) = match mutant.expected {
             Expected::Killed { model, by } => (model, Some(by), None),
-            Expected::Equivalent(why) => ("pair", None, Some(why)),
+            Expected::Equivalent(why) => ("two-clients", None, Some(why)),
         };
         json!({ "name": mutant.name, "assumption": mutant.assumption, "model": model, "by": by, "why": why })
     });
@@ -59,16 +59,16 @@ fn scenario_link((name, text): &NamedScenario) -> Value {
 
 /// In which model each corner case is found soonest, if not in [`FIRST_MODEL`].
 const WITNESS_MODELS: &[(&str, &str)] = &[
-    ("a client reads twice", "reader"),
-    ("a client reads after it was told about an update", "hearsay"),
+    ("a client reads twice", "monotonic-reads"),
+    ("a client reads after it was told about an update", "client-messages"),
     ("a client writes twice", "loss"),
     ("a client writes after a read", "histories"),
-    ("an update waits for its dependencies", "hearsay"),
+    ("an update waits for its dependencies", "client-messages"),
     ("an ordered update is applied at two replicas", "bank"),
     ("an immediate update is applied at two replicas", "bank-interest"),
     ("one update is recorded twice", "retry"),
     ("an identifier leaves the deduplication table", "loss"),
-    ("a late duplicate arrives", "late"),
-    ("a client is told about an update before it has read it", "hearsay"),
+    ("a late duplicate arrives", "late-duplicates"),
+    ("a client is told about an update before it has read it", "client-messages"),
     ("a value timestamp covers an update that is not applied yet", "loss"),
 ];

@@ -6,13 +6,13 @@
 
 mod explorer;
 mod links;
-mod path;
+mod location;
 mod nearest;
 mod page;
-mod view;
-mod location;
+mod path;
 mod recorded;
 mod stateright;
+mod view;
 
 use crate::{
     CliError, CommandResult,
@@ -36,7 +36,7 @@ use std::{
 };
 
 /// The model that is shown when none is named.
-const FIRST_MODEL: &str = "pair";
+const FIRST_MODEL: &str = "two-clients";
 
 /// The first page.
 struct StartPage {

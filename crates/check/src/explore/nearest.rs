@@ -73,12 +73,7 @@ fn path_to_last(found: &[(InternedState<System>, usize, Option<Action>)]) -> Vec
 }
 
 /// Takes random steps, at most this number, until a property is violated. Returns the numbers of the steps.
-pub fn walk(
-    model: &Interned<System>,
-    path: &mut Path,
-    seed: u64,
-    steps: usize,
-) -> Vec<usize> {
+pub fn walk(model: &Interned<System>, path: &mut Path, seed: u64, steps: usize) -> Vec<usize> {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
     let mut numbers = Vec::new();
     while numbers.len() < steps {

@@ -57,7 +57,11 @@ impl Bug {
             return Ok(Bug { name: of_host, assumption, by });
         }
         let mutant = names::mutant(name)?;
-        Ok(Bug { name: mutant.name, assumption: mutant.assumption, by: ProtocolVariant::from(mutant) })
+        Ok(Bug {
+            name: mutant.name,
+            assumption: mutant.assumption,
+            by: ProtocolVariant::from(mutant),
+        })
     }
 }
 
@@ -125,7 +129,9 @@ fn view(recording: &Recording, bug: Option<Bug>, at: Option<usize>) -> Value {
     let said = is_end && !recording.headline.is_empty();
     let mut notes = recording.notes.clone();
     if at > DIAGRAM_STEPS_MAX {
-        notes.push(format!("The diagram has the last {DIAGRAM_STEPS_MAX} steps, and counts them from 1."));
+        notes.push(format!(
+            "The diagram has the last {DIAGRAM_STEPS_MAX} steps, and counts them from 1."
+        ));
     }
     json!({
         "about": format!("{}: {}", run.title, run.model),
@@ -186,11 +192,15 @@ fn messages(recording: &Recording, at: usize) -> Value {
         return Value::Null; // Nor at the start.
     }
     let row = |envelope: &InFlightMessage, mark: &str| json!({ "text": envelope.text, "kind": envelope.kind, "mark": mark });
-    let is_in = |all: &[InFlightMessage], envelope: &InFlightMessage| all.iter().any(|other| other.id == envelope.id);
+    let is_in = |all: &[InFlightMessage], envelope: &InFlightMessage| {
+        all.iter().any(|other| other.id == envelope.id)
+    };
     let mark = |envelope: &InFlightMessage| if is_in(before, envelope) { "" } else { "new" };
     let there = after.iter().map(|envelope| row(envelope, mark(envelope)));
-    let gone =
-        before.iter().filter(|envelope| !is_in(after, envelope)).map(|envelope| row(envelope, "gone"));
+    let gone = before
+        .iter()
+        .filter(|envelope| !is_in(after, envelope))
+        .map(|envelope| row(envelope, "gone"));
     json!(there.chain(gone).collect::<Vec<_>>())
 }
 

@@ -1,9 +1,9 @@
 //! stateright's explorer over a model of the catalogue, with states and diagrams for people.
 
-use crate::{runner, actions};
+use crate::{actions, runner};
 use chinwag_models::{
     engine::{Interned, InternedState, Move, PathStep, Stage, System as _, Trace},
-    explain::{self, Context, Action},
+    explain::{self, Action, Context},
     model::Model,
     mutants::Mutant,
     render,

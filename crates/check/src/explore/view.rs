@@ -3,7 +3,7 @@
 use super::path::Choice;
 use chinwag_models::{
     engine::{Envelope, Expectation, Interned, PropertyInfo, Stage, System as _, Trace},
-    explain::{self, Context, Action},
+    explain::{self, Action, Context},
     mutants::Mutant,
     node::NodeState,
     render::{self, Run},
@@ -47,7 +47,8 @@ pub fn of(model: &Interned<System>, mutant: Option<&'static Mutant>, view: &View
         .iter()
         .filter(|p| p.is_found_by(trace.verdict))
         .partition(|p| p.expectation == Expectation::Sometimes);
-    let property_names = |of: Vec<&PropertyInfo>| of.into_iter().map(|p| p.name).collect::<Vec<_>>();
+    let property_names =
+        |of: Vec<&PropertyInfo>| of.into_iter().map(|p| p.name).collect::<Vec<_>>();
     let choices = view.choices.iter().enumerate();
     json!({
         "about": explain::describe_model(&system.model, mutant),

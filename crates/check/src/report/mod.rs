@@ -9,9 +9,9 @@ use crate::{
     CliError,
     cli::Common,
     console::{Style, bytes, count, seconds},
-    runner::SearchRunner,
     matrix,
     mutants::MutantResult,
+    runner::SearchRunner,
     summary::{self, Conclusion, Vacuous},
     table, vacuity,
     verify::ModelResult,
@@ -22,7 +22,7 @@ use chinwag_models::{
     properties::{self, Invariant, Kind, PROPERTIES, Premise, Property, TERMINATION, premise_of},
     render::{self, Run},
 };
-use page::{escape, styled, section};
+use page::{escape, section, styled};
 use std::{fs, path::Path};
 
 /// The page of a verification.
@@ -265,14 +265,17 @@ pub fn studied(all: &[MutantResult], kills: &[(&str, Vec<&str>)], verdict: &Conc
 }
 
 fn bug(one: &MutantResult) -> Vec<String> {
-    let named = one.killers.iter().find(|(property_name, _)| Some(*property_name) == one.expected_property);
+    let named =
+        one.killers.iter().find(|(property_name, _)| Some(*property_name) == one.expected_property);
     let mut by = match (&one.problem, named) {
         (Some(problem), _) => styled(Style::Bad, problem),
         (None, _) if one.is_cut_off => styled(Style::Warn, "CUT OFF"),
         (None, Some((property_name, _))) => styled(Style::Good, property_name),
         (None, None) => styled(Style::Good, "nothing: equivalent"),
     };
-    for (property_name, depth) in one.killers.iter().filter(|(s, _)| Some(*s) != one.expected_property) {
+    for (property_name, depth) in
+        one.killers.iter().filter(|(s, _)| Some(*s) != one.expected_property)
+    {
         by += &format!("<small>also by: {} ({depth})</small>", escape(property_name));
     }
     vec![

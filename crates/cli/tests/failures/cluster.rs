@@ -261,7 +261,7 @@ pub fn accepted(trace: &Path) -> Summary {
     match trace::check_directory(trace, &READY_MADE).unwrap() {
         Conformance::Accepted(summary) => {
             assert_eq!(summary.missing, Vec::<String>::new(), "parts of the trace are missing");
-            assert!(summary.quiescent && summary.lies == 0, "{summary:?}");
+            assert!(summary.quiescent && summary.forged_requests == 0, "{summary:?}");
             summary
         }
         Conformance::Refused(refused) => {

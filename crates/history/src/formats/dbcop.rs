@@ -1,6 +1,6 @@
 //! Histories of dbcop: JSON, with or without its wrapper, the events of version 0.1, and its text.
 
-use super::{check_size, json_line, json_reason, lines::Name, line_error};
+use super::{check_size, json_line, json_reason, line_error, lines::Name};
 use crate::record::{HistoryError, Outcome, Recorder};
 use serde::Deserialize;
 

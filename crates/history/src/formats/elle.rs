@@ -1,7 +1,7 @@
 //! Histories of Jepsen, as Elle, Knossos and elle-cli read them: events as EDN or as JSON.
 
 use super::{
-    edn, check_size, line_error,
+    check_size, edn, line_error,
     values::{self, Strict, each},
 };
 use crate::record::{HistoryError, Outcome, Recorder};

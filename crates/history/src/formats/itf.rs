@@ -1,7 +1,7 @@
 //! Traces in the Informal Trace Format of Quint and Apalache. The specification collects the observations
 //! of its clients in a variable `history`, as records like the lines of chinwag's own format.
 
-use super::{json_line, json_reason, lines::Line, line_error, values::Strict};
+use super::{json_line, json_reason, line_error, lines::Line, values::Strict};
 use crate::record::{HistoryError, Recorder};
 use serde_json::{Map, Value};
 
@@ -11,14 +11,16 @@ const VARIABLE: &str = "history";
 /// Reads a text. Errors name the place in the list.
 pub fn read(text: &str) -> Result<Recorder, HistoryError> {
     let trace: Result<Strict, _> = serde_json::from_str(text);
-    let Strict(trace) = trace.map_err(|error| line_error(json_line(&error), json_reason(&error)))?;
+    let Strict(trace) =
+        trace.map_err(|error| line_error(json_line(&error), json_reason(&error)))?;
     let states = trace.get("states").and_then(Value::as_array);
     let last = states.and_then(|states| states.last()).and_then(Value::as_object);
     let last = last.ok_or_else(|| line_error(0, "an ITF trace must have a list `states`"))?;
     let (variable, history) = variable(last).map_err(|what| line_error(0, what))?;
     let mut recorder = Recorder::new();
     for (number, told) in (1..).zip(history) {
-        let refuse = |what: String| line_error(0, format!("entry {number} of `{variable}`: {what}"));
+        let refuse =
+            |what: String| line_error(0, format!("entry {number} of `{variable}`: {what}"));
         let line: Line = serde_json::from_value(plain(told)).map_err(|e| refuse(e.to_string()))?;
         line.record(0, &mut recorder).map_err(|mistake| refuse(mistake.what))?;
     }

@@ -108,7 +108,10 @@ impl Line {
             (Some(operations), None, None) if self.value.is_none() => operations,
             (None, Some(op), Some(key)) => vec![Operation { op, key, value: self.value }],
             _ => {
-                return Err(line_error(number, "an object must have either `op` and `key`, or `txn`"));
+                return Err(line_error(
+                    number,
+                    "an object must have either `op` and `key`, or `txn`",
+                ));
             }
         };
         for Operation { op, key, value } in operations {

@@ -1,6 +1,6 @@
 //! Plume's text: a line is `r(KEY,VALUE,SESSION,TRANSACTION)` or `w(...)`.
 
-use super::{check_size, lines_of, line_error};
+use super::{check_size, line_error, lines_of};
 use crate::record::{HistoryError, Outcome, Recorder};
 use hashbrown::{HashMap, HashSet};
 

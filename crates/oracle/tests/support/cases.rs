@@ -111,7 +111,7 @@ pub fn late_cause() -> Case {
     (rm2, heard(1, gossip))
 }
 
-/// `twice`: two replicas recorded the same update.
+/// `sent-twice`: two replicas recorded the same update.
 pub fn second_record() -> Case {
     let rm0 = Rm::new(0).after(update(CLIENT, 1, 0, [0, 0, 0]));
     let mut rm1 = Rm::new(1).after(update(CLIENT, 1, 0, [0, 0, 0]));
@@ -179,7 +179,7 @@ pub fn says_finished() -> Case {
     (holds_one(), update(CLIENT, 2, 2, [1, 0, 0]))
 }
 
-/// `late`: a copy of the first update arrives after its identifier was forgotten.
+/// `late-duplicates`: a copy of the first update arrives after its identifier was forgotten.
 pub fn late_copy() -> Case {
     let (rm0, last) = all_heard(2);
     (rm0.after(last), update(CLIENT, 1, 0, [0; 3]))

@@ -4,8 +4,8 @@ use std::fmt::Write;
 
 use super::{
     super::width::{width, wrap, wrap_at_most},
-    layout::{Arrow, ArrowEnd, NOTE_SIZE},
     elements::{FAINT, TEXT_COLOUR, VIOLATION, escape, label},
+    layout::{Arrow, ArrowEnd, NOTE_SIZE},
 };
 
 /// Radius of the bends.

@@ -6,7 +6,8 @@ use std::fmt::Write;
 use super::{
     super::width::{shorten, width as columns, wrap_at_most},
     elements::{
-        FAINT, TEXT_COLOUR, LIFELINE, MANAGER, MONO, SANS, VIOLATION, VIOLATION_BACKGROUND, escape, label, rect,
+        FAINT, LIFELINE, MANAGER, MONO, SANS, TEXT_COLOUR, VIOLATION, VIOLATION_BACKGROUND, escape,
+        label, rect,
     },
 };
 

@@ -36,8 +36,11 @@ pub fn rect(
 
 /// A line of text whose base line starts at a point.
 pub fn label(out: &mut String, (x, y): (f64, f64), size: f64, attributes: &str, text: &str) {
-    let fill =
-        if attributes.contains("fill=") { String::new() } else { format!(" fill=\"{TEXT_COLOUR}\"") };
+    let fill = if attributes.contains("fill=") {
+        String::new()
+    } else {
+        format!(" fill=\"{TEXT_COLOUR}\"")
+    };
     let _ = writeln!(
         out,
         "<text x=\"{x:.1}\" y=\"{y:.1}\" font-size=\"{size}\"{fill} {attributes}>{}</text>",

@@ -111,13 +111,16 @@ impl Layout {
         let message_paths = message_paths(run);
         for (index, step) in run.steps.iter().enumerate() {
             let y = layout.next_top(run, index);
-            let sent = message_paths.iter().filter(|message_path| message_path.sent_at == Some(index));
+            let sent =
+                message_paths.iter().filter(|message_path| message_path.sent_at == Some(index));
             let placed = layout.place(run, step, y, sent);
             layout.bottom = layout.bottom.max(y + placed.height);
             layout.boxes.push(placed);
         }
         layout.bottom += 30.0;
-        let arrows = message_paths.iter().flat_map(|message_path| layout.arrows_of(run, message_path, &message_paths));
+        let arrows = message_paths
+            .iter()
+            .flat_map(|message_path| layout.arrows_of(run, message_path, &message_paths));
         layout.arrows = arrows.collect();
         layout
     }
@@ -173,7 +176,8 @@ impl Layout {
         }
         for message_path in sent.filter(|message_path| message_path.ends.is_empty()) {
             let to = message_path.to.map_or("any replica", |lane| run.lane_name(lane));
-            let text = format!("{} to {to}: {}", message_path.label, message_path.describe_end(run));
+            let text =
+                format!("{} to {to}: {}", message_path.label, message_path.describe_end(run));
             lines.extend(LineKind::InFlight, NOTE_LINE, wrap_at_most(&text, notes, 4));
         }
         if let Some(violates) = &step.violates {

@@ -5,19 +5,19 @@
 
 mod arrows;
 mod cycle;
-mod layout;
 mod elements;
+mod layout;
 mod routes;
 
 pub use cycle::{Cycle, CycleArrow, CycleBox, cycle_svg};
 
 use std::fmt::Write;
 
-use layout::{ACTION_SIZE, BADGE, Layout, LineKind, MARGIN, NOTE_SIZE, PAD, PART_BAND, StepBox};
 use elements::{
-    ADDED, FAINT, FAULT, FAULT_BACKGROUND, FRONT_END, TEXT_COLOUR, LIFELINE, MANAGER, OTHER, SANS, VIOLATION,
-    VIOLATION_BACKGROUND, escape, label, mono, rect,
+    ADDED, FAINT, FAULT, FAULT_BACKGROUND, FRONT_END, LIFELINE, MANAGER, OTHER, SANS, TEXT_COLOUR,
+    VIOLATION, VIOLATION_BACKGROUND, escape, label, mono, rect,
 };
+use layout::{ACTION_SIZE, BADGE, Layout, LineKind, MARGIN, NOTE_SIZE, PAD, PART_BAND, StepBox};
 
 use super::{
     Ending, LaneKind, Run, RunStep, StepKind,

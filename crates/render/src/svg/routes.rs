@@ -7,7 +7,12 @@ use super::{
 
 impl Layout {
     /// One arrow for each time the message arrived or was lost, or a stub when it never was.
-    pub fn arrows_of(&self, run: &Run, message_path: &MessagePath, all: &[MessagePath]) -> Vec<Arrow> {
+    pub fn arrows_of(
+        &self,
+        run: &Run,
+        message_path: &MessagePath,
+        all: &[MessagePath],
+    ) -> Vec<Arrow> {
         let label = one_line(&message_path.label);
         if message_path.ends.is_empty() {
             return self.stub(run, message_path, label).into_iter().collect();

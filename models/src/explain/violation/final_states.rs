@@ -2,7 +2,7 @@
 
 use crate::{
     application::{Tags, name},
-    explain::describe::{describe_request, awaited, order},
+    explain::describe::{awaited, describe_request, order},
     view::View,
 };
 

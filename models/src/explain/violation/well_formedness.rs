@@ -3,7 +3,7 @@
 use super::records_of;
 use crate::{
     application::{TAGS_MAX, Tag, Tags, name, names},
-    explain::describe::{order, describe_violations},
+    explain::describe::{describe_violations, order},
     node::{ReplicaNodeState, violation},
     view::{Record, View},
 };
@@ -241,7 +241,8 @@ pub fn step_violations(was: &View<'_>, view: &View<'_>) -> Vec<String> {
     let clients = was.clients.iter().zip(&view.clients).enumerate();
     let clients = clients.map(|(n, (a, b))| (format!("fe{n}"), b.violations & !a.violations));
     let all = replicas.chain(clients).filter(|(_, broken)| *broken != 0);
-    all.map(|(who, broken)| format!("{who} {}.", describe_violations(broken).join(", and "))).collect()
+    all.map(|(who, broken)| format!("{who} {}.", describe_violations(broken).join(", and ")))
+        .collect()
 }
 
 pub fn reply_timestamp_too_small(was: &View<'_>, view: &View<'_>) -> Vec<String> {

@@ -18,18 +18,18 @@ use std::{
 /// The models.
 #[rustfmt::skip]
 pub const SMALL: &[Model] = &[
-    Model { name: "pair", scripts: &["uq", "uq"], ..DEFAULTS },
+    Model { name: "two-clients", scripts: &["uq", "uq"], ..DEFAULTS },
     Model { name: "retry", scripts: &["uq"], retries: 1, ..DEFAULTS },
     Model { name: "copies", scripts: &["uq"], copies: 2, replica_choice: ReplicaChoice::Home(&[0]), ..DEFAULTS },
-    Model { name: "independent", scripts: &["iuq"], ..DEFAULTS },
-    Model { name: "hearsay", scripts: &["ut1", "wq"], ..DEFAULTS },
+    Model { name: "independent-updates", scripts: &["iuq"], ..DEFAULTS },
+    Model { name: "client-messages", scripts: &["ut1", "wq"], ..DEFAULTS },
     Model { name: "told twice", scripts: &["ut1t1", "wqu"], ..DEFAULTS },
     Model { name: "lossy", scripts: &["uq"], network: NetworkModel::Lossy, ..DEFAULTS },
     Model { name: "lossy retry", scripts: &["u"], retries: 1, network: NetworkModel::Lossy, ..DEFAULTS },
     Model { name: "crash", scripts: &["uq"], crashes: &[1, 1], ..DEFAULTS },
     Model { name: "crash retry", scripts: &["u"], crashes: &[1], retries: 1, ..DEFAULTS },
-    Model { name: "late", scripts: &["uu"], tracks_late_duplicates: true, retries: 1, replica_choice: ReplicaChoice::Home(&[0]), ..DEFAULTS },
-    Model { name: "repeats", scripts: &["uq"], network: NetworkModel::DuplicatesAll, ..DEFAULTS },
+    Model { name: "late-duplicates", scripts: &["uu"], tracks_late_duplicates: true, retries: 1, replica_choice: ReplicaChoice::Home(&[0]), ..DEFAULTS },
+    Model { name: "duplicates", scripts: &["uq"], network: NetworkModel::DuplicatesAll, ..DEFAULTS },
     Model { name: "requests", scripts: &["uq"], network: NetworkModel::DuplicatesRequests, ..DEFAULTS },
     Model { name: "requests late", scripts: &["uu"], network: NetworkModel::DuplicatesRequests, tracks_late_duplicates: true, replica_choice: ReplicaChoice::Home(&[0]), ..DEFAULTS },
     Model { name: "two copies", scripts: &["uq"], network: NetworkModel::CountsCopies, copies: 2, ..DEFAULTS },
@@ -41,7 +41,7 @@ pub const SMALL: &[Model] = &[
     Model { name: "ring", writable: 3, links: Links::Ring, scripts: &["u"], ..DEFAULTS },
     Model { name: "three", writable: 3, scripts: &["u"], ..DEFAULTS },
     Model { name: "read-only", read_only: 1, scripts: &["uq"], ..DEFAULTS },
-    Model { name: "liar", scripts: &["u", "uq"], forges_dependencies: true, ..DEFAULTS },
+    Model { name: "forged-timestamp", scripts: &["u", "uq"], forges_dependencies: true, ..DEFAULTS },
     Model { name: "set", scripts: &["u", "uq"], service: ServiceKind::Set, ..DEFAULTS },
     Model { name: "bank-naive", scripts: &["u", "uq"], service: ServiceKind::NaiveBank, ..DEFAULTS },
 ];

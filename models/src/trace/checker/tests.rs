@@ -1,11 +1,11 @@
-//! Tests the checker and the shadow with seeded bugs. A replay with faulty rules agrees with its own steps, so
-//! only these two can detect the bug.
+//! Tests the checker and the shadow with seeded bugs. A replay with faulty rules agrees with its own steps,
+//! so only these two can detect the bug.
 
 use super::{Checker, Replayer, ReplicaId};
 use crate::{
     application::TAGS_MAX,
     mutants::MUTANTS,
-    trace::{shadow::Shadow, instrumented::Instrumented},
+    trace::{instrumented::Instrumented, shadow::Shadow},
 };
 use chinwag::{
     RequestId, Timestamp,
@@ -251,20 +251,23 @@ const SHADOWED: u64 = 10;
 
 const FOUND: [(&str, &str); 13] = [
     ("records duplicates", "a replica records an update once"),
-    ("ignores finished requests", "an update is applied at most once"),
+    ("records acknowledged requests again", "an update is applied at most once"),
     ("drops duplicates silently", "an isolated replica still serves clients"),
     ("answers duplicates with the value's timestamp", "a reply covers every record of its update"),
-    ("stamps without the dependencies", "an update's timestamp is its dependencies plus itself"),
-    ("counts from the client's timestamp", "timestamps are unique"),
-    ("counts the whole timestamp", "the log has no gaps"),
+    (
+        "omits dependencies from a timestamp",
+        "an update's timestamp is its dependencies plus itself",
+    ),
+    ("numbers updates by the client's timestamp", "timestamps are unique"),
+    ("counts dependencies as received", "the log has no gaps"),
     ("ignores missing dependencies", "the value contains only received updates"),
-    ("makes a single pass", "nothing stays blocked once its dependencies are met"),
+    ("scans blocked updates only once", "nothing stays blocked once its dependencies are met"),
     (
         "has no deduplication table",
         "the value contains exactly the updates that its timestamp covers",
     ),
     ("assumes that sent messages arrive", "a replica never overestimates the data of a peer"),
-    ("overwrites its knowledge of a peer", "timestamps never decrease"),
+    ("overwrites a row of its timestamp table", "timestamps never decrease"),
     (
         "discards records that a majority has",
         "a log record is discarded only after every replica has it",

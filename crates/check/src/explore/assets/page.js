@@ -21,7 +21,7 @@ function placeOf(hash) {
   return {
     // A recorded run is not a path of a model.
     place: run ? { run, mutant: said.get('bug'), at: said.has('at') ? Number(said.get('at')) : null } : {
-      model: said.get('model') ?? 'pair',
+      model: said.get('model') ?? 'two-clients',
       mutant: said.get('bug'),
       path: numbers,
       until: said.get('until'),
