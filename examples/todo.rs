@@ -7,9 +7,9 @@
 pub mod v1;
 
 use chinwag::{
-    AppliedUpdate, MigrateFrom, Model, RequestId, Service, model,
-    protocol::{Migrations, Request},
-    services::data::{Data, Map, Register},
+    AppliedUpdate, MigrateFrom, Migrations, RequestId, Service,
+    data::{Data, Map, Register},
+    testing::{Model, Request, model},
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, process::ExitCode};

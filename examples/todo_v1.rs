@@ -1,6 +1,9 @@
 //! The first version of the to-do list in `todo.rs`.
 
-use chinwag::{AppliedUpdate, Model, RequestId, Service, model, protocol::Request};
+use chinwag::{
+    AppliedUpdate, RequestId, Service,
+    testing::{Model, Request, model},
+};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, process::ExitCode};
 

@@ -4,12 +4,12 @@
 use crate::common::hosts;
 use chinwag::{
     AsyncClient, ClientError, Config, ConnectError, ReplicaId, Route, SessionError, SessionToken,
-    Since,
     config::ClientConfig,
     host::{Counters, Host, HostConfig, Input},
     protocol::{ClientId, ReplicaManager},
     services::Counter,
     session::{IdempotencyKey, MissingUpdates},
+    subscription::Since,
 };
 use std::{
     cell::Cell,

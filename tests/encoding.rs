@@ -2,7 +2,7 @@
 
 use crate::common::hosts::{self, address};
 use chinwag::{
-    AppliedUpdate, ClientError, Datum, Encoding, ReplicaId, RequestId, Service, Since, Timestamp,
+    AppliedUpdate, ClientError, Datum, Encoding, ReplicaId, RequestId, Service, Timestamp,
     client::Connection,
     encoding::{self, DEPTH_MAX, REQUEST_DEPTH_MAX},
     host::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, Counters, Host, HostError, Input},
@@ -14,6 +14,7 @@ use chinwag::{
     services::data::{List, Map, Register, Set, Sum},
     session::ClientSetup,
     storage::{MemoryStorage, Storage},
+    subscription::Since,
     wire::Schema,
 };
 use chinwag_cli::Syntax;

@@ -2,7 +2,7 @@
 
 use crate::common::hosts::{self, GOSSIP_INTERVAL, MS, address};
 use chinwag::{
-    AppliedUpdate, ClientError, Order, ReplicaId, RequestId, Route, Service, Since, Timestamp,
+    AppliedUpdate, ClientError, Order, ReplicaId, RequestId, Route, Service, Timestamp,
     client::Connection,
     host::{Counters, Host, HostConfig, Input},
     net::{Clock, Transport},
@@ -11,6 +11,7 @@ use chinwag::{
     },
     session::ClientSetup,
     storage::{FileStorage, Identity, MemoryStorage},
+    subscription::Since,
     wire::{Packet, PanicReport},
 };
 use chinwag_models::mutants;

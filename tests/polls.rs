@@ -2,12 +2,13 @@
 
 use crate::common::hosts::{MS, MemoryHost, address, codec, config, open, request, update};
 use chinwag::{
-    Notification, NotificationKind, Service,
+    Service,
     encoding::erased::{ErasedOp, ErasedQuery, ErasedService, ServiceTable},
     host::{HostConfig, Input, POLLS_MAX},
     protocol::{Membership, Refusal, Sender, ServiceTypes},
     services::Counter,
     storage::{Durability, MemoryStorage},
+    subscription::{Notification, NotificationKind},
     wire::{POLL_HELD_FOR, Packet, Poll},
 };
 use std::time::Duration;

@@ -2,7 +2,10 @@
 //! because it selects the service for the whole process.
 
 use chinwag::{
-    AppliedUpdate, Model, Service, encoding::erased::ServiceTable, model, protocol::Request,
+    AppliedUpdate, Service,
+    encoding::erased::ServiceTable,
+    protocol::Request,
+    testing::{Model, model},
 };
 use chinwag_simulator::{Plan, user_services};
 use serde::{Deserialize, Serialize};

@@ -32,7 +32,7 @@ struct Described<S: Service> {
     operations: RwLock<Vec<S::Op>>,
     places: &'static [UserOp],
     queries: Vec<S::Query>,
-    model: chinwag::Model<S>,
+    model: chinwag::testing::Model<S>,
 }
 
 impl<S: Service> Described<S> {
@@ -131,7 +131,9 @@ impl<S: Service> Subject for Described<S> {
 /// # Errors
 ///
 /// A message for the author of the service: there are too many updates, or a type cannot be stored.
-pub(crate) fn register<S: Service>(model: chinwag::Model<S>) -> Result<&'static [UserOp], String> {
+pub(crate) fn register<S: Service>(
+    model: chinwag::testing::Model<S>,
+) -> Result<&'static [UserOp], String> {
     let name = model.name.clone();
     let requests = || model.clients.iter().flatten();
     let operations = requests().filter_map(|request| match request {
@@ -205,8 +207,8 @@ pub fn no_models(services: &[&'static ServiceTable]) -> String {
 /// # Errors
 ///
 /// A message for the author of the service.
-pub fn model<S: Service>(described: chinwag::Model<S>) -> Result<Model, String> {
-    let chinwag::Model { name, replicas, crashes, losses, .. } = &described;
+pub fn model<S: Service>(described: chinwag::testing::Model<S>) -> Result<Model, String> {
+    let chinwag::testing::Model { name, replicas, crashes, losses, .. } = &described;
     let replicas = *replicas;
     let crashes = *crashes;
     let losses = *losses;

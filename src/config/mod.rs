@@ -23,7 +23,7 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
-    fmt, fs,
+    fs,
     net::{Ipv4Addr, SocketAddr},
     num::NonZeroU64,
     path::{Path, PathBuf},
@@ -55,19 +55,22 @@ pub struct Config {
     /// The numbers of replaced replicas, in the order of their replacement. Their successors are the last
     /// ones in `replicas`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[doc(hidden)]
     pub replaced: Vec<u16>,
     /// The key ring that encrypts datagrams, relative to the file. Without one, datagrams are not encrypted,
     /// and only loopback addresses are allowed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_file: Option<PathBuf>,
-    /// The size of the largest value, in bytes: in [`VALUE_BYTES_RANGE`]. The default is 1 MiB.
+    /// The size of the largest value, in bytes: 16 KiB to 8 MiB. The default is 1 MiB.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value_bytes_max: Option<usize>,
     /// The section `[replica]`.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
     pub replica: Option<ReplicaConfig>,
     /// The section `[client]`.
     #[serde(default)]
+    #[doc(hidden)]
     pub client: ClientConfig,
 }
 
@@ -138,7 +141,9 @@ fn gossip_interval_ms() -> u64 {
 }
 
 /// An error in a configuration, with its remedy.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {}{problem}", path.display(), with_colon(key))]
+#[non_exhaustive]
 pub struct ConfigError {
     /// The file.
     pub path: PathBuf,
@@ -148,17 +153,9 @@ pub struct ConfigError {
     pub problem: String,
 }
 
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { path, key, problem } = self;
-        match key.as_str() {
-            "" => write!(f, "{}: {problem}", path.display()),
-            key => write!(f, "{}: {key}: {problem}", path.display()),
-        }
-    }
+fn with_colon(key: &str) -> String {
+    if key.is_empty() { String::new() } else { format!("{key}: ") }
 }
-
-impl std::error::Error for ConfigError {}
 
 impl Config {
     /// Reads and checks a file.
@@ -191,6 +188,7 @@ impl Config {
     }
 
     /// Checks the values, for example after a change; the path is for errors.
+    #[doc(hidden)]
     pub fn check(&self, path: &Path) -> Result<(), ConfigError> {
         let error = |(key, problem)| ConfigError { path: path.into(), key, problem };
         self.problem().map_or(Ok(()), |found| Err(error(found)))
@@ -239,6 +237,7 @@ impl Config {
     }
 
     /// Returns the members of the cluster.
+    #[doc(hidden)]
     pub fn membership(&self) -> Membership {
         let replicas = u16::try_from(self.replicas.len()).unwrap_or(u16::MAX);
         let writable = self.writable_replicas.unwrap_or(replicas);
@@ -246,6 +245,7 @@ impl Config {
     }
 
     /// Returns the encoding of the cluster's datagrams.
+    #[doc(hidden)]
     pub fn codec(&self) -> Codec {
         let membership = self.membership();
         Codec::new(ClusterId::of(&self.cluster, &self.service, membership), membership)
@@ -253,6 +253,7 @@ impl Config {
     }
 
     /// Returns the identity of a replica's data directory, with the types of this service.
+    #[doc(hidden)]
     pub fn identity<S: Service>(&self, replica: ReplicaId) -> Identity {
         let cluster = self.cluster.clone();
         let service = self.service.clone();
@@ -271,6 +272,7 @@ impl Config {
     /// # Panics
     ///
     /// If the configuration has no section `[replica]`.
+    #[doc(hidden)]
     pub fn restore<S: Service>(&self, backup: &Backup, start: u64) -> Result<(), BackupError> {
         let replica = self.replica.as_ref().expect("the caller read a replica's configuration");
         backup.restore::<S>(&self.identity::<S>(ReplicaId(replica.id)), &replica.data_dir, start)
@@ -282,6 +284,7 @@ impl Config {
     }
 
     /// How long a client waits for a reply before it asks another replica.
+    #[doc(hidden)]
     pub fn retry_after(&self) -> Duration {
         Duration::from_millis(self.client.retry_after_ms)
     }

@@ -38,6 +38,7 @@ impl Config {
     }
 
     /// The configurations before each replacement, the oldest first.
+    #[doc(hidden)]
     pub fn earlier(&self) -> Vec<Self> {
         let count = self.replaced.len();
         let before = |epoch: usize| {
@@ -53,6 +54,7 @@ impl Config {
     }
 
     /// Returns the encodings before each replacement, oldest first.
+    #[doc(hidden)]
     pub fn earlier_codecs(&self) -> Vec<Codec> {
         self.earlier().iter().map(Self::codec).collect()
     }

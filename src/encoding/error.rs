@@ -7,7 +7,8 @@ const PLACE_BYTES_MAX: usize = 100;
 const PROBLEM_BYTES_MAX: usize = 300;
 
 /// Why data of a service cannot be encoded or decoded, for example ``at `orders.state`: unknown variant``.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+#[error("{}{}", at(&self.0.place), self.0.problem)]
 pub struct DataError(Box<Details>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -39,17 +40,6 @@ fn cut(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
 }
 
-impl fmt::Display for DataError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if !self.0.place.is_empty() {
-            write!(f, "at `{}`: ", self.0.place)?;
-        }
-        f.write_str(&self.0.problem)
-    }
-}
-
-impl std::error::Error for DataError {}
-
 impl serde::ser::Error for DataError {
     fn custom<T: fmt::Display>(problem: T) -> Self {
         Self::new(problem)
@@ -67,4 +57,8 @@ impl From<minicbor::decode::Error> for DataError {
     fn from(error: minicbor::decode::Error) -> Self {
         Self::new(error)
     }
+}
+
+fn at(place: &str) -> String {
+    if place.is_empty() { String::new() } else { format!("at `{place}`: ") }
 }

@@ -200,16 +200,9 @@ struct Tracer {
 }
 
 /// The run has reached its place, or the type has rejected a sample.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("the tracing of the type has stopped")]
 struct Stop;
-
-impl fmt::Display for Stop {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the tracing of the type has stopped")
-    }
-}
-
-impl std::error::Error for Stop {}
 
 impl de::Error for Stop {
     fn custom<T: fmt::Display>(_: T) -> Self {

@@ -33,7 +33,7 @@ const LEFT_MAX: usize = 256;
 /// [`Server::subscriptions`](crate::server::Server::subscriptions) returns it.
 ///
 /// ```no_run
-/// use chinwag::{runtime::{Server, Since}, services::Counter};
+/// use chinwag::{Server, services::Counter, subscription::Since};
 /// use std::time::Duration;
 ///
 /// fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -33,13 +33,14 @@ pub const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Why a replica stopped serving.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ServerError {
     /// The replica cannot continue.
     #[error(transparent)]
     Host(#[from] HostError),
     /// The socket failed, or the configuration is unusable.
     #[error(transparent)]
-    Socket(#[from] io::Error),
+    Io(#[from] io::Error),
 }
 
 /// The host of the replica that a configuration describes.
@@ -88,7 +89,7 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
             let (length, from) = match received {
                 Ok(Some(received)) => received,
                 Ok(None) => break,
-                Err(error) if failures > RECEIVE_FAILURES_MAX => Err(ServerError::Socket(error))?,
+                Err(error) if failures > RECEIVE_FAILURES_MAX => Err(ServerError::Io(error))?,
                 Err(error) => {
                     host.record_drop(DropReason::NotReceived);
                     if let Some(count) = warnings.count("receive", clock.now()) {

@@ -101,7 +101,6 @@ impl<S: Service> Server<S> {
     ///
     /// Errors of the kinds [`InvalidInput`](io::ErrorKind::InvalidInput) and
     /// [`InvalidData`](io::ErrorKind::InvalidData) mean that the operator must correct the configuration.
-    #[doc(hidden)]
     pub fn start(config: Config, start: ServerOptions) -> Result<Self, ServerError> {
         let Some(replica) = &config.replica else {
             let why = "replica: missing; a replica needs `id` and `data_dir`, here or as --id and --data-dir";
@@ -238,7 +237,7 @@ impl<S: Service> Server<S> {
 }
 
 fn invalid(why: String) -> ServerError {
-    ServerError::Socket(io::Error::new(io::ErrorKind::InvalidInput, why))
+    ServerError::Io(io::Error::new(io::ErrorKind::InvalidInput, why))
 }
 
 fn recorder<S: Service>(config: &Config, replica: &ReplicaConfig) -> io::Result<Option<Recorder>> {

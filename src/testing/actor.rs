@@ -2,8 +2,8 @@
 //! handlers. Ghost state, reductions and a search of its own are left to `chinwag-models`.
 //!
 //! ```
-//! use chinwag::{Membership, Request, actor::{Actors, Parties, equal_timestamps_equal_answers}};
-//! use chinwag::services::Counter;
+//! use chinwag::testing::{Request, actor::{Actors, Parties, equal_timestamps_equal_answers}};
+//! use chinwag::{protocol::Membership, services::Counter};
 //! use stateright::{Checker, Expectation, Model, actor::{ActorModel, Network}};
 //!
 //! // Two replicas, and a client that adds 2 and asks.

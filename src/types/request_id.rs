@@ -98,13 +98,16 @@ impl fmt::Debug for Serial {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId {
     /// The client.
+    #[doc(hidden)]
     pub front_end: ClientId,
     /// The number of the request.
+    #[doc(hidden)]
     pub serial: Serial,
 }
 
 impl RequestId {
     /// The greatest `number` of [`RequestId::of_key`].
+    #[doc(hidden)]
     pub const KEY_NUMBER_MAX: u64 = (1 << 30) - 1;
 
     /// Returns the identifier of an update that its client can repeat through any server.
@@ -112,6 +115,7 @@ impl RequestId {
     /// An identifier must never stand for two different updates, so it keeps 158 bits of `digest`, which must
     /// cover the operation and the dependencies. A client that sends one update after the other counts them
     /// in `number`, and so lets replicas forget the ones before.
+    #[doc(hidden)]
     pub fn of_key(front_end: ClientId, number: u64, digest: [u8; 32]) -> Self {
         let head = u128::from_be_bytes(*digest.first_chunk().expect("16 of 32 bytes"));
         let tail = u64::from_be_bytes(*digest.last_chunk().expect("8 of 32 bytes"));
@@ -123,6 +127,7 @@ impl RequestId {
 
     /// Returns the identifiers of all requests with the same key and any digest, if this one comes from
     /// [`RequestId::of_key`].
+    #[doc(hidden)]
     pub fn same_key(self) -> Option<RangeInclusive<Self>> {
         let first = Self { serial: self.serial.first_unfinished(), ..self };
         let serial = Serial { incarnation: self.serial.incarnation | DIGEST, number: u64::MAX };
@@ -146,16 +151,9 @@ impl fmt::Display for RequestId {
 }
 
 /// A text is not the identifier of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("an identifier has three parts, such as 7a59e1c4.0.3")]
 pub struct NoRequestId;
-
-impl fmt::Display for NoRequestId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an identifier has three parts, such as 7a59e1c4.0.3")
-    }
-}
-
-impl std::error::Error for NoRequestId {}
 
 impl FromStr for RequestId {
     type Err = NoRequestId;

@@ -121,7 +121,7 @@ impl fmt::Display for ServiceTypes {
 /// # Law
 ///
 /// `apply` never fails, is deterministic, and concurrent updates commute. Two replicas that apply the same
-/// updates in different orders, both respecting causality, must then give the same answers. The law test
+/// updates in different orders, both respecting causality, must then give the same answers. The commutativity test
 /// checks this.
 ///
 /// Services that break the law diverge. An example is an account that refuses withdrawals by itself:
@@ -375,11 +375,11 @@ type Property<S> = Arc<dyn Fn(&S) -> bool + Send + Sync>;
 /// one, and can use any replica for each.
 ///
 /// ```
-/// use chinwag::{Model, Request, services::{OrSet, OrSetOp}};
+/// use chinwag::{services::{OrSet, OrSetOp}, testing::{Model, Request}};
 ///
 /// let add = || Request::Update(OrSetOp::Add("milk".into()));
 /// let remove = || Request::Update(OrSetOp::Remove("milk".into()));
-/// let model: Model<OrSet> = chinwag::model("two editors")
+/// let model: Model<OrSet> = chinwag::testing::model("two editors")
 ///     .client([add(), Request::Query(())])
 ///     .client([remove(), Request::Query(())]);
 /// ```
@@ -387,14 +387,19 @@ pub struct Model<S: Service> {
     /// The name on the command line and in reports.
     pub name: String,
     /// Replicas, which all take updates. The default is 2.
+    #[doc(hidden)]
     pub replicas: u16,
     /// The requests of each client, in order.
+    #[doc(hidden)]
     pub clients: Vec<Vec<Request<S>>>,
     /// Invariants of the value of every replica.
+    #[doc(hidden)]
     pub properties: Vec<(String, Property<S>)>,
     /// Whether any replica can crash at any point, any number of times.
+    #[doc(hidden)]
     pub crashes: bool,
     /// Whether any message can be lost. Clients then repeat their requests.
+    #[doc(hidden)]
     pub losses: bool,
 }
 

@@ -16,6 +16,7 @@ pub struct ReplicaId(pub u16);
 impl ReplicaId {
     /// The origin of ordered updates. It is not a replica: a majority of the replicas decides which update
     /// comes next, and any of them can then add it to its log. See `sequencer.rs`.
+    #[doc(hidden)]
     pub const SEQUENCER: Self = Self(u16::MAX);
 
     /// Returns the position of its entry.
@@ -114,6 +115,7 @@ impl Timestamp {
     /// If there are fewer, the last one gets the sum of those that are dropped. So a timestamp that covers
     /// another still does, and no timestamp of an update becomes zero. Only a cluster that is restored from a
     /// backup of a larger one needs this.
+    #[doc(hidden)]
     pub fn widened(&self, entries: usize) -> Self {
         let mut wide = self.clone();
         let ordered = wide.0.pop().unwrap_or(0);
@@ -152,6 +154,7 @@ impl Timestamp {
 
     /// A copy with one entry replaced.
     #[inline]
+    #[doc(hidden)]
     pub fn with(&self, of: ReplicaId, count: u64) -> Self {
         let mut ts = self.clone();
         ts.set(of, count);
@@ -167,6 +170,7 @@ impl Timestamp {
     }
 
     /// An arbitrary total order, for sorting only.
+    #[doc(hidden)]
     pub fn total_cmp(&self, other: &Self) -> Ordering {
         self.0.cmp(&other.0)
     }

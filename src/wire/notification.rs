@@ -81,12 +81,12 @@ pub enum SubscribeError {
     /// The token or position cannot be used in this cluster.
     #[error(transparent)]
     Token(SessionError),
-    /// There are [`SUBSCRIBERS_MAX`] subscribers already.
+    /// The replica has 20,000 subscribers already.
     #[error(
         "this replica has {SUBSCRIBERS_MAX} subscribers, the maximum; subscribe at another replica"
     )]
     TooMany,
-    /// The query of a subscriber in another process has more than [`POLL_QUERY_BYTES_MAX`] bytes.
+    /// The query of a subscriber in another process is too large. The message names the limit.
     #[error("the query of a subscription can have at most {POLL_QUERY_BYTES_MAX} bytes")]
     QueryTooLarge,
     /// The query cannot be encoded and decoded again.

@@ -55,6 +55,7 @@ impl Schema {
     }
 
     /// Returns the version and the fingerprint, which stand for the schema in datagrams.
+    #[doc(hidden)]
     pub fn types(&self) -> ServiceTypes {
         self.types
     }
@@ -105,6 +106,7 @@ impl ServiceTypes {
     }
 
     /// Returns whether data of these types can be read as the other types.
+    #[doc(hidden)]
     pub fn fits(self, other: Self) -> bool {
         let is_known = self.fingerprint != 0 && other.fingerprint != 0;
         self.version == other.version && (!is_known || self.fingerprint == other.fingerprint)

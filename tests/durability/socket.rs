@@ -85,5 +85,5 @@ fn socket_errors_are_counted_and_fatal_only_if_persistent() {
     let arrives = vec![Err(9); RECEIVE_FAILURES_MAX as usize + 1].into();
     let mut closed = Struck { arrives, fails: VecDeque::new(), sent: Vec::new(), stop: &stop };
     let ended = serve(&mut host, &mut closed, &clock, &none, &stop);
-    assert!(matches!(ended, Err(ServerError::Socket(error)) if error.raw_os_error() == Some(9)));
+    assert!(matches!(ended, Err(ServerError::Io(error)) if error.raw_os_error() == Some(9)));
 }

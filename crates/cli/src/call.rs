@@ -3,16 +3,17 @@
 use crate::services::ErasedSyntax;
 use crate::{CliError, config_with, output::program_name, services, stop_flag};
 use chinwag::{
-    Acknowledged, ClientError, Config, NotificationKind, Order, ReplicaId, Route, SessionToken,
-    Since,
+    Acknowledged, ClientError, Config, Order, ReplicaId, Route, SessionToken,
     client::{SessionFile, SessionFileError},
     protocol::Refusal,
+    subscription::{NotificationKind, Since},
     wire::MESSAGE_BYTES_MAX,
 };
 use chinwag::{Client, encoding::erased::ErasedService};
 use chinwag::{
-    Position, Service,
+    Service,
     encoding::erased::{ErasedOp, ErasedQuery},
+    subscription::Position,
 };
 use clap::Args;
 use serde_json::json;

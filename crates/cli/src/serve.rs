@@ -112,7 +112,7 @@ fn run_server(path: &Path, config: Config, start: ServerOptions) -> Result<(), C
 fn failed(path: &Path, error: ServerError) -> CliError {
     match error {
         ServerError::Host(error) => CliError::new(exit_code(&error), error),
-        ServerError::Socket(error) => {
+        ServerError::Io(error) => {
             let code = match error.kind() {
                 ErrorKind::InvalidInput | ErrorKind::InvalidData => 2,
                 // For example, an address or a key ring that is not there yet.
@@ -120,6 +120,7 @@ fn failed(path: &Path, error: ServerError) -> CliError {
             };
             CliError::new(code, format!("{}: {error}", path.display()))
         }
+        error => CliError::new(1, error),
     }
 }
 

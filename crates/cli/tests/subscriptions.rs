@@ -6,9 +6,10 @@ mod remote;
 
 use crate::common::processes::{Cluster, TIMEOUT};
 use chinwag::{
-    Client, Config, Notification, NotificationKind, Server, Service, Since,
+    Client, Config, Server, Service,
     host::{Subscription, Subscriptions},
     services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery},
+    subscription::{Notification, NotificationKind, Since},
 };
 use std::{
     path::PathBuf,

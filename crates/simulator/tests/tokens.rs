@@ -2,8 +2,11 @@
 
 use crate::support::blocking::{Shared, TestClient};
 use chinwag::{
-    ClientError, Position, SessionToken, Since, config::RequestPolicy, protocol::Refusal,
+    ClientError, SessionToken,
+    config::RequestPolicy,
+    protocol::Refusal,
     services::Counter,
+    subscription::{Position, Since},
 };
 use std::{str::FromStr, time::Duration};
 

@@ -1,6 +1,10 @@
 //! Models of services that users write.
 
-use chinwag::{AppliedUpdate, Model, RequestId, Service, Timestamp, model, protocol::Request};
+use chinwag::{
+    AppliedUpdate, RequestId, Service, Timestamp,
+    protocol::Request,
+    testing::{Model, model},
+};
 use chinwag_models::{
     engine::{self, End, Options, Report, System as _, Tables, Target, search},
     mutants,

@@ -120,7 +120,7 @@ impl Service for Notes {
         Migrations::from::<Titles>()
     }
 
-    fn models() -> Vec<crate::Model<Self>> {
+    fn models() -> Vec<crate::types::Model<Self>> {
         let update = crate::protocol::Request::Update(write("a", json!(1)));
         let model = model("one note").replicas(3).losses().client([update]);
         vec![model.always("is empty", |value: &Self| value.notes.is_empty())]

@@ -105,7 +105,8 @@ pub struct KeyRing {
 }
 
 /// An error in a key ring.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {problem}", secret_file_name(path))]
 pub struct KeyRingError {
     /// The file of the key ring.
     pub path: PathBuf,
@@ -115,14 +116,6 @@ pub struct KeyRingError {
     /// may be temporary.
     pub kind: ErrorKind,
 }
-
-impl fmt::Display for KeyRingError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", secret_file_name(&self.path), self.problem)
-    }
-}
-
-impl std::error::Error for KeyRingError {}
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -149,16 +149,9 @@ impl fmt::Display for Place {
 }
 
 /// A text is not a place in a list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the place of an element looks like 7/4194304.7a59e1c4.0.3, as answers show it")]
 pub struct NoPlace;
-
-impl fmt::Display for NoPlace {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the place of an element looks like 7/4194304.7a59e1c4.0.3, as answers show it")
-    }
-}
-
-impl std::error::Error for NoPlace {}
 
 impl FromStr for Place {
     type Err = NoPlace;

@@ -175,7 +175,7 @@ fn restore_keeps_all_updates_seen_before_the_backup() {
         assert!(matches!(query, Err(ClientError::Refused(Refusal::Restored))), "{query:?}");
         let update = client.update(StoreOp::Delete("k0".into()));
         assert!(matches!(update, Err(ClientError::Refused(Refusal::Restored))), "{update:?}");
-        client.subscribe(&StoreQuery::Get("k0".into()), chinwag::Since::Now).unwrap();
+        client.subscribe(&StoreQuery::Get("k0".into()), chinwag::subscription::Since::Now).unwrap();
         let next = client.next_notification(TIMEOUT);
         assert!(matches!(next, Err(ClientError::Refused(Refusal::Restored))), "{next:?}");
     }

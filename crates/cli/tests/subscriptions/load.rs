@@ -4,7 +4,7 @@
 //! `cargo test --release --features program,tokio --test deployed -- --ignored --nocapture ten_thousand`
 
 use super::Site;
-use chinwag::{AppliedUpdate, RequestId, Service, Since};
+use chinwag::{AppliedUpdate, RequestId, Service, subscription::Since};
 use serde::{Deserialize, Serialize};
 use std::{
     cell::RefCell,

@@ -3,8 +3,9 @@
 use super::Site;
 use crate::common::processes::{Cluster, Process, TIMEOUT, wait_until};
 use chinwag::{
-    Client, ClientError, Notification, NotificationKind, ReplicaId, Route, Server, Service, Since,
+    Client, ClientError, ReplicaId, Route, Server, Service,
     services::{Counter, Store, StoreOp, StoreQuery},
+    subscription::{Notification, NotificationKind, Since},
 };
 use serde_json::json;
 use std::{
