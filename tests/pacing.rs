@@ -58,6 +58,10 @@ fn records(datagrams: &Datagrams) -> usize {
     datagrams.iter().map(count).sum()
 }
 
+fn is_heartbeat(bytes: &[u8]) -> bool {
+    matches!(codec(GROUP).decode::<Counter>(bytes), Ok((_, Packet::Heartbeat { .. })))
+}
+
 fn pulls(datagrams: &Datagrams) -> usize {
     let is_pull = |(_, bytes): &&(SocketAddr, Vec<u8>)| {
         matches!(
@@ -116,7 +120,7 @@ fn silent_peer_gets_few_records_until_it_asks() {
     let mut ticks = (1..=200).map(|count| tick(&mut rm0, GOSSIP_INTERVAL * count));
 
     let at_first: Datagrams = ticks.by_ref().take(100).flatten().collect();
-    let later: Datagrams = ticks.flatten().collect();
+    let later: Datagrams = ticks.flatten().filter(|(_, bytes)| !is_heartbeat(bytes)).collect();
     let now = GOSSIP_INTERVAL * 200 + TELL_SILENT_INTERVAL;
     let told = tick(&mut rm0, now);
     let asked = deliver(&mut rm1, now, 0, &told);

@@ -1,4 +1,4 @@
-//! The settings, the inputs and the outputs of a host.
+//! The settings of a host, and how they follow from a configuration file.
 
 use crate::{
     config::{Config, MissingDependencies, ReplicaConfig},
@@ -6,20 +6,10 @@ use crate::{
     storage::Durability,
     wire::Codec,
 };
-use std::{net::SocketAddr, num::NonZeroU64, time::Duration};
+use std::{num::NonZeroU64, time::Duration};
 
 /// How long a replica takes no updates after its start: some round trips on any network.
 pub const START_GRACE: Duration = Duration::from_millis(300);
-
-/// How long an ordered update may wait before its replica tries to replace the leader. The time doubles with
-/// each further leader that orders nothing, up to 32 times.
-pub const LEADER_TIMEOUT: Duration = Duration::from_millis(400);
-
-/// How much longer each following replica waits, so that two of them rarely try at the same time.
-pub const LEADER_STAGGER: Duration = Duration::from_millis(60);
-
-/// How often a leader asks again for missing votes.
-pub const VOTE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Everything that [`Host::open`](super::Host::open) needs besides the storage. No setting changes later.
 #[derive(Clone, Debug)]
@@ -108,27 +98,4 @@ pub fn replica_manager(config: &Config, replica: &ReplicaConfig) -> ReplicaManag
         node.batch = 1;
     }
     node
-}
-
-/// An event for a host to handle.
-#[derive(Clone, Copy, Debug)]
-pub enum Input<'a> {
-    /// A datagram arrived.
-    Datagram {
-        /// The address of the sender.
-        from: SocketAddr,
-        /// The content.
-        bytes: &'a [u8],
-    },
-    /// Time has passed.
-    Tick,
-}
-
-/// The outputs of a host.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Output {
-    /// Datagrams to send.
-    pub datagrams: Vec<(SocketAddr, Vec<u8>)>,
-    /// When to call again at the latest.
-    pub wake_at: Duration,
 }

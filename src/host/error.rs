@@ -133,6 +133,7 @@ fn other_directory(
     write!(
         f,
         "and this one is new. If the old directory was lost, put back its newest copy, or give its place to \
-         a new replica with `chinwag replace`. If {from} belongs to another cluster, correct `replicas` instead"
+         a new replica with `chinwag replace`. If {from} belongs to another cluster, correct `replicas` \
+         instead"
     )
 }

@@ -1,188 +1,192 @@
 //! The host: runs one replica on datagrams and storage. It reads no clock and opens no socket.
 //!
-//! **All journal entries are durable before any message leaves.** [`Host::handle_input`] queues the effects of
-//! inputs. [`Host::commit`] writes all changes in one batch and then releases the messages. The weaker
+//! **All journal entries are durable before any message leaves.** [`Host::handle_input`] queues the effects
+//! of inputs. [`Host::commit`] writes all changes in one batch and then releases the messages. The weaker
 //! levels of `Durability` relax this for replies to clients, but never for messages to replicas.
+//!
+//! This file only connects the parts, each of which owns its state. A datagram takes this way:
+//!
+//! | Stage | Method here | Part |
+//! |---|---|---|
+//! | decode | `on_datagram` | [`Codec`](crate::wire::Codec) |
+//! | verify the peer | `verify_peer` | `peers` |
+//! | admit or refuse | `on_message`, `refuse` | `admission` |
+//! | step | `step` | `state_machine` |
+//! | commit | [`Host::commit`] | `journal` |
+//! | send | `send` | `outbox` |
 
-mod issuer;
-mod local_subscribers;
+mod admission;
+mod clients;
+mod config;
+mod error;
+#[cfg(test)]
+mod fixtures;
+mod journal;
+mod lifecycle;
 mod observer;
-mod penalties;
-mod shares;
+mod outbox;
+mod peers;
+mod snapshots;
+mod state_machine;
+mod status;
+mod subscriptions;
+mod timers;
+mod value_digests;
 
-pub use contacts::ASK_INTERVAL;
-pub(crate) use contacts::Contacts;
-pub(crate) use copy::Copying;
-pub(crate) use front_ends::FrontEnds;
-pub(crate) use held_replies::HeldReplies;
-pub(crate) use issuer::Issuer;
-pub(crate) use joining::Joining;
-pub(crate) use local_subscribers::{Desk, Mailbox, Newcomer};
-pub use local_subscribers::{MAILBOX_MAX, Subscription, Subscriptions};
+pub use admission::{Penalties, Shares, WAITING_UPDATES_MAX};
+pub use clients::QUERY_TIMEOUT;
+pub use config::{HostConfig, START_GRACE, replica_manager};
+pub use error::HostError;
+pub use journal::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, SPACE_RETRY_INTERVAL};
 pub use observer::{Counters, DropReason, Observer, Step, StepInput};
-pub(crate) use peer_identity::{Heard, PeerCheck, PeerIdentities};
-pub use penalties::Penalties;
-pub use shares::Shares;
+pub use peers::{
+    HEARTBEAT_INTERVAL, LOST_AFTER, PULL_INTERVAL, PULLS_MAX, SILENT_AFTER, SILENT_RECORDS_MAX,
+    TELL_SILENT_INTERVAL,
+};
+pub use status::kept_for;
+pub(crate) use status::{lags, recorded_by};
+pub use subscriptions::{MAILBOX_MAX, POLLS_MAX, Subscription, Subscriptions};
+pub use timers::{LEADER_STAGGER, LEADER_TIMEOUT, VOTE_RETRY_INTERVAL};
+pub use value_digests::VALUE_DIGEST_REST_FACTOR;
 
 use crate::{
     protocol::{
-        ClientId, Destination, Effects, Event, Input as NodeInput, ManagerState, Message, Refusal,
-        ReplicaId, RequestId, Sender, Service, ServiceTypes, Timer,
+        Destination, Effects, Input as NodeInput, ManagerState, Message, Phase, Refusal, ReplicaId,
+        RequestId, Sender, Sequencing, Service, ServiceTypes, Timer, Votes,
     },
     storage::Storage,
     wire::{
-        Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, LinkError, LostPeer, OutgoingTransfer,
-        Packet, Transfers, Unreadable, VERSION_AT, versions::service_version,
+        Chunk, DATA_PROBLEM_BYTES_MAX, DATAGRAM_BYTES_MAX, DecodeError, Direction, LinkError,
+        Packet, Progress, Readiness, RestoreOffer, Schema, Status, Topic, Transfer, payload,
     },
 };
-use crate::{
-    storage::{digests::Digests, recovery::catch_interruption},
-    wire::payload,
-};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-    time::Duration,
-};
-
-mod admission;
-mod backup;
-mod clerk;
-mod commit;
-mod comparisons;
-mod config;
-pub(crate) mod contacts;
-pub(crate) mod copy;
-mod data_problems;
-mod divergence;
-mod error;
-mod founding;
-pub(crate) mod front_ends;
-pub(crate) mod held_replies;
-mod identity;
-pub(crate) mod joining;
-pub(crate) mod lag;
-mod pacing;
-mod panics;
-mod peer_identity;
-mod plausibility;
-mod polls;
-mod pulls;
-mod replacement;
-mod restoring;
-mod start;
-mod status;
-mod subscribers;
-mod timers;
-mod transfers;
-mod waiting_requests;
-pub use admission::SPACE_RETRY_INTERVAL;
-pub(crate) use commit::recorded_by;
-pub use comparisons::VALUE_DIGEST_REST_FACTOR;
-
-pub use config::{
-    HostConfig, Input, LEADER_STAGGER, LEADER_TIMEOUT, Output, START_GRACE, VOTE_RETRY_INTERVAL,
-    replica_manager,
-};
-
-pub use contacts::LOST_AFTER;
-pub use error::HostError;
-pub use front_ends::FRONT_ENDS_MAX;
-pub use held_replies::HELD_REPLIES_MAX;
-pub use identity::CONFLICT_SHOWN_FOR;
-
-pub use lag::kept_for;
-
-pub use pacing::{SILENT_AFTER, SILENT_RECORDS_MAX, TELL_SILENT_INTERVAL};
-pub use peer_identity::CHECK_FOR;
-pub use plausibility::WAITING_UPDATES_MAX;
-pub use polls::POLLS_MAX;
-use pulls::News;
-pub use pulls::{PULL_INTERVAL, PULLS_MAX};
-
-/// A journal shorter than this never causes a checkpoint. With its frames, it nearly fills two extents.
-pub const CHECKPOINT_BYTES_MIN: usize = 3 << 19;
-
-/// How long a query or an ordered update is blocked at least before it is dropped as if it had been lost. A
-/// client that still wants the reply repeats it.
-pub const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
+use admission::{Admission, Decision, Denial};
+use clients::Clients;
+use journal::Journal;
+use lifecycle::{CopyProgress, Lifecycle};
+use outbox::{Outbox, Route};
+use peers::{Peers, PullHint, Verdict};
+use snapshots::Snapshots;
+use state_machine::{InterruptedStep, StateMachine};
+use status::Statistics;
+use std::{mem, net::SocketAddr, task::Waker, time::Duration};
+use subscriptions::Subscribers;
+use timers::Timers;
+use value_digests::ValueDigests;
 
 /// Maximum number of inputs that share one write to the journal.
 pub const BATCH_INPUTS_MAX: usize = 64;
 
-/// After a checkpoint found no space, how long to wait before another one is tried.
-pub const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-
 /// A replica with its storage and timers.
 #[derive(Debug)]
 pub struct Host<S: Service, D, O = ()> {
-    config: HostConfig,
-    state: ManagerState<S>,
-    storage: D,
-    observer: O,
-    peers: Vec<Option<SocketAddr>>,
-    front_ends: FrontEnds,
-    timers: BTreeMap<Timer, Duration>,
-    leader_back_off: timers::LeaderBackOff,
-    missing: pulls::Missing,
-    pacing: pacing::Pacing,
-    /// The effects of all inputs since the last commit.
-    queued: Effects<S>,
+    machine: StateMachine<S>,
+    lifecycle: Lifecycle<S>,
+    peers: Peers,
+    clients: Clients,
+    admission: Admission,
+    journal: Journal<S, D>,
+    outbox: Outbox<S>,
+    timers: Timers,
+    snapshots: Snapshots,
+    subscribers: Subscribers<S>,
+    value_digests: ValueDigests,
+    observer: (Statistics, O),
     /// Empty lists for the effects of the next step, so that steps do not allocate them.
-    spare: Effects<S>,
-    /// The requests for a status since the last commit.
-    status_to: Vec<(SocketAddr, u32)>,
-    comparisons: comparisons::Comparisons,
-    /// Runtime packets to send with the next commit.
-    packets: Vec<(ReplicaId, Packet<S>)>,
-    contacts: Contacts,
-    /// The peers without contact, as of the last report.
-    lost: Vec<LostPeer>,
-    identities: identity::Identities,
-    data_problems: data_problems::DataProblems,
-    panics: panics::Panics,
-    joining: Joining,
-    is_joining: bool,
-    digests: Digests,
-    divergence: divergence::Divergence,
-    /// `Some` while the replica waits for the secret of its cluster.
-    founding: Option<founding::Founding>,
-    /// The unfinished copy of a replacement replica.
-    copying: Option<Copying<S>>,
-    /// The snapshot that a new replica gets.
-    given: Option<OutgoingTransfer>,
-    /// The snapshot that a client gets as a backup, and which client.
-    backup: Option<(ClientId, OutgoingTransfer)>,
-    /// After a restore, the peers that have not agreed on the start yet.
-    restoring: Option<restoring::Restoring>,
-    /// The encodings before each replacement, to inform replicas that still use them.
-    earlier: Vec<Codec>,
-    notices: Vec<(SocketAddr, Vec<u8>)>,
-    peer_transfers: Transfers,
-    client_transfers: Transfers,
-    held_replies: HeldReplies,
-    waiting_requests: waiting_requests::WaitingRequests,
-    subscribers: subscribers::Subscribers<S>,
-    /// When unsynced data must be synced. `None` if everything is synced.
-    sync_at: Option<Option<Duration>>,
-    room: admission::Room,
-    /// The requests that were blocked at the last check, and the time of the next check.
-    held_back: BTreeSet<RequestId>,
-    look_at: Duration,
-    dropped: u64,
-    updates: u64,
-    queries: u64,
-    other_versions: u64,
-    /// Datagrams that the transport dropped before they came here.
-    refused: u64,
-    journal_bytes: usize,
-    image_bytes: usize,
+    spare_effects: Effects<S>,
 }
 
+/// An event for a host to handle.
+#[derive(Clone, Copy, Debug)]
+pub enum Input<'a> {
+    /// A datagram arrived.
+    Datagram {
+        /// The address of the sender.
+        from: SocketAddr,
+        /// The content.
+        bytes: &'a [u8],
+    },
+    /// Time has passed.
+    Tick,
+}
+
+/// The outputs of a host.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Output {
+    /// Datagrams to send.
+    pub datagrams: Vec<(SocketAddr, Vec<u8>)>,
+    /// When to call again at the latest.
+    pub wake_at: Duration,
+}
+
+/// The arrival of a packet: when, from whom, and in which bytes.
+#[derive(Clone, Copy)]
+struct Envelope<'a> {
+    now: Duration,
+    sender: Sender,
+    from: SocketAddr,
+    bytes: &'a [u8],
+}
+
+/// The result of handling a packet: the reason if the packet was dropped, or an error that stops the host.
+type Handled = Result<Option<DropReason>, HostError>;
+
 impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
-    /// Sets the address of a peer. Until then nothing is sent to it.
-    pub fn set_peer(&mut self, peer: ReplicaId, address: SocketAddr) {
-        self.peers[peer.index()] = Some(address);
+    /// Recovers the replica from the storage, or starts with an empty one.
+    pub fn open(
+        config: HostConfig,
+        storage: D,
+        observer: O,
+        now: Duration,
+    ) -> Result<Self, HostError> {
+        if let Some(place) = Schema::unprotected::<S>() {
+            return Err(HostError::OpaqueType(place));
+        }
+        let mut observer = (Statistics::new(config.node.id), observer);
+        let (mut journal, saved) = Journal::open(storage, config.durability, now)?;
+        observer.recovered(&saved);
+        let (mut machine, feed, start_timers) =
+            StateMachine::recover(config.node.clone(), saved, &mut observer)?;
+        let is_restoring = machine.replica().restore().is_some_and(|restore| !restore.agreed);
+        let lifecycle = Lifecycle::start(&config, now, &mut machine, &mut journal, &mut observer)?;
+        let directories = journal.storage().directories();
+        let mut host = Self {
+            peers: Peers::new(&config, &directories, now),
+            clients: Clients::new(config.node.id, config.ack_replicas, now),
+            admission: Admission::new(&config),
+            outbox: Outbox::new(&config, &directories, machine.secret()),
+            timers: Timers::new(config.node.id, config.gossip_interval),
+            snapshots: Snapshots::default(),
+            subscribers: Subscribers::new(
+                feed,
+                machine.replica(),
+                config.codec,
+                config.earlier_codecs,
+            ),
+            value_digests: ValueDigests::default(),
+            spare_effects: Effects::default(),
+            machine,
+            lifecycle,
+            journal,
+            observer,
+        };
+        if is_restoring {
+            // A replica without peers has completed its restore already.
+            host.subscribers.follow(host.machine.node().rules(), host.machine.replica());
+        }
+        host.pull_from_all();
+        host.observer.stepped(&Step {
+            input: StepInput::Started,
+            journal: &[],
+            sends: host.outbox.messages(),
+            start_timers: &start_timers,
+            cancel_timers: &[],
+            state: host.machine.state(),
+        });
+        // Send to each peer at once, because it may be waiting for this replica.
+        host.timers.start_due(now, start_timers);
+        host.ask_peers(now);
+        Ok(host)
     }
 
     /// Handles a single input, and makes its changes durable before it returns the output.
@@ -193,291 +197,717 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Handles an input. [`Host::commit`] releases its outputs.
     pub fn handle_input(&mut self, now: Duration, input: Input<'_>) -> Result<(), HostError> {
-        self.panics.on_time(now);
+        self.admission.on_time(now);
         match input {
             Input::Datagram { from, bytes } => {
-                self.on_decoded(now, from, bytes, self.config.codec.decode(bytes))
+                self.on_datagram(now, from, bytes, self.outbox.codec().decode(bytes))
             }
-            Input::Tick => self.fire(now),
+            Input::Tick => self.handle_timeout(now),
         }
     }
 
     /// Fires a timer before it expires. [`Host::commit`] releases the messages.
     pub fn fire_timer(&mut self, now: Duration, timer: Timer) -> Result<(), HostError> {
-        self.step(now, None, NodeInput::Timer(timer))
+        self.step(now, NodeInput::Timer(timer))
     }
 
+    /// Makes all queued changes as durable as necessary, then releases the messages.
+    pub fn commit(&mut self, now: Duration) -> Result<Output, HostError> {
+        self.observer.about_to_commit();
+        self.admission.on_time(now);
+        self.peers.pull_missing(
+            now,
+            self.machine.replica().replica_ts(),
+            self.outbox.messages_mut(),
+        );
+        let tells_peers = self.outbox.addresses_peers();
+        // If the write fails, these messages are dropped.
+        let mut messages = mem::take(self.outbox.messages_mut());
+        self.journal.write(
+            now,
+            tells_peers,
+            self.subscribers.wait_for_sync(),
+            &mut self.observer,
+        )?;
+        self.store_secret(now)?;
+
+        let datagrams = self.send(now, &mut messages)?;
+        *self.outbox.messages_mut() = messages;
+
+        self.journal.checkpoint_if_due(now, self.machine.replica(), &mut self.observer)?;
+        self.admission.measure_log(&self.machine, |peer| self.peers.is_silent(peer, now));
+        self.peers.report_lost(now, &mut self.observer);
+        let readiness = self.readiness();
+        self.observer.committed(self.machine.state(), readiness);
+        Ok(Output { datagrams, wake_at: self.next_deadline(now) })
+    }
+
+    /// Syncs the complete journal.
+    pub fn sync(&mut self) -> Result<(), HostError> {
+        self.journal.sync()
+    }
+
+    /// Writes a checkpoint. The cost is proportional to the size of the replica, which is smaller than the
+    /// journal that it replaces. If the checkpoint cannot be read again, this fails and keeps the journal.
+    pub fn checkpoint(&mut self) -> Result<(), HostError> {
+        self.journal.checkpoint(self.machine.replica(), &mut self.observer)
+    }
+
+    // ---- reports of the event loop ----
+
+    /// Sets the address of a peer. Until then nothing is sent to it.
+    pub fn set_peer(&mut self, peer: ReplicaId, address: SocketAddr) {
+        self.peers.set_address(peer, address);
+    }
+
+    /// Sets how many log records fit into memory. A host does not measure memory itself.
+    pub fn set_log_capacity(&mut self, records: u64) {
+        self.admission.set_log_capacity(records);
+    }
+
+    /// Sets how many datagrams the transport has dropped by itself, for the status.
+    pub fn set_transport_drops(&mut self, count: u64) {
+        self.observer.0.set_transport_drops(count);
+    }
+
+    /// Counts a datagram that the transport lost.
+    pub fn record_drop(&mut self, why: DropReason) {
+        self.observer.dropped(why);
+    }
+
+    /// Records why a datagram from or to this address did not arrive. Only addresses of peers count.
+    pub fn record_link_error(&mut self, now: Duration, address: SocketAddr, error: LinkError) {
+        self.peers.on_link_error(now, address, error);
+    }
+
+    // ---- access ----
+
+    /// Returns the state of the replica.
+    pub fn state(&self) -> &ManagerState<S> {
+        self.machine.state()
+    }
+
+    /// Returns the state of the replica for operators and clients. Whether it takes updates is as of the
+    /// last commit.
+    pub fn status(&self) -> Status {
+        let problem = self.peers.unreadable_data().or(self.journal.snapshot_failure());
+        Status {
+            durability: self.journal.durability().level(),
+            ack_replicas: self.clients.ack_replicas(),
+            full: self.journal.is_disk_full(),
+            was_full: self.journal.was_disk_full(),
+            log_full: self.admission.is_log_full(),
+            recovering: !self.lifecycle.is_serving(),
+            data_problem: problem
+                .map(|text| text[..text.floor_char_boundary(DATA_PROBLEM_BYTES_MAX)].into()),
+            conflicts: self.peers.conflicts(),
+            ..self.observer.0.status(self.machine.node().membership, self.machine.state())
+        }
+    }
+
+    /// Returns whether the replica cannot take part yet: it is a replacement without its snapshot, or it was
+    /// restored and has not agreed with its peers.
+    pub fn awaits_data(&self) -> bool {
+        self.lifecycle.awaits_data()
+    }
+
+    /// Returns whether the answer to a query waits for the next commit.
+    pub(crate) fn has_queued_answer(&self) -> bool {
+        self.outbox.messages().iter().any(|(_, sent)| matches!(sent, Message::QueryReply { .. }))
+    }
+
+    /// Returns a handle for subscribers inside this process. A new subscriber calls `waker`, and gets its
+    /// first notification with the next commit.
+    pub fn subscriptions(&self, waker: Waker) -> Subscriptions<S> {
+        self.subscribers.handle(waker)
+    }
+
+    /// Returns the observer.
+    pub fn observer(&self) -> &O {
+        &self.observer.1
+    }
+
+    /// Returns the observer for writing, for example to add a counter.
+    pub fn observer_mut(&mut self) -> &mut O {
+        &mut self.observer.1
+    }
+
+    /// Returns the storage.
+    pub fn storage(&self) -> &D {
+        self.journal.storage()
+    }
+
+    /// Returns the storage, to change its behaviour in tests.
+    pub fn storage_mut(&mut self) -> &mut D {
+        self.journal.storage_mut()
+    }
+
+    /// Ends the host, and returns its storage.
+    pub fn into_storage(self) -> D {
+        self.journal.into_storage()
+    }
+
+    // ---- decode ----
+
     /// Handles a datagram, or a long message whose transfer is complete.
-    fn on_decoded(
+    fn on_datagram(
         &mut self,
         now: Duration,
         from: SocketAddr,
         bytes: &[u8],
         decoded: Result<(Sender, Packet<S>), DecodeError>,
     ) -> Result<(), HostError> {
-        let (sender, packet) = match decoded {
-            Ok(decoded) => decoded,
-            Err(error) => {
-                if error == DecodeError::Cluster {
-                    self.tell_replaced(from, bytes);
-                }
-                if error == DecodeError::Data
-                    && let Some(packet) = self.config.codec.unreadable::<S>(bytes)
-                {
-                    self.on_unreadable(now, from, &packet);
-                }
-                if let Some(link_error) = LinkError::of_decoding(error) {
-                    self.record_link_error(now, from, link_error);
-                }
-                return self.drop(DropReason::Undecodable(error));
+        let dropped = match decoded {
+            Ok((sender, packet)) => {
+                self.on_packet(Envelope { now, sender, from, bytes }, packet)?
             }
+            Err(error) => self.on_undecodable(now, from, bytes, error),
         };
-        if sender == Sender::Replica(self.config.node.id) {
-            return self.drop(DropReason::Mine);
+        if let Some(why) = dropped {
+            self.observer.dropped(why);
         }
-        if bytes.len() <= DATAGRAM_BYTES_MAX {
-            self.observer.arrived(payload::name(&packet), bytes.len());
-        }
-        if let Sender::Replica(peer) = sender {
-            if let Some(why) = self.doubt(now, peer, (from, bytes), &packet)? {
-                match why {
-                    DropReason::Conflict(_) => self.contacts.met(peer, LinkError::Refused, now),
-                    _ => self.contacts.heard(peer, from, now),
-                }
-                return self.drop(why);
-            }
-            self.contacts.heard(peer, from, now);
-            if let Some(why) = self.compare_histories(now, peer, (from, bytes), &packet)? {
-                return self.drop(why);
-            }
-            self.pacing.heard(peer);
-        }
-        match packet {
-            Packet::Message(message @ (Message::Update(_) | Message::Sequencing(_)))
-                if !self.may_take_updates(now) =>
-            {
-                self.before_start(sender, message)
-            }
-            Packet::Message(Message::Sequencing(_)) if !self.may_vote(sender) => {
-                self.drop(DropReason::Starting)
-            }
-            Packet::Message(_) if self.ignores(sender) => self.drop(DropReason::Starting),
-            Packet::Message(message) => {
-                self.note_client(sender, from, bytes);
-                if let Some(why) = self.impossible(sender, &message) {
-                    return self.drop(why);
-                }
-                if self.is_foreign(sender, bytes) {
-                    return self.refuse_foreign(&message);
-                }
-                self.observer.received(sender, &message);
-                if let Some(id) = self.builds_on_lost(&message) {
-                    let refused = Message::Refused { id, reason: Refusal::Restored };
-                    self.queued.sends.push((Destination::FrontEnd(id.front_end), refused));
-                    return self.drop(DropReason::MissingDependency);
-                }
-                if let Some(reason) = self.refusal(now, from, &message) {
-                    return self.refuse(&message, reason);
-                }
-                if let Err(id) =
-                    self.waiting_requests.admit(now, &self.state, from, &message, bytes.len())
-                {
-                    let refused = Message::Refused { id, reason: Refusal::Overloaded };
-                    self.queued.sends.push((Destination::FrontEnd(id.front_end), refused));
-                    return self.drop(DropReason::Busy);
-                }
-                if self.is_full_after_failure(&message) {
-                    return self.drop(DropReason::LogFull);
-                }
-                if !self.has_room(now, &message, bytes.len())? {
-                    return self.turn_away(sender, &message);
-                }
-                self.note_pull(sender, &message);
-                let news = News::of(sender, &message, self.state.replica.replica_ts());
-                self.step(now, Some(sender), NodeInput::Message(sender, message))?;
-                self.note_missing(now, sender, news);
-                Ok(())
-            }
-            Packet::Transfer(Direction::ToReplica | Direction::BetweenReplicas, transfer) => {
-                self.note_client(sender, from, bytes);
-                self.on_transfer(now, (sender, from), transfer)
-            }
-            // The state of this replica is not confirmed yet.
-            Packet::Heartbeat { .. } | Packet::HeartbeatReply { .. }
-                if self.restoring.is_some() =>
-            {
-                self.drop(DropReason::Starting)
-            }
-            Packet::Heartbeat { replica_ts } => {
-                if let Sender::Replica(peer) = sender {
-                    self.tell_votes(peer, &replica_ts);
-                    self.report_to(peer, &replica_ts);
-                }
-                Ok(())
-            }
-            Packet::HeartbeatReply(report) => match sender {
-                Sender::Replica(peer) => {
-                    self.contacts.answered(peer, now);
-                    self.on_known(peer, &report);
-                    Ok(())
-                }
-                Sender::FrontEnd(_) => self.drop(DropReason::Useless),
-            },
-            Packet::SnapshotRequest(wanted) => match sender {
-                Sender::Replica(peer) => self.on_copy_request(now, peer, wanted),
-                Sender::FrontEnd(_) => self.drop(DropReason::Useless),
-            },
-            Packet::SnapshotChunk(part) => match sender {
-                Sender::Replica(peer) => self.on_copy_part(now, peer, &part),
-                Sender::FrontEnd(_) => self.drop(DropReason::Useless),
-            },
-            Packet::BackupRequest(wanted) => match sender {
-                Sender::FrontEnd(client) => self.on_backup_request(now, (client, from), wanted),
-                Sender::Replica(_) => self.drop(DropReason::Useless),
-            },
-            Packet::Restored(proposal) => match sender {
-                Sender::Replica(peer) => self.on_restored(peer, proposal),
-                Sender::FrontEnd(_) => self.drop(DropReason::Useless),
-            },
-            Packet::Replaced => match sender {
-                Sender::Replica(_) => Err(HostError::Replaced),
-                Sender::FrontEnd(_) => self.drop(DropReason::Useless),
-            },
-            Packet::OtherVersion { id, types: client } => {
-                let replica = ServiceTypes::of::<S>();
-                self.front_ends.heard(id.front_end, (from, S::version()));
-                let refused =
-                    Message::Refused { id, reason: Refusal::OtherVersion { client, replica } };
-                self.queued.sends.push((Destination::FrontEnd(id.front_end), refused));
-                self.drop(DropReason::Undecodable(DecodeError::ServiceVersion))
-            }
-            Packet::Poll(poll) => self.on_poll(now, (from, bytes), &poll),
-            Packet::StatusRequest { round } => {
-                self.status_to.push((from, round));
-                Ok(())
-            }
-            Packet::ValueRequest { round, at } => {
-                self.comparisons.on_request(from, round, at);
-                Ok(())
-            }
-            Packet::Transfer(Direction::ToClient, _)
-            | Packet::AnswerTooLarge { .. }
-            | Packet::Declined { .. }
-            | Packet::BackupChunk(_)
-            | Packet::Status(..)
-            | Packet::ValueReport(..)
-            | Packet::PollReply { .. }
-            | Packet::Rejected { .. } => self.drop(DropReason::Useless),
-        }
-    }
-
-    /// Refuses the unreadable request of a client, or reports the unreadable data of a peer.
-    fn on_unreadable(&mut self, now: Duration, from: SocketAddr, packet: &Unreadable) {
-        match (packet.sender, packet.request) {
-            (Sender::Replica(peer), None) => {
-                self.data_problems.on_unreadable(now, peer, &packet.problem)
-            }
-            (Sender::FrontEnd(_), Some(id)) => {
-                let refused =
-                    Packet::<S>::Message(Message::Refused { id, reason: Refusal::Encoding });
-                let bytes = self.config.codec.encode(self.me(), &refused);
-                self.notices.extend(bytes.map(|bytes| (from, bytes)));
-            }
-            (Sender::Replica(_), Some(_)) | (Sender::FrontEnd(_), None) => {}
-        }
-    }
-
-    fn note_client(&mut self, sender: Sender, from: SocketAddr, bytes: &[u8]) {
-        if let Sender::FrontEnd(front_end) = sender {
-            let version = service_version::<S>(bytes[VERSION_AT]).unwrap_or(S::version());
-            self.front_ends.heard(front_end, (from, version));
-        }
-    }
-
-    /// Returns whether the wait for the peers' reports after a start is over, and a replacement replica has
-    /// its copy.
-    fn may_take_updates(&self, now: Duration) -> bool {
-        self.joining.may_take_updates(now) && !self.awaits_data()
-    }
-
-    fn drop(&mut self, why: DropReason) -> Result<(), HostError> {
-        self.record_drop(why);
-        let is_version = matches!(
-            why,
-            DropReason::Undecodable(
-                DecodeError::Version | DecodeError::ServiceVersion | DecodeError::Types { .. }
-            )
-        );
-        self.other_versions += u64::from(is_version);
         Ok(())
     }
 
-    fn step(
+    fn on_undecodable(
         &mut self,
         now: Duration,
-        from: Option<Sender>,
-        input: NodeInput<S>,
-    ) -> Result<(), HostError> {
-        let mut fx = std::mem::take(&mut self.spare);
-        let query = match &input {
-            NodeInput::Message(_, Message::Query { id, .. }) => Some(*id),
-            _ => None,
-        };
-        let update = match &input {
-            NodeInput::Message(_, Message::Update(update)) => Some(update.id),
-            _ => None,
-        };
-        let seen = self.observer.wants_steps().then(|| input.clone());
-        if let Err(interruption) =
-            catch_interruption(|| self.config.node.handle(&mut self.state, input, &mut fx))?
+        from: SocketAddr,
+        bytes: &[u8],
+        error: DecodeError,
+    ) -> Option<DropReason> {
+        if error == DecodeError::Cluster {
+            self.outbox.notify_if_replaced(from, bytes);
+        }
+        if error == DecodeError::Data
+            && let Some(packet) = self.outbox.codec().unreadable::<S>(bytes)
         {
-            return self.on_interruption(now, interruption, update);
-        }
-        self.digests.add(&mut self.state.replica, &fx.journal);
-        if let Some(input) = &seen {
-            self.tell_of(StepInput::Handled(input), &fx);
-        }
-        if let Some(id) = query.filter(|id| self.state.waiting.contains_key(id)) {
-            self.observer.held_back(id);
-        }
-        self.leader_back_off.on_step(&self.state.replica);
-        for timer in fx.start_timers.drain(..) {
-            self.timers.insert(timer, now + self.duration(timer));
-        }
-        for timer in fx.cancel_timers.drain(..) {
-            self.timers.remove(&timer);
-        }
-        for event in &std::mem::take(&mut fx.events) {
-            if let Event::Panicked(panic) = event {
-                self.note_panic(panic.clone());
-                continue;
+            match (packet.sender, packet.request) {
+                (Sender::Replica(peer), None) => {
+                    self.peers.on_unreadable(now, peer, &packet.problem)
+                }
+                (sender @ Sender::FrontEnd(_), Some(id)) => {
+                    self.clients.on_datagram::<S>(Envelope { now, sender, from, bytes });
+                    self.refuse(id, Refusal::Encoding.into(), None);
+                    return None;
+                }
+                (Sender::Replica(_), Some(_)) | (Sender::FrontEnd(_), None) => {}
             }
-            self.observer.event(event);
-            // Only a peer's report of lost data counts. A client can be wrong, and must not be able to stop a
-            // replica.
-            if let (Event::StateLost { known, remembered }, Some(Sender::Replica(_))) =
-                (event, from)
+        }
+        if let Some(error) = LinkError::of_decoding(error) {
+            self.peers.on_link_error(now, from, error);
+        }
+        Some(DropReason::Undecodable(error))
+    }
+
+    /// Verifies the sender of a packet, and passes the packet to the part that handles it.
+    fn on_packet(&mut self, envelope: Envelope<'_>, packet: Packet<S>) -> Handled {
+        let Envelope { now, sender, from, bytes } = envelope;
+        if sender == Sender::Replica(self.machine.node().id) {
+            return Ok(Some(DropReason::Mine));
+        }
+        if bytes.len() <= DATAGRAM_BYTES_MAX {
+            self.observer.datagram_received(payload::name(&packet), bytes.len());
+        }
+        if let Sender::Replica(peer) = sender
+            && let Some(why) = self.verify_peer(envelope, peer, &packet)?
+        {
+            return Ok(Some(why));
+        }
+        match (sender, packet) {
+            (
+                Sender::Replica(peer),
+                Packet::Message(Message::Sequencing(Sequencing::Joined {
+                    view,
+                    accepted,
+                    barrier,
+                })),
+            ) if self.lifecycle.is_copying() => {
+                self.lifecycle.on_votes(peer, Votes { view, accepted, barrier });
+            }
+            (_, Packet::Message(message)) => return self.on_message(envelope, message),
+            (_, Packet::Transfer(Direction::ToReplica | Direction::BetweenReplicas, transfer)) => {
+                return self.on_transfer(envelope, transfer);
+            }
+            // The state of this replica is not confirmed yet.
+            (_, Packet::Heartbeat { .. } | Packet::HeartbeatReply(_))
+                if self.lifecycle.is_restoring() =>
             {
-                let origin = self.config.node.id;
-                let known = *known;
-                let remembered = *remembered;
-                return Err(HostError::StateLost { origin, known, remembered });
+                return Ok(Some(DropReason::Starting));
+            }
+            (Sender::Replica(peer), Packet::Heartbeat { replica_ts }) => {
+                self.peers.on_heartbeat(peer, &replica_ts, &self.machine, &mut self.outbox);
+            }
+            (Sender::Replica(peer), Packet::HeartbeatReply(report)) => {
+                self.peers.on_heartbeat_reply(now, peer);
+                self.lifecycle.on_report(peer, report.secret);
+            }
+            (Sender::Replica(peer), Packet::SnapshotRequest(request)) => {
+                if !self.machine.node().membership.is_newcomer(peer) || self.lifecycle.awaits_data()
+                {
+                    return Ok(Some(DropReason::Useless));
+                }
+                let encode = || self.journal.encode_for_transfer(now, self.machine.replica());
+                return Ok(self.snapshots.on_peer_request(
+                    now,
+                    peer,
+                    request,
+                    encode,
+                    &mut self.outbox,
+                ));
+            }
+            (Sender::Replica(peer), Packet::SnapshotChunk(chunk))
+                if self.lifecycle.is_copying() =>
+            {
+                self.on_snapshot_chunk(now, peer, &chunk)?;
+            }
+            (Sender::Replica(peer), Packet::Restored(offer)) => {
+                self.on_restore_offer(peer, offer)?
+            }
+            (Sender::Replica(_), Packet::Replaced) => return Err(HostError::Replaced),
+            (Sender::FrontEnd(client), Packet::BackupRequest(request)) => {
+                if !self.lifecycle.accepts_updates(now) {
+                    // The data may be old or incomplete.
+                    return Ok(Some(DropReason::Starting));
+                }
+                let encode = || self.journal.encode_for_transfer(now, self.machine.replica());
+                return Ok(self.snapshots.on_backup_request(
+                    now,
+                    (client, from),
+                    request,
+                    encode,
+                    &mut self.outbox,
+                ));
+            }
+            (_, Packet::OtherVersion { id, types: client }) => {
+                self.clients.set_address(id.front_end, from, S::version());
+                let reason = Refusal::OtherVersion { client, replica: ServiceTypes::of::<S>() };
+                self.refuse(id, reason.into(), None);
+            }
+            (_, Packet::Poll(poll)) => {
+                let replica = self.machine.replica();
+                return Ok(self.subscribers.on_poll(
+                    envelope,
+                    &poll,
+                    self.outbox.codec(),
+                    replica,
+                    &self.lifecycle,
+                ));
+            }
+            (_, Packet::StatusRequest { round }) => self.clients.on_status_request(from, round),
+            (_, Packet::ValueRequest { round, at }) => {
+                self.value_digests.on_request(from, round, at)
+            }
+            (
+                _,
+                Packet::Transfer(Direction::ToClient, _)
+                | Packet::Heartbeat { .. }
+                | Packet::HeartbeatReply(_)
+                | Packet::SnapshotRequest(_)
+                | Packet::SnapshotChunk(_)
+                | Packet::Restored(_)
+                | Packet::Replaced
+                | Packet::Rejected { .. }
+                | Packet::BackupRequest(_)
+                | Packet::BackupChunk(_)
+                | Packet::AnswerTooLarge { .. }
+                | Packet::Declined { .. }
+                | Packet::Status(..)
+                | Packet::ValueReport(..)
+                | Packet::PollReply { .. },
+            ) => return Ok(Some(DropReason::Useless)),
+        }
+        Ok(None)
+    }
+
+    fn on_transfer(&mut self, envelope: Envelope<'_>, transfer: Transfer) -> Handled {
+        let Envelope { now, sender, from, .. } = envelope;
+        self.clients.on_datagram::<S>(envelope);
+        match self.outbox.on_transfer(now, sender, from, transfer) {
+            Err(why) => return Ok(Some(why)),
+            Ok(Progress::Complete(bytes)) => {
+                let before = self.machine.replica().replica_ts().clone();
+                self.on_datagram(now, from, &bytes, self.outbox.codec().decode_long(&bytes))?;
+                let replica_ts = self.machine.replica().replica_ts().clone();
+                if let Sender::Replica(peer) = sender
+                    && replica_ts != before
+                {
+                    // The peer has held back further gossip, and must not send these records again.
+                    self.outbox.queue_packet(peer, Packet::Message(Message::Pull { replica_ts }));
+                }
+            }
+            Ok(Progress::NoRoom) => return Ok(Some(DropReason::TransfersFull)),
+            Ok(Progress::Advanced(Topic::Vote)) if matches!(sender, Sender::Replica(_)) => {
+                if matches!(self.machine.state().sequencer.phase, Phase::Follower) {
+                    self.timers.extend_leader_timeout(now);
+                }
+            }
+            Ok(Progress::Advanced(_) | Progress::None) => {}
+        }
+        Ok(None)
+    }
+
+    // ---- verify the peer ----
+
+    /// Drops the packet unless its sender is the known process of this peer, with the same history.
+    fn verify_peer(
+        &mut self,
+        envelope: Envelope<'_>,
+        peer: ReplicaId,
+        packet: &Packet<S>,
+    ) -> Handled {
+        let Self { peers, machine, lifecycle, journal, outbox, observer, .. } = self;
+        let arrival = peers::Arrival::new(envelope, peer, packet);
+        match peers.verify_identity(&arrival, machine.state(), lifecycle, outbox, observer)? {
+            Verdict::Accepted => {}
+            Verdict::FirstContact { directory } => journal.pin(peer, directory)?,
+            Verdict::Dropped(why) => return Ok(Some(why)),
+        }
+        if !lifecycle.is_restoring()
+            && let Some(why) = peers.verify_history(&arrival, machine, outbox, observer)?
+        {
+            return Ok(Some(why));
+        }
+        peers.on_verified(peer);
+        Ok(None)
+    }
+
+    // ---- admit ----
+
+    /// Passes a message to the protocol if it is admitted.
+    fn on_message(&mut self, envelope: Envelope<'_>, message: Message<S>) -> Handled {
+        let Envelope { now, sender, bytes, .. } = envelope;
+        self.clients.on_datagram::<S>(envelope);
+        let is_foreign =
+            matches!(sender, Sender::FrontEnd(_)) && self.outbox.codec().names_other_cluster(bytes);
+        let Self { admission, machine, lifecycle, journal, observer, .. } = self;
+        let candidate = admission::Candidate { envelope, message: &message, is_foreign };
+        match admission.check(&candidate, machine, lifecycle, journal, observer)? {
+            Decision::Accept => {
+                let hint = PullHint::of(sender, &message, self.machine.replica().replica_ts());
+                self.peers.before_step(sender, &message, self.machine.replica().replica_ts());
+                self.step(now, NodeInput::Message(sender, message))?;
+                self.peers.after_step(now, hint, self.machine.replica().replica_ts());
+            }
+            Decision::Refuse(id, denial) => self.refuse(id, denial, Some((sender, &message))),
+            Decision::Drop(why) => return Ok(Some(why)),
+        }
+        Ok(None)
+    }
+
+    /// The only exit for a request that the host refuses: writes the reply, the metric and the trace entry.
+    /// Without a decoded `request`, there is nothing to trace.
+    fn refuse(&mut self, id: RequestId, denial: Denial, request: Option<(Sender, &Message<S>)>) {
+        let Denial { reason, counted_as } = denial;
+        let mut fx = Effects::default();
+        fx.sends.push((Destination::FrontEnd(id.front_end), Message::Refused { id, reason }));
+        if let Some((sender, message)) = request {
+            self.machine.trace(
+                StepInput::Refused(sender, message, reason),
+                &fx,
+                &mut self.observer,
+            );
+            // With its dependencies here, a repetition of the update can be accepted.
+            if let (Message::Update(update), Refusal::Overloaded | Refusal::LogFull) =
+                (message, reason)
+            {
+                self.machine.node().pull_for(self.machine.state(), &update.prev, &mut fx);
             }
         }
-        self.queued.journal.append(&mut fx.journal);
-        self.queued.processed.append(&mut fx.processed);
-        self.queued.sends.append(&mut fx.sends);
-        self.spare = fx;
+        self.outbox.messages_mut().append(&mut fx.sends);
+        self.observer.dropped(counted_as);
+    }
+
+    // ---- step ----
+
+    /// Runs a handler of the protocol, and queues its effects.
+    fn step(&mut self, now: Duration, input: NodeInput<S>) -> Result<(), HostError> {
+        let mut fx = mem::take(&mut self.spare_effects);
+        if let Some(interrupted) = self.machine.step(input, &mut fx, &mut self.observer)? {
+            return self.roll_back(now, interrupted);
+        }
+        self.timers.on_step(now, self.machine.state(), &mut fx);
+        self.journal.queue(&mut fx.journal);
+        self.subscribers.on_processed(&mut fx.processed);
+        self.outbox.messages_mut().append(&mut fx.sends);
+        self.spare_effects = fx;
         Ok(())
     }
 
-    fn tell_of(&mut self, input: StepInput<'_, S>, fx: &Effects<S>) {
-        let Effects { journal, sends, start_timers, cancel_timers, .. } = fx;
-        let state = &self.state;
-        self.observer.stepped(&Step { input, journal, sends, start_timers, cancel_timers, state });
+    /// Returns to the state before a step in which the service has panicked.
+    fn roll_back(&mut self, now: Duration, interrupted: InterruptedStep) -> Result<(), HostError> {
+        let rollback = self.machine.roll_back(interrupted, &mut self.journal)?;
+        if let Some(id) = rollback.failed_update {
+            self.refuse(id, Refusal::ServiceFailed.into(), None);
+            if let Some(route) = self.clients.route(id.front_end) {
+                self.admission.on_reload(now, route.address());
+            }
+        }
+        if let Some(timers) = rollback.restart_timers {
+            self.timers.start_due(now, timers);
+            self.pull_from_all();
+        }
+        Ok(())
     }
 
-    fn me(&self) -> Sender {
-        Sender::Replica(self.config.node.id)
+    fn handle_timeout(&mut self, now: Duration) -> Result<(), HostError> {
+        // This replica may have an old copy of its data. Its messages would claim that it still has
+        // everything.
+        let is_recovering = !self.lifecycle.accepts_updates(now);
+        for timer in self.timers.due(now) {
+            self.timers.cancel(timer);
+            let is_throttled = match timer {
+                Timer::Gossip { to } => self.peers.is_throttled(to, now),
+                Timer::Order | Timer::Retry { .. } => {
+                    !self.journal.reserve_for_step(now, self.machine.state(), 0)?
+                }
+            };
+            if is_recovering || is_throttled {
+                self.timers.postpone(now, timer);
+            } else {
+                self.step(now, NodeInput::Timer(timer))?;
+            }
+        }
+        self.clients.expire_blocked(now, &mut self.machine, &mut self.observer);
+        self.peers.expire_problems(now);
+        self.journal.retry_full_disk(now)?;
+        self.snapshots.expire(now);
+        self.ask_peers(now);
+        Ok(())
+    }
+
+    // ---- the start ----
+
+    /// Queues the heartbeats that are due, and the questions of a replica that starts.
+    fn ask_peers(&mut self, now: Duration) {
+        let unconfirmed = self.lifecycle.ask(now, self.machine.replica(), &mut self.outbox);
+        self.peers.send_heartbeats(
+            now,
+            &unconfirmed,
+            self.machine.replica().replica_ts(),
+            &mut self.outbox,
+        );
+        self.lifecycle.request_snapshot(now, self.machine.node(), &mut self.outbox);
+    }
+
+    /// Requests missing updates from all peers, so that the replica catches up sooner.
+    fn pull_from_all(&mut self) {
+        if !self.lifecycle.awaits_data() {
+            self.peers
+                .pull_from_all(self.machine.replica().replica_ts(), self.outbox.messages_mut());
+        }
+    }
+
+    /// Stores the secret of the cluster as soon as it is known, and only then uses it.
+    fn store_secret(&mut self, now: Duration) -> Result<(), HostError> {
+        if self.lifecycle.store_secret(
+            now,
+            &mut self.machine,
+            &mut self.journal,
+            &mut self.observer,
+        )? {
+            self.outbox.set_secret(self.machine.secret());
+            self.subscribers.set_issuer(self.machine.replica());
+            // Otherwise the peers would wait until their next question.
+            self.peers.report_to_all(&self.machine, &mut self.outbox);
+        }
+        Ok(())
+    }
+
+    fn on_snapshot_chunk(
+        &mut self,
+        now: Duration,
+        peer: ReplicaId,
+        chunk: &Chunk,
+    ) -> Result<(), HostError> {
+        let Self { lifecycle, machine, journal, observer, .. } = self;
+        match lifecycle.on_chunk(now, peer, chunk, machine, journal, observer)? {
+            CopyProgress::Pending => {}
+            CopyProgress::Unreadable(why) => self.peers.on_unreadable(now, peer, &why),
+            CopyProgress::Installed(timers) => {
+                self.subscribers.follow(self.machine.node().rules(), self.machine.replica());
+                self.timers.cancel_all();
+                self.timers.start_due(now, timers);
+            }
+        }
+        Ok(())
+    }
+
+    fn on_restore_offer(&mut self, peer: ReplicaId, offer: RestoreOffer) -> Result<(), HostError> {
+        let Self { lifecycle, machine, journal, outbox, observer, .. } = self;
+        let was_restoring = lifecycle.is_restoring();
+        lifecycle.on_restore_offer(peer, offer, machine, journal, outbox, observer)?;
+        if was_restoring {
+            self.subscribers.follow(self.machine.node().rules(), self.machine.replica());
+        }
+        Ok(())
+    }
+
+    // ---- send ----
+
+    /// Releases all output. The journal has all changes, and is synced if any of the output is for a peer.
+    fn send(
+        &mut self,
+        now: Duration,
+        messages: &mut Vec<(Destination, Message<S>)>,
+    ) -> Result<Vec<(SocketAddr, Vec<u8>)>, HostError> {
+        self.outbox.reserve(messages.len());
+        // A peer must hear of the end of a transfer before the request for more records.
+        self.release_transfers(now);
+        for (to, mut message) in messages.drain(..) {
+            if self.is_due(now, to, &mut message) {
+                self.release(now, to, &message);
+            }
+        }
+        // The gossip above can be older than the last discarded records.
+        self.machine.discard_digests();
+        for (to, reply) in self.clients.take_acknowledged(now, self.machine.state()) {
+            self.release(now, to, &reply);
+        }
+        if self.may_publish() {
+            let rules = self.machine.node().rules();
+            self.subscribers.publish(
+                now,
+                rules,
+                *self.outbox.codec(),
+                self.machine.replica().value(),
+            );
+        }
+        self.subscribers.release(now, &mut self.clients, &mut self.outbox, &mut self.observer);
+        self.lifecycle.advance(now);
+        self.outbox.release_packets(now, |peer| self.peers.route(peer), &mut self.observer);
+        let status_requests = self.clients.take_status_requests();
+        if !status_requests.is_empty() {
+            let status = self.status();
+            for (to, round) in status_requests {
+                self.outbox.release_datagram(
+                    to,
+                    &Packet::Status(round, status.clone()),
+                    &mut self.observer,
+                );
+            }
+        }
+        self.release_transfers(now);
+        let awaits_data = self.lifecycle.awaits_data();
+        for (to, report) in
+            self.value_digests
+                .answer(now, self.machine.replica(), awaits_data, || self.journal.sync())?
+        {
+            self.outbox.release_datagram(to, &report, &mut self.observer);
+        }
+        Ok(self.outbox.take_datagrams(&mut self.observer))
+    }
+
+    /// Returns whether to send a message of the protocol now. To the protocol, the others are delayed or
+    /// lost.
+    fn is_due(&mut self, now: Duration, to: Destination, message: &mut Message<S>) -> bool {
+        match (to, message) {
+            (_, Message::UpdateReply { id, ts, .. }) => {
+                !self.clients.hold_reply(now, *id, ts, self.machine.state())
+            }
+            // A starting replica sends no gossip, not even to answer a pull: see `handle_timeout`.
+            (_, Message::Gossip(_)) if !self.lifecycle.accepts_updates(now) => false,
+            // Further gossip would repeat or overtake the records of an unfinished transfer.
+            (Destination::Replica(peer), Message::Gossip(gossip)) => {
+                !self.outbox.repeat_gossip_offer(peer) && self.peers.pace(now, peer, gossip)
+            }
+            _ => true,
+        }
+    }
+
+    fn release(&mut self, now: Duration, to: Destination, message: &Message<S>) {
+        let route = match to {
+            Destination::Replica(peer) => self.peers.route(peer),
+            Destination::FrontEnd(client) => self.clients.route(client),
+            Destination::AnyReplica | Destination::AnyWritable => None,
+        };
+        match route {
+            Some(route) => self.outbox.release_message(
+                now,
+                route,
+                message,
+                self.machine.digests(),
+                &mut self.observer,
+            ),
+            None => self.observer.dropped(DropReason::NoAddress),
+        }
+    }
+
+    fn release_transfers(&mut self, now: Duration) {
+        let address = |to| match to {
+            Sender::Replica(peer) => self.peers.route(peer).map(Route::address),
+            Sender::FrontEnd(client) => self.clients.route(client).map(Route::address),
+        };
+        self.outbox.release_transfers(now, address, &mut self.observer);
+    }
+
+    /// Subscribers get only durable updates, at positions that the replica can sign.
+    fn may_publish(&self) -> bool {
+        self.journal.is_synced()
+            && !self.lifecycle.is_restoring()
+            && !self.lifecycle.cannot_sign(self.machine.replica())
+    }
+
+    fn readiness(&self) -> Readiness {
+        Readiness::of(
+            !self.lifecycle.is_serving(),
+            self.journal.is_disk_full(),
+            self.admission.is_log_full(),
+        )
+    }
+
+    /// Returns the earliest time at which any part has work to do.
+    fn next_deadline(&self, now: Duration) -> Duration {
+        let deadlines = [
+            self.timers.deadline(),
+            self.journal.deadline(),
+            self.peers.deadline(self.machine.replica().replica_ts()),
+            self.lifecycle.deadline(self.machine.node()),
+            self.outbox.deadline(),
+            self.subscribers.deadline(now).filter(|_| self.may_publish()),
+            self.value_digests.deadline(),
+        ];
+        deadlines.into_iter().flatten().min().unwrap_or(now + self.timers.gossip_interval())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{config::MissingDependencies, services::Counter};
+    use fixtures::{MS, TestStorage, address, config, update};
+
+    /// Collects the reasons of the refusals in a trace.
+    struct Trace(Vec<Refusal>);
+
+    impl Observer<Counter> for Trace {
+        fn stepped(&mut self, step: &Step<'_, Counter>) {
+            if let StepInput::Refused(_, _, reason) = step.input {
+                self.0.push(reason);
+            }
+        }
+    }
+
+    #[test]
+    fn refusal_has_a_reply_a_metric_and_a_trace_entry() {
+        let config = HostConfig { missing_dependencies: MissingDependencies::Reject, ..config() };
+        let codec = config.codec;
+        let observer = (Trace(Vec::new()), Counters::default());
+        let mut host =
+            Host::open(config, TestStorage::default(), observer, Duration::ZERO).unwrap();
+        let id = update(1, 1).id;
+        let bytes = codec.encode(
+            Sender::FrontEnd(id.front_end),
+            &Packet::Message(Message::Update(update(1, 1))),
+        );
+
+        let output =
+            host.handle(MS, Input::Datagram { from: address(9), bytes: &bytes.unwrap() }).unwrap();
+
+        let reply =
+            Packet::<Counter>::Message(Message::Refused { id, reason: Refusal::Overloaded });
+        assert_eq!(codec.decode(&output.datagrams[0].1).unwrap().1, reply);
+        assert_eq!(host.observer().1.dropped[&DropReason::MissingDependency], 1);
+        assert_eq!(host.observer().0.0, [Refusal::Overloaded]);
     }
 }

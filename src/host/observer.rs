@@ -18,7 +18,7 @@ pub trait Observer<S: Service> {
     }
 
     /// A valid datagram of this kind and size, in bytes, arrived.
-    fn arrived(&mut self, kind: &'static str, bytes: usize) {
+    fn datagram_received(&mut self, kind: &'static str, bytes: usize) {
         let _ = (kind, bytes);
     }
 
@@ -48,7 +48,7 @@ pub trait Observer<S: Service> {
     }
 
     /// A datagram of this kind and size, in bytes, was released.
-    fn left(&mut self, kind: &'static str, bytes: usize) {
+    fn datagram_sent(&mut self, kind: &'static str, bytes: usize) {
         let _ = (kind, bytes);
     }
 
@@ -58,7 +58,7 @@ pub trait Observer<S: Service> {
     }
 
     /// These are all peers without contact. Called when that changes, and every second while there are any.
-    fn lost(&mut self, peers: &[LostPeer]) {
+    fn peers_lost(&mut self, peers: &[LostPeer]) {
         let _ = peers;
     }
 
@@ -69,11 +69,11 @@ pub trait Observer<S: Service> {
     }
 
     /// A query is blocked on missing dependencies.
-    fn held_back(&mut self, id: RequestId) {
+    fn query_blocked(&mut self, id: RequestId) {
         let _ = id;
     }
 
-    /// All inputs are committed. These are the new state and condition.
+    /// All inputs are committed. These are the new state and its readiness.
     fn committed(&mut self, state: &ManagerState<S>, readiness: Readiness) {
         let _ = (state, readiness);
     }
@@ -159,14 +159,14 @@ impl<S: Service, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
         self.1.sent(to, message, datagrams);
     }
 
-    fn arrived(&mut self, kind: &'static str, bytes: usize) {
-        self.0.arrived(kind, bytes);
-        self.1.arrived(kind, bytes);
+    fn datagram_received(&mut self, kind: &'static str, bytes: usize) {
+        self.0.datagram_received(kind, bytes);
+        self.1.datagram_received(kind, bytes);
     }
 
-    fn left(&mut self, kind: &'static str, bytes: usize) {
-        self.0.left(kind, bytes);
-        self.1.left(kind, bytes);
+    fn datagram_sent(&mut self, kind: &'static str, bytes: usize) {
+        self.0.datagram_sent(kind, bytes);
+        self.1.datagram_sent(kind, bytes);
     }
 
     fn started(&mut self, membership: Membership) {
@@ -174,9 +174,9 @@ impl<S: Service, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
         self.1.started(membership);
     }
 
-    fn lost(&mut self, peers: &[LostPeer]) {
-        self.0.lost(peers);
-        self.1.lost(peers);
+    fn peers_lost(&mut self, peers: &[LostPeer]) {
+        self.0.peers_lost(peers);
+        self.1.peers_lost(peers);
     }
 
     fn conflict(&mut self, peer: ReplicaId, at: SocketAddr, conflict: Conflict) {
@@ -184,9 +184,9 @@ impl<S: Service, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
         self.1.conflict(peer, at, conflict);
     }
 
-    fn held_back(&mut self, id: RequestId) {
-        self.0.held_back(id);
-        self.1.held_back(id);
+    fn query_blocked(&mut self, id: RequestId) {
+        self.0.query_blocked(id);
+        self.1.query_blocked(id);
     }
 
     fn committed(&mut self, state: &ManagerState<S>, readiness: Readiness) {
@@ -235,6 +235,11 @@ pub enum DropReason {
     Starting,
     /// A client asked for a backup while the backup of another client is in progress.
     Busy,
+    /// A request would exceed the share of its address, or its client must pause after a panic of the
+    /// service.
+    Overloaded,
+    /// A request was refused for its content or its session, and its client got the reason.
+    Refused,
     /// A peer claims that this replica has made more updates than it has.
     Impossible,
     /// Dependencies of an update are missing, and such updates are refused or have reached their limit.
@@ -263,6 +268,8 @@ impl DropReason {
         match self {
             Self::Impossible => "implausible timestamp",
             Self::Busy => "backup in progress",
+            Self::Overloaded => "overloaded",
+            Self::Refused => "refused_request",
             Self::MissingDependency => "missing dependencies",
             Self::Undecodable(error) => error.reason(),
             Self::Mine => "from itself",
@@ -278,6 +285,28 @@ impl DropReason {
             Self::NotReceived => "receive failed",
             Self::Unconfirmed => "unconfirmed_peer",
             Self::Conflict(conflict) => conflict.reason(),
+        }
+    }
+}
+
+/// The reason under which a refused request is counted.
+impl From<Refusal> for DropReason {
+    fn from(reason: Refusal) -> Self {
+        match reason {
+            Refusal::Overloaded => Self::Overloaded,
+            Refusal::MissingDependency => Self::MissingDependency,
+            Refusal::DiskFull => Self::DiskFull,
+            Refusal::LogFull => Self::LogFull,
+            Refusal::Encoding => Self::Undecodable(DecodeError::Data),
+            Refusal::OtherVersion { .. } => Self::Undecodable(DecodeError::ServiceVersion),
+            Refusal::ReadOnly
+            | Refusal::Restored
+            | Refusal::KeyReused
+            | Refusal::UnknownSession
+            | Refusal::Invalid
+            | Refusal::ServiceFailed
+            | Refusal::DecisionFailed
+            | Refusal::DependencyFailed => Self::Refused,
         }
     }
 }

@@ -1,59 +1,52 @@
-//! The status of a host.
+//! Collects the figures in the status of a replica. The layer `telemetry` has the metrics and the log.
 
-use super::Host;
+use super::{DropReason, Observer};
 use crate::{
-    host::{DropReason, Observer, lag::lags},
-    protocol::{ManagerState, Phase, Service},
-    storage::Storage,
-    wire::{LAGS_MAX, LOST_PEERS_MAX, Status},
+    protocol::{
+        Change, Destination, Event, ManagerState, Membership, Message, Phase, Replica, ReplicaId,
+        Service, ServicePanic, Timestamp,
+    },
+    wire::{DecodeError, DurabilityLevel, LAGS_MAX, LOST_PEERS_MAX, LostPeer, PanicReport, Status},
 };
 
-impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
-    /// Returns the state of the replica.
-    pub fn state(&self) -> &ManagerState<S> {
-        &self.state
+/// The observer that every host has: it keeps the events that the status reports.
+#[derive(Debug)]
+pub(super) struct Statistics {
+    me: ReplicaId,
+    dropped: u64,
+    /// Datagrams that the transport dropped before they came here.
+    transport_drops: u64,
+    other_versions: u64,
+    updates: u64,
+    queries: u64,
+    last_panic: Option<ServicePanic>,
+    /// The peers without contact, as of the last report.
+    lost: Vec<LostPeer>,
+}
+
+impl Statistics {
+    pub fn new(me: ReplicaId) -> Self {
+        Self {
+            me,
+            dropped: 0,
+            transport_drops: 0,
+            other_versions: 0,
+            updates: 0,
+            queries: 0,
+            last_panic: None,
+            lost: Vec::new(),
+        }
     }
 
-    /// Returns the observer.
-    pub fn observer(&self) -> &O {
-        &self.observer
-    }
-
-    /// Returns the observer for writing, for example to add a counter.
-    pub fn observer_mut(&mut self) -> &mut O {
-        &mut self.observer
-    }
-
-    /// Returns the storage.
-    pub fn storage(&self) -> &D {
-        &self.storage
-    }
-
-    /// Returns the storage, to change its behaviour in tests.
-    pub fn storage_mut(&mut self) -> &mut D {
-        &mut self.storage
-    }
-
-    /// Ends the host, and returns its storage.
-    pub fn into_storage(self) -> D {
-        self.storage
-    }
-
-    /// Sets how many datagrams the transport has dropped by itself, for the status.
     pub fn set_transport_drops(&mut self, count: u64) {
-        self.refused = count;
+        self.transport_drops = count;
     }
 
-    /// Counts a datagram that the transport lost.
-    pub fn record_drop(&mut self, lost: DropReason) {
-        self.dropped += 1;
-        self.observer.dropped(lost);
-    }
-
-    /// Returns the state of the replica for operators and clients. Whether it takes updates is as of the
-    /// last commit.
-    pub fn status(&self) -> Status {
-        let ManagerState { replica, waiting, .. } = &self.state;
+    /// Returns a status with these figures and those of the protocol. The fields of the other parts are those
+    /// of a healthy replica with default settings.
+    pub fn status<S: Service>(&self, membership: Membership, state: &ManagerState<S>) -> Status {
+        let ManagerState { replica, waiting, sequencer, .. } = state;
+        let lags = lags(self.me, membership, state).take(LAGS_MAX.into());
         Status {
             replica_ts: replica.replica_ts().clone(),
             value_ts: replica.value_ts().clone(),
@@ -62,26 +55,94 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             pending: replica.pending_count() as u64,
             waiting: waiting.len() as u64,
             dedup_entries: replica.executed().len() as u64,
-            dropped: self.dropped + self.refused,
-            leads: matches!(self.state.sequencer.phase, Phase::Leader { .. }),
+            leads: matches!(sequencer.phase, Phase::Leader { .. }),
+            lag: lags.map(|lag| u32::try_from(lag).unwrap_or(u32::MAX)).collect(),
+            service_version: S::version(),
+            dropped: self.dropped + self.transport_drops,
             other_versions: self.other_versions,
-            durability: self.config.durability.level(),
-            ack_replicas: self.config.ack_replicas,
-            full: self.room.for_updates.is_full,
-            log_full: self.room.is_log_full,
-            was_full: self.room.for_updates.was_full,
-            recovering: self.is_joining,
             updates: self.updates,
             queries: self.queries,
-            lag: lags(self.config.node.id, self.config.node.membership, &self.state)
-                .take(LAGS_MAX.into())
-                .map(|lag| u32::try_from(lag).unwrap_or(u32::MAX))
-                .collect(),
-            data_problem: self.data_problems.text(),
-            panic: self.panic_report().map(Box::new),
-            service_version: S::version(),
+            panic: self.worst_panic(replica).map(Box::new),
             lost: self.lost.iter().copied().take(LOST_PEERS_MAX.into()).collect(),
-            conflicts: self.identities.conflicts().into_iter().take(LAGS_MAX.into()).collect(),
+            durability: DurabilityLevel::default(),
+            ack_replicas: 1,
+            full: false,
+            was_full: false,
+            log_full: false,
+            recovering: false,
+            data_problem: None,
+            conflicts: Vec::new(),
         }
     }
+
+    fn worst_panic<S: Service>(&self, replica: &Replica<S>) -> Option<PanicReport> {
+        if let Some((record, panic)) = replica.failed_records().next() {
+            return Some(PanicReport::Blocked { record: record.key(), panic: panic.clone() });
+        }
+        let settling = replica.failed_settling().cloned().map(PanicReport::Settling);
+        settling.or_else(|| self.last_panic.clone().map(PanicReport::Request))
+    }
+}
+
+impl<S: Service> Observer<S> for Statistics {
+    fn dropped(&mut self, why: DropReason) {
+        self.dropped += 1;
+        if let DropReason::Undecodable(
+            DecodeError::Version | DecodeError::ServiceVersion | DecodeError::Types { .. },
+        ) = why
+        {
+            self.other_versions += 1;
+        }
+    }
+
+    fn journalled(&mut self, changes: &[Change<S>], _bytes: usize) {
+        self.updates += recorded_by(self.me, changes);
+    }
+
+    fn sent(&mut self, _to: Destination, message: &Message<S>, _datagrams: usize) {
+        self.queries += u64::from(matches!(message, Message::QueryReply { .. }));
+    }
+
+    fn peers_lost(&mut self, peers: &[LostPeer]) {
+        self.lost = peers.to_vec();
+    }
+
+    fn event(&mut self, event: &Event<S>) {
+        if let Event::Panicked(panic) = event {
+            self.last_panic = Some(panic.clone());
+        }
+    }
+}
+
+/// Counts the records among the changes that this replica made itself.
+pub(crate) fn recorded_by<S: Service>(me: ReplicaId, changes: &[Change<S>]) -> u64 {
+    let own = changes.iter().map(|change| match change {
+        Change::Log { records, .. } => records.iter().filter(|r| r.key().origin == me).count(),
+        _ => 0,
+    });
+    own.sum::<usize>() as u64
+}
+
+/// Returns the replicas that keep the log long. These are the ones that lack at least half as many updates
+/// as the replica that lacks most.
+pub fn kept_for(lags: &[u64]) -> Vec<ReplicaId> {
+    let most = lags.iter().copied().max().unwrap_or_default();
+    let lacks = |(lag, replica): (&u64, u16)| (*lag > most / 2).then_some(ReplicaId(replica));
+    lags.iter().zip(0..).filter_map(lacks).collect()
+}
+
+/// Returns for each replica how many updates it is not known to hold, of those that `me` holds. Zero for `me`
+/// and for replaced replicas.
+pub(crate) fn lags<S: Service>(
+    me: ReplicaId,
+    membership: Membership,
+    state: &ManagerState<S>,
+) -> impl Iterator<Item = u64> + '_ {
+    let held = state.replica.replica_ts();
+    let lag = move |row: &Timestamp| {
+        held.entries().map(|(origin, count)| count.saturating_sub(row.get(origin))).sum()
+    };
+    let counts = move |place: ReplicaId| place != me && membership.is_member(place);
+    let rows = (0..).map(ReplicaId).zip(&state.known_by_peer);
+    rows.map(move |(place, row)| if counts(place) { lag(row) } else { 0 })
 }

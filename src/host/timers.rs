@@ -1,31 +1,116 @@
-//! The timers of a host: their durations, and the work that is due when time has passed.
+//! The timers of the protocol and their durations. The other parts have deadlines of their own.
 
-use super::Host;
-use crate::{
-    host::{HostError, LEADER_STAGGER, LEADER_TIMEOUT, Observer, VOTE_RETRY_INTERVAL},
-    protocol::{Input as NodeInput, Phase, Replica, Service, Timer},
-    storage::Storage,
-};
-use std::time::Duration;
+use crate::protocol::{Effects, ManagerState, Phase, ReplicaId, Service, Timer};
+use std::{collections::BTreeMap, time::Duration};
+
+/// How long an ordered update may wait before its replica tries to replace the leader. The time doubles with
+/// each further leader that orders nothing, up to 32 times.
+pub const LEADER_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// How much longer each following replica waits, so that two of them rarely try at the same time.
+pub const LEADER_STAGGER: Duration = Duration::from_millis(60);
+
+/// How often a leader asks again for missing votes.
+pub const VOTE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How often the timeout for a leader doubles at most.
 const DOUBLINGS_MAX: u64 = 5;
 
+/// The running timers of a replica.
+#[derive(Debug)]
+pub(super) struct Timers {
+    me: ReplicaId,
+    gossip_interval: Duration,
+    deadlines: BTreeMap<Timer, Duration>,
+    back_off: LeaderBackOff,
+}
+
 /// Doubles the timeout for a leader with each leader that has ordered nothing. Otherwise replicas would
 /// replace each other forever if a large proposal or a long link takes more time than the timeout.
 #[derive(Debug, Default)]
-pub(super) struct LeaderBackOff {
+struct LeaderBackOff {
     /// The last position and the round in which the replica had it first, or `None` before the first step.
     progress: Option<(u64, u64)>,
     round: u64,
 }
 
+impl Timers {
+    pub fn new(me: ReplicaId, gossip_interval: Duration) -> Self {
+        Self { me, gossip_interval, deadlines: BTreeMap::new(), back_off: LeaderBackOff::default() }
+    }
+
+    pub fn gossip_interval(&self) -> Duration {
+        self.gossip_interval
+    }
+
+    /// Starts and cancels the timers of a step that has led to this state, and removes them from its effects.
+    pub fn on_step<S: Service>(
+        &mut self,
+        now: Duration,
+        state: &ManagerState<S>,
+        fx: &mut Effects<S>,
+    ) {
+        self.back_off
+            .update(state.replica.replica_ts().ordered(), state.replica.votes().view.round);
+        for timer in fx.start_timers.drain(..) {
+            let duration = match (timer, &state.sequencer.phase) {
+                (Timer::Order, Phase::Follower) => self.leader_timeout(),
+                (Timer::Order, Phase::Candidate { .. } | Phase::Leader { .. }) => {
+                    VOTE_RETRY_INTERVAL
+                }
+                (Timer::Gossip { .. } | Timer::Retry { .. }, _) => self.gossip_interval,
+            };
+            self.deadlines.insert(timer, now + duration);
+        }
+        for timer in fx.cancel_timers.drain(..) {
+            self.cancel(timer);
+        }
+    }
+
+    /// Starts timers that are due at once.
+    pub fn start_due(&mut self, now: Duration, timers: Vec<Timer>) {
+        self.deadlines.extend(timers.into_iter().map(|timer| (timer, now)));
+    }
+
+    /// Lets a timer that cannot fire now expire again after one interval of gossip.
+    pub fn postpone(&mut self, now: Duration, timer: Timer) {
+        self.deadlines.insert(timer, now + self.gossip_interval);
+    }
+
+    /// Restarts a running timeout for the leader, because a long proposal is arriving. Otherwise, on a slow
+    /// network, replicas would replace each leader before its proposal has arrived.
+    pub fn extend_leader_timeout(&mut self, now: Duration) {
+        let deadline = now + self.leader_timeout();
+        self.deadlines.entry(Timer::Order).and_modify(|at| *at = deadline);
+    }
+
+    pub fn cancel(&mut self, timer: Timer) {
+        self.deadlines.remove(&timer);
+    }
+
+    pub fn cancel_all(&mut self) {
+        self.deadlines.clear();
+    }
+
+    /// Returns the expired timers.
+    pub fn due(&self, now: Duration) -> Vec<Timer> {
+        self.deadlines.iter().filter(|(_, at)| **at <= now).map(|(timer, _)| *timer).collect()
+    }
+
+    pub fn deadline(&self) -> Option<Duration> {
+        self.deadlines.values().min().copied()
+    }
+
+    fn leader_timeout(&self) -> Duration {
+        (LEADER_TIMEOUT + LEADER_STAGGER * u32::from(self.me.0)) * self.back_off.factor()
+    }
+}
+
 impl LeaderBackOff {
-    pub fn on_step<S: Service>(&mut self, replica: &Replica<S>) {
-        let position = replica.replica_ts().ordered();
-        self.round = replica.votes().view.round;
+    fn update(&mut self, position: u64, round: u64) {
+        self.round = round;
         if self.progress.is_none_or(|(known, _)| known != position) {
-            self.progress = Some((position, self.round));
+            self.progress = Some((position, round));
         }
     }
 
@@ -35,44 +120,22 @@ impl LeaderBackOff {
     }
 }
 
-impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
-    pub(super) fn fire(&mut self, now: Duration) -> Result<(), HostError> {
-        let due: Vec<_> =
-            self.timers.iter().filter(|(_, at)| **at <= now).map(|(timer, _)| *timer).collect();
-        // This replica may have an old copy of its data. Its messages would claim that it still has
-        // everything.
-        let is_silent = !self.may_take_updates(now);
-        for timer in due {
-            self.timers.remove(&timer);
-            let rests = match timer {
-                Timer::Gossip { to } => self.pacing.rests(to, now),
-                Timer::Order | Timer::Retry { .. } => !self.reserve_for_step(now, 0)?,
-            };
-            if is_silent || rests {
-                self.timers.insert(timer, now + self.config.gossip_interval);
-            } else {
-                self.step(now, None, NodeInput::Timer(timer))?
-            }
-        }
-        if now >= self.look_at {
-            self.drop_old_requests(now);
-            self.identities.forget_old_conflicts(now);
-        }
-        self.try_full_disk(now)?;
-        self.forget_images(now);
-        self.ask_what_peers_know(now);
-        Ok(())
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::fixtures::SECOND;
 
-    /// How long a timer runs.
-    pub(super) fn duration(&self, timer: Timer) -> Duration {
-        match (timer, &self.state.sequencer.phase) {
-            (Timer::Order, Phase::Follower) => {
-                let patience = LEADER_TIMEOUT + LEADER_STAGGER * u32::from(self.config.node.id.0);
-                patience * self.leader_back_off.factor()
-            }
-            (Timer::Order, _) => VOTE_RETRY_INTERVAL,
-            _ => self.config.gossip_interval,
-        }
+    #[test]
+    fn leader_timeout_doubles_until_an_update_is_ordered() {
+        let mut timers = Timers::new(ReplicaId(0), SECOND);
+        let mut timeout = |position, round| {
+            timers.back_off.update(position, round);
+            timers.leader_timeout()
+        };
+
+        let timeouts =
+            [timeout(0, 0), timeout(0, 1), timeout(0, 2), timeout(0, 99), timeout(1, 99)];
+
+        assert_eq!(timeouts, [1, 1, 2, 32, 1].map(|factor| factor * LEADER_TIMEOUT));
     }
 }

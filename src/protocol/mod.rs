@@ -39,6 +39,7 @@ pub use node::{Input, Node, NodeState};
 pub use phase::{Barrier, OrderedRequest, Phase, Sequencer};
 pub use record::{LogRecord, ProcessedRecord, Update};
 pub use replica::{Change, ClusterSecret, RESTORES_MAX, Replica, Restore};
+pub(crate) use replica_manager::UpdateClass;
 pub use replica_manager::{ManagerState, ReplicaManager, WaitingQuery};
 pub use rules::Rules;
 pub use sequencer::{

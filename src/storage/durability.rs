@@ -46,8 +46,8 @@ impl Durability {
 pub struct DurabilityConfig {
     /// How durable an acknowledged update is.
     pub level: DurabilityLevel,
-    /// The maximum time until an update is synced, if the level is [`DurabilityLevel::Interval`]: milliseconds, 1 to
-    /// [`INTERVAL_MS_MAX`](crate::config::INTERVAL_MS_MAX).
+    /// The maximum time until an update is synced, if the level is [`DurabilityLevel::Interval`]:
+    /// milliseconds, 1 to [`INTERVAL_MS_MAX`](crate::config::INTERVAL_MS_MAX).
     pub interval_ms: u64,
     /// How many replicas must hold an update before it is acknowledged.
     pub ack_replicas: u16,

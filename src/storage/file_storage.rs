@@ -5,7 +5,7 @@
 //! | `identity` | whose directory this is, as text | last of all at the first start, and when a peer is met |
 //! | `lock` | nothing; locked while a process serves | once |
 //! | `journal` | the last checkpoint, the batches since, zeros | written on; replaced by a checkpoint |
-//! | `snapshot` | a second copy of the journal's header and checkpoint | after a checkpoint, if there is room |
+//! | `image` | a second copy of the journal's header and checkpoint | after a checkpoint, if there is room |
 //! | `reserve` | zeros; see `reserve.rs` | before an update, if it is missing |
 //!
 //! `journal` alone contains the complete replica. It is only appended to, or replaced as a whole. So a copy
@@ -15,7 +15,7 @@
 //! The journal is filled with zeros ahead of the last frame, so that an append changes no length and no map
 //! of blocks, and so that a full disk is detected before a batch is written.
 //!
-//! `snapshot` is a second copy of the checkpoint, to repair damage in the largest part of most journals.
+//! `image` is a second copy of the checkpoint, to repair damage in the largest part of most journals.
 
 use crate::{
     protocol::ReplicaId,

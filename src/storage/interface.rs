@@ -129,7 +129,10 @@ pub enum StorageError {
         expected: String,
     },
     /// The data have other types than the service.
-    #[error("{path}: nothing was changed. {}", describe_types(service, found.version, expected.version, change))]
+    #[error(
+        "{path}: nothing was changed. {}",
+        describe_types(service, found.version, expected.version, change)
+    )]
     Types {
         /// The file that names the types.
         path: PathBuf,

@@ -3,8 +3,8 @@
 use crate::storage::{Chain, Frames, HEADER_BYTES, Header, StorageError, frames::read_frames};
 use std::path::Path;
 
-/// Returns the beginning of a journal: its header and a frame with the snapshot, which is empty at first. Also
-/// returns the checksum chain for the next frame.
+/// Returns the beginning of a journal: its header and a frame with the snapshot, which is empty at first.
+/// Also returns the checksum chain for the next frame.
 pub(crate) fn beginning(
     header: &Header,
     snapshot: &[u8],

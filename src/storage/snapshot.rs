@@ -1,5 +1,5 @@
-//! Snapshots: the encoded state of a replica in checkpoints, backups and copies. Every snapshot is decoded once
-//! before it is used, because it replaces other data.
+//! Snapshots: the encoded state of a replica in checkpoints, backups and copies. Every snapshot is decoded
+//! once before it is used, because it replaces other data.
 
 use crate::{
     encoding::{self, DataError},
@@ -23,7 +23,8 @@ pub(crate) fn decode<S: Service>(snapshot: &[u8]) -> Result<Replica<S>, DataErro
     Ok(rest.with_value(value))
 }
 
-/// Encodes a replica for another program. The types follow the snapshot, because that program can have others.
+/// Encodes a replica for another program. The types follow the snapshot, because that program can have
+/// others.
 pub(crate) fn encode_with_types<S: Service>(replica: &Replica<S>) -> Result<Vec<u8>, StateError> {
     let mut bytes = encode(replica)?;
     let ServiceTypes { version, fingerprint } = ServiceTypes::of::<S>();

@@ -3,7 +3,7 @@
 //! A replica makes snapshots only after a recent request. Otherwise it only counts its gossip.
 
 use crate::{
-    host::lag::lags,
+    host::lags,
     protocol::{
         LogRecord, ManagerState, Membership, ReplicaId, RequestId, Service, Timestamp,
         rules::first_beyond,

@@ -1,7 +1,7 @@
 //! The metrics of a replica, as OpenMetrics text. Names and meanings: docs/monitoring.md.
 
 use crate::{
-    host::lag::lags,
+    host::lags,
     net::SystemDrops,
     protocol::{ManagerState, Membership, ReplicaId, Service},
     wire::{LostPeer, Readiness},

@@ -1,11 +1,7 @@
 //! Turns the events of a host into log lines and metrics. The log contains no keys and values.
 
 use crate::{
-    host::{
-        DropReason, Observer,
-        lag::{kept_for, lags},
-        recorded_by,
-    },
+    host::{DropReason, Observer, kept_for, lags, recorded_by},
     net::Clock,
     protocol::{
         Change, Destination, Event, ManagerState, Membership, Message, ReplicaId, RequestId,
@@ -174,7 +170,7 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
         self.metrics.silent((self.me, membership), &[]);
     }
 
-    fn lost(&mut self, peers: &[LostPeer]) {
+    fn peers_lost(&mut self, peers: &[LostPeer]) {
         let me = self.me;
         let now = self.clock.now();
         self.metrics.silent((me, self.membership), peers);
@@ -207,13 +203,13 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
         }
     }
 
-    fn arrived(&mut self, kind: &'static str, bytes: usize) {
+    fn datagram_received(&mut self, kind: &'static str, bytes: usize) {
         self.metrics.received.add(kind, 1);
         self.metrics.received_bytes.add(kind, bytes as u64);
         debug!(kind, bytes, "arrived");
     }
 
-    fn left(&mut self, kind: &'static str, bytes: usize) {
+    fn datagram_sent(&mut self, kind: &'static str, bytes: usize) {
         self.metrics.sent.add(kind, 1);
         self.metrics.sent_bytes.add(kind, bytes as u64);
         debug!(kind, bytes, "left");
@@ -262,7 +258,7 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
         debug!(bytes, "{:?}: checkpoint", self.me);
     }
 
-    fn held_back(&mut self, id: RequestId) {
+    fn query_blocked(&mut self, id: RequestId) {
         let now = self.clock.now();
         // A repeated query keeps the arrival time of its first copy.
         self.held.entry(id).or_insert_with(|| {

@@ -1,4 +1,4 @@
-//! The packets with which a client gets the digests of values. `host/comparisons.rs` answers them.
+//! The packets with which a client gets the digests of values. `host/value_digests.rs` answers them.
 
 use super::codec::{DecodeError, Reader, Writer};
 use crate::{

@@ -335,6 +335,13 @@ impl Codec {
         self.head(bytes).map(|(_, evidence)| evidence).unwrap_or_default()
     }
 
+    /// Returns whether a request names the random identity of a cluster whose secret this codec does not
+    /// have.
+    pub(crate) fn names_other_cluster(&self, request: &[u8]) -> bool {
+        let is_other = |identity| self.secret.is_none_or(|own| own.identity != identity);
+        self.evidence_in(request).identity.is_some_and(is_other)
+    }
+
     fn head(&self, bytes: &[u8]) -> Result<(Sender, Evidence), DecodeError> {
         self.sender(&mut Reader::new(
             bytes.get(HEADER_BYTES..).unwrap_or_default(),

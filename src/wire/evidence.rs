@@ -15,7 +15,7 @@ pub(crate) struct Evidence {
     pub identity: Option<[u8; 8]>,
     /// In a reply: the secret of the replica's cluster.
     pub secret: Option<ClusterSecret>,
-    /// In gossip: digests of the sender's records. `host/digests.rs` selects the records.
+    /// In gossip: digests of the sender's records. `storage/digests.rs` selects the records.
     pub digests: Vec<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! The reasons why a replica has no contact with a peer. `host/contacts.rs` detects them.
+//! The reasons why a replica has no contact with a peer. `host/peers/liveness.rs` detects them.
 
 use crate::{
     protocol::{ReplicaId, ServiceTypes},

@@ -1,5 +1,5 @@
 //! Subscriptions to the answer of a query: positions, notifications, and subscribers inside the process of a
-//! replica. `host/subscribers.rs` decides what a subscriber gets.
+//! replica. `host/subscriptions/mod.rs` decides what a subscriber gets.
 
 use crate::{
     encoding::DataError,

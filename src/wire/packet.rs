@@ -97,7 +97,8 @@ pub enum Packet<S: Service> {
     },
     /// The reply to a request for a digest, after the `round` of this request.
     ValueReport(u32, ValueReport),
-    /// A replica asks which of its updates the peer knows: after a start, and then regularly to test the link.
+    /// A replica asks which of its updates the peer knows: after a start, and then regularly to test the
+    /// link.
     Heartbeat {
         /// The updates that the sender has.
         replica_ts: Timestamp,

@@ -24,12 +24,13 @@ fn fill(host: &mut DiskHost, now: Duration, first: u64) -> u64 {
     unreachable!("a disk is not endless")
 }
 
-/// Returns gossip of a peer with this replica timestamp and these records.
-fn gossip(from: u16, held: [u64; 2], log: Vec<Arc<LogRecord<Counter>>>) -> Vec<u8> {
+/// Delivers gossip of a peer with this replica timestamp and these records.
+fn gossip(host: &mut DiskHost, from: u16, held: [u64; 2], log: Vec<Arc<LogRecord<Counter>>>) {
     let ts = Timestamp::from_iter(held);
     let gossip = Gossip { log, ts, complete: true, asks: false, table: Vec::new(), epoch: 0 };
     let packet = Packet::<Counter>::Message(Message::Gossip(gossip));
-    codec().encode(Sender::Replica(ReplicaId(from)), &packet).unwrap()
+    let bytes = codec().encode(Sender::Replica(ReplicaId(from)), &packet).unwrap();
+    host.handle(MS, Input::Datagram { from: address(from), bytes: &bytes }).unwrap();
 }
 
 #[test]
@@ -64,7 +65,7 @@ fn gossip_is_taken_although_the_disk_is_full() {
     let prev = GROUP.zero();
     let update = Update { id, acknowledged: id.serial, prev: prev.clone(), op: 1 };
     let record = LogRecord::new(ReplicaId(1), prev.with(ReplicaId(1), 1), update);
-    send(&mut host, MS, &gossip(1, [0, 1], vec![Arc::new(record)])).unwrap();
+    gossip(&mut host, 1, [0, 1], vec![Arc::new(record)]);
 
     assert_eq!(durable(&mut host), Timestamp::from_iter([refused - 1, 1]));
 }
@@ -76,7 +77,7 @@ fn full_disk_drains_when_absent_replicas_return() {
     let refused = fill(&mut host, MS, 1);
 
     for peer in [1, 2] {
-        send(&mut host, MS, &gossip(peer, [refused - 1, 0], Vec::new())).unwrap();
+        gossip(&mut host, peer, [refused - 1, 0], Vec::new());
     }
     tick(&mut host, MS + SPACE_RETRY_INTERVAL);
 

@@ -1,6 +1,6 @@
 //! A replica that loses its state, and the one that takes its place.
 //!
-//! Three messages stand for the runtime's own datagrams (`src/host/joining.rs`, `copy.rs`): a
+//! Three messages stand for the runtime's own datagrams (`src/host/lifecycle/handshake.rs`, `copy.rs`): a
 //! member has recorded the replacement, the new replica requests a copy, and the whole copy. The tests of the
 //! runtime cover its transfer in pieces.
 
@@ -50,7 +50,7 @@ pub enum MemberState {
         asked: bool,
     },
     /// The replica runs with an old copy of its data. It accepts no updates and sends no gossip until its
-    /// peers have reported the lost updates (`src/host/joining.rs`).
+    /// peers have reported the lost updates (`src/host/lifecycle/handshake.rs`).
     Restored,
     /// The replica has stopped permanently: it was lost or replaced, or it has noticed that it lost data.
     Lost,

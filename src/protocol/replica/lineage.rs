@@ -1,6 +1,7 @@
 //! The evidence that tells a replica from one of another cluster, or from one with another history.
 //!
-//! No handler reads or changes this evidence. The runtime does: see `host/digests.rs` and `host/founding.rs`.
+//! No handler reads or changes this evidence. The runtime does: see `storage/digests.rs` and
+//! `host/lifecycle/secret.rs`.
 
 use serde::{Deserialize, Serialize};
 use std::{

@@ -87,6 +87,19 @@ pub struct WaitingQuery<S: Service> {
     pub query: S::Query,
 }
 
+/// How an update relates to a replica, apart from its operation and from all limits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UpdateClass {
+    /// The replica can record the update under its entry `origin`.
+    New { origin: ReplicaId },
+    /// The replica knows the update already.
+    Duplicate,
+    /// The replica records no updates.
+    ReadOnly,
+    /// The update depends on more records with the replica's entry `origin` than the replica has made.
+    Implausible { origin: ReplicaId },
+}
+
 impl ReplicaManager {
     /// Creates a replica that sends gossip to all others, one message for each peer and interval.
     ///
@@ -152,29 +165,15 @@ impl ReplicaManager {
         fx: &mut Effects<S>,
     ) {
         let id = update.id;
-        let known = state.replica.known(id);
-        if self.rules.is_duplicate(known) {
-            // A duplicate is not recorded again, but it gets a reply, because the first reply can have been
-            // lost.
-            let ts = match self.rules.repeat(known) {
-                Repeat::Recorded => state.replica.timestamp_of(id),
-                Repeat::Value => Some(state.replica.value_ts().clone()),
-                Repeat::Silence => None,
-            };
-            if let Some(ts) = &ts
-                && !self.is_settled(&state.replica, &state.known_by_peer, &update, ts)
-            {
-                return self.reply_later(state, update);
+        let origin = match self.classify(&state.replica, &update) {
+            UpdateClass::New { origin } => origin,
+            UpdateClass::Duplicate => return self.on_duplicate(state, update, fx),
+            UpdateClass::ReadOnly => return fx.refuse(id, Refusal::ReadOnly),
+            UpdateClass::Implausible { origin } => {
+                self.report_loss(state, update.prev.get(origin), fx);
+                return fx.refuse(id, Refusal::MissingDependency);
             }
-            return self.reply(&state.replica, id, ts, fx);
-        }
-        let Some(origin) = self.rules.own_entry(self.id, self.membership.writable) else {
-            return fx.refuse(id, Refusal::ReadOnly);
         };
-        if !self.rules.is_plausible(&update.prev, origin, state.replica.replica_ts()) {
-            self.report_loss(state, update.prev.get(origin), fx);
-            return fx.refuse(id, Refusal::MissingDependency);
-        }
         if validate::<S>(&update.op).is_err() {
             return fx.refuse(id, Refusal::Invalid);
         }
@@ -197,6 +196,45 @@ impl ReplicaManager {
         self.answer_waiting(state, fx);
         self.send_full_batch(state, fx);
         self.drop_needless_receipts(state);
+    }
+
+    /// Decides whether an update could get a record here. The host asks before it applies its own limits.
+    pub(crate) fn classify<S: Service>(
+        &self,
+        replica: &Replica<S>,
+        update: &Update<S>,
+    ) -> UpdateClass {
+        if self.rules.is_duplicate(replica.known(update.id)) {
+            return UpdateClass::Duplicate;
+        }
+        let Some(origin) = self.rules.own_entry(self.id, self.membership.writable) else {
+            return UpdateClass::ReadOnly;
+        };
+        if !self.rules.is_plausible(&update.prev, origin, replica.replica_ts()) {
+            return UpdateClass::Implausible { origin };
+        }
+        UpdateClass::New { origin }
+    }
+
+    /// A duplicate is not recorded again, but it gets a reply, because the first reply can have been lost.
+    fn on_duplicate<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        update: Update<S>,
+        fx: &mut Effects<S>,
+    ) {
+        let id = update.id;
+        let ts = match self.rules.repeat(state.replica.known(id)) {
+            Repeat::Recorded => state.replica.timestamp_of(id),
+            Repeat::Value => Some(state.replica.value_ts().clone()),
+            Repeat::Silence => None,
+        };
+        if let Some(ts) = &ts
+            && !self.is_settled(&state.replica, &state.known_by_peer, &update, ts)
+        {
+            return self.reply_later(state, update);
+        }
+        self.reply(&state.replica, id, ts, fx);
     }
 
     /// Adds an update to the log with a new timestamp, and applies it if its dependencies are met.

@@ -19,7 +19,7 @@ const NOTIFICATION_BYTES: usize = 512;
 const UPDATE_BYTES: usize = 24;
 
 /// Writes notifications in one state of the replica.
-pub(super) struct Clerk<'a, S: Service> {
+pub(super) struct NotificationBuilder<'a, S: Service> {
     pub feed: &'a Feed<S>,
     rules: &'a Rules,
     pub codec: Codec,
@@ -43,7 +43,7 @@ enum After<S: Service> {
 }
 
 /// A notification with its approximate encoded size.
-pub(super) struct News<S: Service> {
+pub(super) struct SizedNotification<S: Service> {
     pub notification: Arc<Notification<S>>,
     pub bytes: usize,
 }
@@ -55,12 +55,12 @@ pub(super) enum Due<S: Service> {
     /// Nothing, because no later update concerns the query.
     Nothing(Place),
     /// This notification.
-    News(News<S>, Place),
+    Notify(SizedNotification<S>, Place),
     /// The subscription ends, because the service has panicked on its query.
     Failed,
 }
 
-impl<'a, S: Service> Clerk<'a, S> {
+impl<'a, S: Service> NotificationBuilder<'a, S> {
     pub fn new(feed: &'a Feed<S>, rules: &'a Rules, codec: Codec, value: &'a S) -> Self {
         Self { feed, rules, codec, value, answers: 0, work: 0, after: None, panics: Vec::new() }
     }
@@ -122,25 +122,25 @@ impl<'a, S: Service> Clerk<'a, S> {
         if !is_certain && now.answer == place.answer {
             return Due::Nothing(now);
         }
-        self.news(NotificationKind::Changed, updates, Some(answer), now, bytes + answer_bytes)
+        self.notify(NotificationKind::Changed, updates, Some(answer), now, bytes + answer_bytes)
     }
 
     /// Returns the notification of a new position.
-    pub fn progress(&self, place: &Place) -> News<S> {
+    pub fn progress(&self, place: &Place) -> SizedNotification<S> {
         let kind = NotificationKind::Progress;
         let position = Position::new(self.codec, place);
         let notification =
             Arc::new(Notification { kind, updates: Vec::new(), answer: None, position });
-        News { notification, bytes: NOTIFICATION_BYTES }
+        SizedNotification { notification, bytes: NOTIFICATION_BYTES }
     }
 
     fn state(&mut self, kind: NotificationKind, query: &S::Query) -> Due<S> {
         let (answer, bytes) = self.answer(query);
         let place = Place { ts: self.feed.reached().clone(), answer: digest::<S>(&answer) };
-        self.news(kind, Vec::new(), Some(answer), place, bytes)
+        self.notify(kind, Vec::new(), Some(answer), place, bytes)
     }
 
-    fn news(
+    fn notify(
         &self,
         kind: NotificationKind,
         updates: Vec<SeenUpdate<S>>,
@@ -150,7 +150,7 @@ impl<'a, S: Service> Clerk<'a, S> {
     ) -> Due<S> {
         let position = Position::new(self.codec, &place);
         let notification = Arc::new(Notification { kind, updates, answer, position });
-        Due::News(News { notification, bytes: NOTIFICATION_BYTES + bytes }, place)
+        Due::Notify(SizedNotification { notification, bytes: NOTIFICATION_BYTES + bytes }, place)
     }
 
     /// Returns the answer with its size in bytes.

@@ -1,10 +1,12 @@
-//! Subscribers inside the process of a replica, such as the connections of an HTTP API.
+//! Subscribers inside the process of a replica, such as the connections of an HTTP API. `polls.rs` has
+//! the subscribers in other processes.
 
 use crate::{
     encoding::encode_checked,
-    host::Issuer,
-    protocol::{Replica, Service},
-    wire::{Codec, Cursor, Notification, SUBSCRIBERS_MAX, Since, SubscribeError},
+    protocol::{ClusterSecret, Replica, Restore, Service},
+    wire::{
+        Claim, Codec, Cursor, Notification, SUBSCRIBERS_MAX, SessionError, Since, SubscribeError,
+    },
 };
 use std::{
     collections::VecDeque,
@@ -49,14 +51,14 @@ const LEFT_MAX: usize = 256;
 /// }
 /// ```
 pub struct Subscriptions<S: Service> {
-    pub(super) desk: Arc<Desk<S>>,
+    pub(super) queue: Arc<SubscriberQueue<S>>,
     /// Wakes the thread of the replica.
     pub(super) waker: Waker,
 }
 
 impl<S: Service> Clone for Subscriptions<S> {
     fn clone(&self) -> Self {
-        Self { desk: Arc::clone(&self.desk), waker: self.waker.clone() }
+        Self { queue: Arc::clone(&self.queue), waker: self.waker.clone() }
     }
 }
 
@@ -67,13 +69,13 @@ pub struct Subscription<S: Service> {
     source: Subscriptions<S>,
 }
 
-/// The place where new subscribers wait for the thread of the replica.
-pub(crate) struct Desk<S: Service> {
+/// The queue in which new subscribers wait for the thread of the replica.
+pub(super) struct SubscriberQueue<S: Service> {
     codec: Codec,
     earlier: Vec<Codec>,
     issuer: Mutex<Issuer>,
     /// `None` after the replica has stopped.
-    arrived: Mutex<Option<Vec<Newcomer<S>>>>,
+    arrived: Mutex<Option<Vec<PendingSubscriber<S>>>>,
     unread: Mutex<Unread<S>>,
     count: AtomicUsize,
     /// The number of departed subscribers that the replica has not removed yet.
@@ -88,13 +90,13 @@ struct Unread<S: Service> {
 }
 
 /// A subscriber that is new, or that continues after it fell behind.
-pub(crate) struct Newcomer<S: Service> {
+pub(super) struct PendingSubscriber<S: Service> {
     pub query: S::Query,
     pub from: Cursor,
     pub mailbox: Arc<Mailbox<S>>,
 }
 
-impl<S: Service> Desk<S> {
+impl<S: Service> SubscriberQueue<S> {
     pub fn new(codec: Codec, earlier: Vec<Codec>) -> Self {
         let arrived = Mutex::new(Some(Vec::new()));
         Self {
@@ -113,12 +115,12 @@ impl<S: Service> Desk<S> {
         *self.issuer.lock().unwrap_or_else(PoisonError::into_inner) = Issuer::of(replica);
     }
 
-    fn arrived(&self) -> MutexGuard<'_, Option<Vec<Newcomer<S>>>> {
+    fn arrived(&self) -> MutexGuard<'_, Option<Vec<PendingSubscriber<S>>>> {
         self.arrived.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the subscribers that have arrived since the last call.
-    pub fn take(&self) -> Vec<Newcomer<S>> {
+    pub fn take(&self) -> Vec<PendingSubscriber<S>> {
         self.arrived().as_mut().map(std::mem::take).unwrap_or_default()
     }
 
@@ -128,7 +130,7 @@ impl<S: Service> Desk<S> {
     }
 
     /// Accepts no further subscribers, and returns those that have arrived since the last call.
-    pub fn close(&self) -> Vec<Newcomer<S>> {
+    pub fn close(&self) -> Vec<PendingSubscriber<S>> {
         self.arrived().take().unwrap_or_default()
     }
 
@@ -160,9 +162,9 @@ impl<S: Service> Desk<S> {
     /// Asks the replica for the notifications after `from`, and returns their mailbox.
     fn register(&self, query: S::Query, from: Cursor) -> Arc<Mailbox<S>> {
         let mailbox = Arc::new(Mailbox::default());
-        let newcomer = Newcomer { query, from, mailbox: Arc::clone(&mailbox) };
+        let subscriber = PendingSubscriber { query, from, mailbox: Arc::clone(&mailbox) };
         match self.arrived().as_mut() {
-            Some(arrived) => arrived.push(newcomer),
+            Some(arrived) => arrived.push(subscriber),
             None => mailbox.close(),
         }
         mailbox
@@ -188,12 +190,12 @@ impl<S: Service> Subscriptions<S> {
     ) -> Result<Subscription<S>, SubscribeError> {
         // The replica groups its subscribers by their encoded queries.
         encode_checked::<S, _>(&query).map_err(SubscribeError::Encoding)?;
-        let Desk { codec, earlier, issuer, .. } = &*self.desk;
+        let SubscriberQueue { codec, earlier, issuer, .. } = &*self.queue;
         let from =
             issuer.lock().unwrap_or_else(PoisonError::into_inner).open(&since, *codec, earlier);
         let from = from.map_err(SubscribeError::Token)?;
-        if self.desk.count.fetch_add(1, Ordering::Relaxed) >= SUBSCRIBERS_MAX {
-            self.desk.count.fetch_sub(1, Ordering::Relaxed);
+        if self.queue.count.fetch_add(1, Ordering::Relaxed) >= SUBSCRIBERS_MAX {
+            self.queue.count.fetch_sub(1, Ordering::Relaxed);
             return Err(SubscribeError::TooMany);
         }
         let mailbox = self.register(query.clone(), from);
@@ -201,7 +203,7 @@ impl<S: Service> Subscriptions<S> {
     }
 
     fn register(&self, query: S::Query, from: Cursor) -> Arc<Mailbox<S>> {
-        let mailbox = self.desk.register(query, from);
+        let mailbox = self.queue.register(query, from);
         self.waker.wake_by_ref();
         mailbox
     }
@@ -235,7 +237,7 @@ impl<S: Service> Subscription<S> {
                 return Poll::Ready(Some(notification));
             }
             // Later entries would leave a gap, so the subscriber resumes with an empty mailbox.
-            self.source.desk.deregister(&self.mailbox);
+            self.source.queue.deregister(&self.mailbox);
             self.mailbox = self.source.register(self.query.clone(), Arc::unwrap_or_clone(from));
         }
     }
@@ -268,16 +270,16 @@ impl Wake for Parked {
 
 impl<S: Service> Drop for Subscription<S> {
     fn drop(&mut self) {
-        self.source.desk.deregister(&self.mailbox);
-        self.source.desk.count.fetch_sub(1, Ordering::Relaxed);
+        self.source.queue.deregister(&self.mailbox);
+        self.source.queue.count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// The notifications that a subscriber has not taken yet.
-pub(crate) struct Mailbox<S: Service>(Mutex<Inner<S>>);
+pub(super) struct Mailbox<S: Service>(Mutex<Inner<S>>);
 
 struct Entry<S: Service> {
-    /// Gone if the mailbox was full, or if [`Desk::keep`] needed the memory.
+    /// Gone if the mailbox was full, or if [`SubscriberQueue::keep`] needed the memory.
     notification: Weak<Notification<S>>,
     /// The place of the subscriber before this notification.
     from: Arc<Cursor>,
@@ -344,5 +346,46 @@ impl<S: Service> Mailbox<S> {
         if let Some(waker) = inner.waker.take() {
             waker.wake();
         }
+    }
+}
+
+/// The parts of a replica that decide whether a token or position is valid.
+#[derive(Default)]
+struct Issuer {
+    secret: Option<ClusterSecret>,
+    restores: Vec<Restore>,
+}
+
+impl Issuer {
+    fn of<S: Service>(replica: &Replica<S>) -> Self {
+        Self { secret: replica.lineage.secret, restores: replica.restores().to_vec() }
+    }
+
+    /// Returns the start of a subscription, if this cluster has issued it and still has its updates.
+    fn open(&self, since: &Since, codec: Codec, earlier: &[Codec]) -> Result<Cursor, SessionError> {
+        let (ts, from) = match since {
+            Since::Now => return Ok(Cursor::Session(codec.membership.zero())),
+            Since::Session(token) => {
+                let claims = token.claims(codec, earlier)?;
+                for claim in &claims {
+                    claim.verify(self.secret.ok_or(SessionError::Unverified)?)?;
+                }
+                let ts = Claim::merged(&claims, codec.membership.writable.into());
+                (ts.clone(), Cursor::Session(ts))
+            }
+            Since::Position(position) => {
+                let (place, proof) = position.open(codec, earlier)?;
+                if !place.is_issued_with(self.secret, proof) {
+                    return Err(self
+                        .secret
+                        .map_or(SessionError::Unverified, |_| SessionError::NotIssued));
+                }
+                (place.ts.clone(), Cursor::Place(place))
+            }
+        };
+        if self.restores.iter().any(|restore| restore.lacks(&ts)) {
+            return Err(SessionError::Lost);
+        }
+        Ok(from)
     }
 }

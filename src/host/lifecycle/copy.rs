@@ -1,4 +1,4 @@
-//! How a replacement replica gets a copy of another replica. `chunks.rs` transfers the snapshot.
+//! How a replacement replica receives the snapshot of a peer. `host/snapshots.rs` sends it.
 
 use crate::{
     protocol::{Replica, ReplicaId, Service, Votes},
@@ -9,23 +9,35 @@ use std::{collections::BTreeMap, time::Duration};
 
 /// The state of the transfer.
 #[derive(Debug)]
-pub(crate) struct Copying<S: Service> {
+pub(super) struct Copying<S: Service> {
     /// The promises of each member in the vote on ordered updates.
-    pub votes: BTreeMap<ReplicaId, Votes<S>>,
+    votes: BTreeMap<ReplicaId, Votes<S>>,
     /// Selects the member to ask.
     turn: usize,
     /// The earliest time to ask the next member after an invalid snapshot.
     from: Duration,
-    pieces: IncomingTransfer,
+    chunks: IncomingTransfer,
 }
 
 impl<S: Service> Copying<S> {
     pub fn new(now: Duration) -> Self {
-        Self { votes: BTreeMap::new(), turn: 0, from: now, pieces: IncomingTransfer::default() }
+        Self { votes: BTreeMap::new(), turn: 0, from: now, chunks: IncomingTransfer::default() }
     }
 
-    pub fn ask_at(&self) -> Duration {
-        self.pieces.ask_at().max(self.from)
+    pub fn on_votes(&mut self, member: ReplicaId, votes: Votes<S>) {
+        self.votes.insert(member, votes);
+    }
+
+    pub fn has_votes_of(&self, member: ReplicaId) -> bool {
+        self.votes.contains_key(&member)
+    }
+
+    pub fn votes(&self) -> impl Iterator<Item = &Votes<S>> {
+        self.votes.values()
+    }
+
+    pub fn deadline(&self) -> Duration {
+        self.chunks.ask_at().max(self.from)
     }
 
     /// Returns the next request, until none is due.
@@ -33,27 +45,27 @@ impl<S: Service> Copying<S> {
         if now < self.from || members.is_empty() {
             return None;
         }
-        if self.pieces.is_hopeless() {
-            self.turn = self.turn + 1;
-            self.pieces = IncomingTransfer::default();
+        if self.chunks.is_hopeless() {
+            self.turn += 1;
+            self.chunks = IncomingTransfer::default();
         }
-        let wanted = self.pieces.ask(now)?;
-        Some((members[self.turn % members.len()], Packet::SnapshotRequest(wanted)))
+        let request = self.chunks.ask(now)?;
+        Some((members[self.turn % members.len()], Packet::SnapshotRequest(request)))
     }
 
-    /// Handles a piece. Decodes the snapshot when it is complete and its digest is correct.
-    pub fn take(
+    /// Handles a chunk. Decodes the snapshot when it is complete and its digest is correct.
+    pub fn on_chunk(
         &mut self,
         now: Duration,
         from: ReplicaId,
         members: &[ReplicaId],
-        part: &Chunk,
+        chunk: &Chunk,
         entries: u16,
     ) -> Option<Result<Replica<S>, StateError>> {
         if members.is_empty() || from != members[self.turn % members.len()] {
             return None;
         }
-        let mut snapshot = self.pieces.take(now, part)?;
+        let mut snapshot = self.chunks.take(now, chunk)?;
         self.from = now + CHUNK_RETRY_INTERVAL;
         let copy = snapshot::pop_types(&mut snapshot)
             .and_then(|types| recover_snapshot(&types.into(), &snapshot, entries));
@@ -95,19 +107,19 @@ mod tests {
     #[test]
     fn only_the_requested_member_may_send_the_copy() {
         let whole = replica(100);
-        let mut given =
+        let mut transfer =
             OutgoingTransfer::new(snapshot::encode_with_types(&whole).unwrap(), Duration::ZERO);
         let mut copying = Copying::<Counter>::new(Duration::ZERO);
         let mut now = Duration::ZERO;
         let copy = loop {
             now += CHUNK_RETRY_INTERVAL;
             let asked = copying.ask(now, &MEMBERS);
-            let Some((to, Packet::SnapshotRequest(wanted))) = asked else { continue };
+            let Some((to, Packet::SnapshotRequest(request))) = asked else { continue };
             assert_eq!(to, MEMBERS[0], "it has answered");
-            let mut parts = given.answer(now, wanted).into_iter();
-            let done = parts.find_map(|part| {
-                assert!(copying.take(now, MEMBERS[1], &MEMBERS, &part, 3).is_none());
-                copying.take(now, to, &MEMBERS, &part, 3)
+            let mut chunks = transfer.answer(now, request).into_iter();
+            let done = chunks.find_map(|chunk| {
+                assert!(copying.on_chunk(now, MEMBERS[1], &MEMBERS, &chunk, 3).is_none());
+                copying.on_chunk(now, to, &MEMBERS, &chunk, 3)
             });
             if let Some(done) = done {
                 break done.unwrap();
@@ -122,9 +134,10 @@ mod tests {
         let mut bytes = snapshot::encode_with_types(&replica(1)).unwrap();
         *bytes.last_mut().unwrap() ^= 1;
         let mut copying = Copying::<Counter>::new(now);
-        let parts = OutgoingTransfer::new(bytes, now).answer(now, copying.pieces.ask(now).unwrap());
+        let chunks =
+            OutgoingTransfer::new(bytes, now).answer(now, copying.chunks.ask(now).unwrap());
 
-        let copy = copying.take(now, MEMBERS[0], &MEMBERS, &parts[0], 3);
+        let copy = copying.on_chunk(now, MEMBERS[0], &MEMBERS, &chunks[0], 3);
 
         assert!(matches!(copy, Some(Err(StateError::ChangedTypes { .. }))));
     }
@@ -155,29 +168,29 @@ mod tests {
     #[test]
     fn mixed_or_altered_images_are_rejected() {
         let now = Duration::ZERO;
-        let pieces = |updates| {
-            let mut given =
+        let chunks = |updates| {
+            let mut transfer =
                 OutgoingTransfer::new(snapshot::encode_with_types(&replica(updates)).unwrap(), now);
-            given.answer(now, ChunkRequest { digest: given.name(), first: 0, mask: u64::MAX })
+            transfer.answer(now, ChunkRequest { digest: transfer.name(), first: 0, mask: u64::MAX })
         };
-        let old = pieces(300);
-        let new = pieces(301);
+        let old = chunks(300);
+        let new = chunks(301);
         assert!(old.len() > 3 && old[0].bytes.len() == CHUNK_BYTES);
         let mut copying = Copying::<Counter>::new(now);
-        let take = |copying: &mut Copying<Counter>, part: &Chunk| {
-            copying.pieces.ask(now);
-            copying.take(now, MEMBERS[0], &MEMBERS, part, 3)
+        let take = |copying: &mut Copying<Counter>, chunk: &Chunk| {
+            copying.chunks.ask(now);
+            copying.on_chunk(now, MEMBERS[0], &MEMBERS, chunk, 3)
         };
         assert!(take(&mut copying, &old[0]).is_none() && take(&mut copying, &old[1]).is_none());
         // The second piece of the new snapshot is ignored. Its first piece restarts the transfer.
         assert!(take(&mut copying, &new[1]).is_none() && take(&mut copying, &new[0]).is_none());
-        let done = new.iter().filter_map(|part| take(&mut copying, part)).count();
+        let done = new.iter().filter_map(|chunk| take(&mut copying, chunk)).count();
         assert_eq!(done, 1, "the new image, whole");
 
         let mut altered = new;
         // The value comes first, so this is a valid replica with another value. Only the digest shows the
         // change.
         altered[0].bytes[0] ^= 2;
-        assert_eq!(altered.iter().filter_map(|part| take(&mut copying, part)).count(), 0);
+        assert_eq!(altered.iter().filter_map(|chunk| take(&mut copying, chunk)).count(), 0);
     }
 }

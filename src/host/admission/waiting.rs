@@ -39,32 +39,32 @@ impl Default for WaitingRequests {
 }
 
 impl WaitingRequests {
-    /// Counts a message of this size if it has to wait. Errors: the request exceeds the share of its address.
-    pub fn admit<S: Service>(
+    /// Counts a message of this size if it has to wait. Returns false if it exceeds the share of its address.
+    pub fn try_reserve<S: Service>(
         &mut self,
         now: Duration,
         state: &ManagerState<S>,
         from: SocketAddr,
         message: &Message<S>,
         bytes: usize,
-    ) -> Result<(), RequestId> {
-        let Some(id) = must_wait(state, message) else { return Ok(()) };
+    ) -> bool {
+        let Some(id) = must_wait(state, message) else { return true };
         let client = (from.ip(), from.port());
         let bytes = bytes.max(REQUEST_BYTES_MIN);
         if self.requests.get(&id).is_some_and(|(_, counted)| *counted >= bytes) {
-            return Ok(());
+            return true;
         }
         if !self.shares.take(&client, bytes) {
             self.sweep(now, state);
             if !self.shares.take(&client, bytes) {
-                return Err(id);
+                return false;
             }
         }
         self.sweep_from = now;
         if let Some((earlier, bytes)) = self.requests.insert(id, (client, bytes)) {
             self.shares.release(&earlier, bytes);
         }
-        Ok(())
+        true
     }
 
     fn sweep<S: Service>(&mut self, now: Duration, state: &ManagerState<S>) {

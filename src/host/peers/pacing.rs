@@ -10,12 +10,7 @@
 //! as soon as it hears of them, or when it starts. If only its answers are lost, the few records still bring
 //! it up to date.
 
-use super::Host;
-use crate::{
-    host::Observer,
-    protocol::{Gossip, LogRecord, Message, RecordKey, ReplicaId, Sender, Service, Timestamp},
-    storage::Storage,
-};
+use crate::protocol::{Gossip, LogRecord, Message, RecordKey, ReplicaId, Service, Timestamp};
 use std::{sync::Arc, time::Duration};
 
 /// How long a peer may leave gossip unanswered before it counts as silent, besides four intervals of gossip.
@@ -27,19 +22,13 @@ pub const TELL_SILENT_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of records in each message to a silent peer.
 pub const SILENT_RECORDS_MAX: usize = 16;
 
-/// The recent gossip to each peer.
+/// The recent gossip to one peer.
 #[derive(Debug)]
 pub(super) struct Pacing {
-    me: ReplicaId,
     /// Gossip without an acknowledgement is overdue after one to two of these periods. The acknowledgement
     /// arrives with the peer's next timer, which takes less than one period.
     period: Duration,
     silent_after: Duration,
-    peers: Vec<Sent>,
-}
-
-#[derive(Clone, Debug)]
-struct Sent {
     /// The records that were sent so far.
     upto: Timestamp,
     /// The records that were sent before the current period.
@@ -54,14 +43,16 @@ struct Sent {
     /// When the oldest unanswered gossip was sent.
     unanswered: Option<Duration>,
     /// When gossip was sent last.
-    told: Duration,
+    sent_at: Duration,
     /// The last record that was sent while the peer was silent. The next message starts after it.
     last: Option<RecordKey>,
 }
 
 impl Pacing {
-    pub fn new(me: ReplicaId, replicas: u16, zero: &Timestamp, gossip_interval: Duration) -> Self {
-        let sent = Sent {
+    pub fn new(zero: &Timestamp, gossip_interval: Duration) -> Self {
+        Self {
+            period: gossip_interval * 3 / 2,
+            silent_after: SILENT_AFTER + gossip_interval * 4,
             upto: zero.clone(),
             before: zero.clone(),
             overdue: zero.clone(),
@@ -69,84 +60,80 @@ impl Pacing {
             period_ends: Duration::ZERO,
             asked: false,
             unanswered: None,
-            told: Duration::ZERO,
+            sent_at: Duration::ZERO,
             last: None,
-        };
-        let period = gossip_interval * 3 / 2;
-        let silent_after = SILENT_AFTER + gossip_interval * 4;
-        Self { me, period, silent_after, peers: vec![sent; replicas.into()] }
+        }
     }
 
-    /// Removes records from the message that are in flight or will come from another replica. Returns false
-    /// if the message is unnecessary because the peer is silent.
+    /// Removes records from the gossip of replica `me` that are in flight or will come from another replica.
+    /// Returns false if the message is unnecessary because the peer is silent.
     pub fn trim<S: Service>(
         &mut self,
-        peer: ReplicaId,
+        me: ReplicaId,
         gossip: &mut Gossip<S>,
         now: Duration,
     ) -> bool {
-        let is_silent = self.is_silent(peer, now);
-        let rests = self.rests(peer, now);
-        let sent = &mut self.peers[peer.index()];
-        if rests {
+        let is_silent = self.is_silent(now);
+        if self.is_throttled(now) {
             return false;
         }
-        sent.told = now;
+        self.sent_at = now;
         if gossip.asks {
-            sent.unanswered.get_or_insert(now);
+            self.unanswered.get_or_insert(now);
         }
         if is_silent {
-            sent.continue_after_last(&mut gossip.log);
+            self.continue_after_last(&mut gossip.log);
             return true;
         }
-        sent.pass(now, self.period);
-        let within = |ts: &Timestamp, origin, seq| ts.get(origin) >= seq;
-        let overdue = |sent: &Sent| {
-            let mut keys = gossip.log.iter().map(|record| record.key());
-            keys.any(|key| within(&sent.overdue, key.origin, key.seq))
-        };
-        if sent.asked || overdue(sent) {
+        self.pass(now, self.period);
+        let within = |ts: &Timestamp, key: RecordKey| ts.get(key.origin) >= key.seq;
+        if self.asked || gossip.log.iter().any(|record| within(&self.overdue, record.key())) {
             // The peer accepts no record after a gap, so all later records are sent again.
-            sent.repeat_from(&Timestamp::zero(gossip.ts.len()));
+            self.repeat_from(&Timestamp::zero(gossip.ts.len()));
         } else {
-            gossip.log.retain(|record| {
-                let key = record.key();
-                key.origin == self.me && !within(&sent.upto, key.origin, key.seq)
-            });
+            gossip
+                .log
+                .retain(|record| record.key().origin == me && !within(&self.upto, record.key()));
         }
-        sent.asked = false;
-        sent.upto.merge(&gossip.ts);
+        self.asked = false;
+        self.upto.merge(&gossip.ts);
         true
     }
 
-    /// Records that a datagram arrived from this peer.
-    pub fn heard(&mut self, peer: ReplicaId) {
-        self.peers[peer.index()].unanswered = None;
+    /// Records that a datagram arrived from the peer.
+    pub fn on_datagram(&mut self) {
+        self.unanswered = None;
+    }
+
+    /// Notes which records the peer has. If it requests others of those in `own`, the answer contains all.
+    pub fn on_message<S: Service>(&mut self, message: &Message<S>, own: &Timestamp) {
+        if let Message::Pull { replica_ts: ts }
+        | Message::Gossip(Gossip { ts, complete: true, .. }) = message
+        {
+            self.held.clone_from(ts);
+        }
+        if let Message::Pull { replica_ts } = message
+            && !replica_ts.covers(own)
+        {
+            self.asked = true;
+        }
     }
 
     /// Has the peer left gossip unanswered for so long that it is probably absent?
-    pub fn is_silent(&self, peer: ReplicaId, now: Duration) -> bool {
-        let since = self.peers[peer.index()].unanswered;
-        since.is_some_and(|since| now >= since + self.silent_after)
+    pub fn is_silent(&self, now: Duration) -> bool {
+        self.unanswered.is_some_and(|since| now >= since + self.silent_after)
     }
 
     /// Returns whether the peer is silent and has got gossip recently.
-    pub fn rests(&self, peer: ReplicaId, now: Duration) -> bool {
-        let told = self.peers[peer.index()].told;
-        self.is_silent(peer, now) && now < told + TELL_SILENT_INTERVAL
+    pub fn is_throttled(&self, now: Duration) -> bool {
+        self.is_silent(now) && now < self.sent_at + TELL_SILENT_INTERVAL
     }
 
     /// Returns the records that the peer has, according to its latest message.
-    pub fn held_by(&self, peer: ReplicaId) -> &Timestamp {
-        &self.peers[peer.index()].held
+    pub fn held(&self) -> &Timestamp {
+        &self.held
     }
 
-    fn asked(&mut self, peer: ReplicaId) {
-        self.peers[peer.index()].asked = true;
-    }
-}
-
-impl Sent {
     /// Keeps only the next few records, and starts again after the last one.
     fn continue_after_last<S: Service>(&mut self, log: &mut Vec<Arc<LogRecord<S>>>) {
         let first = log.iter().position(|record| Some(record.key()) > self.last).unwrap_or(0);
@@ -172,23 +159,6 @@ impl Sent {
         let all = [&mut self.upto, &mut self.before, &mut self.overdue];
         for sent in all {
             sent.meet(held);
-        }
-    }
-}
-
-impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
-    /// Notes which records a peer has. If it requests the others, the answer contains all of them.
-    pub(super) fn note_pull(&mut self, from: Sender, message: &Message<S>) {
-        let Sender::Replica(peer) = from else { return };
-        if let Message::Pull { replica_ts: ts }
-        | Message::Gossip(Gossip { ts, complete: true, .. }) = message
-        {
-            self.pacing.peers[peer.index()].held.clone_from(ts);
-        }
-        if let Message::Pull { replica_ts } = message
-            && !replica_ts.covers(self.state.replica.replica_ts())
-        {
-            self.pacing.asked(peer);
         }
     }
 }

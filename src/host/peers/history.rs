@@ -1,96 +1,92 @@
 //! Decides whether the packet of a peer shows that a replica has started from an old copy of its directory.
-//! `digests.rs` compares records, and `joining.rs` asks the peers after a start.
+//! `storage/digests.rs` compares records, and `lifecycle/handshake.rs` asks the peers after a start.
 //!
 //! Only the replica that has lost state stops. Other replicas cannot know which of two histories the operator
 //! wants to keep, so they refuse each other's messages and report the conflict.
 
-use super::joining::known_of;
+use super::Arrival;
 use crate::{
-    host::HostError,
+    host::{HostError, state_machine::StateMachine},
     protocol::{ManagerState, Message, Replica, ReplicaId, Sequencing, Service, Timestamp},
-    storage::digests::{Digests, claims},
+    storage::digests::claims,
     wire::{Conflict, InstanceId, Packet, PeerReport, Promises},
 };
-use std::collections::BTreeMap;
 
-/// The evidence of one replica about its peers, since its start.
-#[derive(Debug)]
-pub(super) struct Divergence {
-    me: ReplicaId,
-    /// The peers with another history, each with its process. Only a start from another directory changes a
+/// The evidence about the history of one peer, since the start of this replica.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    /// The process of the peer that has another history. Only a start from another directory changes a
     /// history.
-    refused: BTreeMap<ReplicaId, (InstanceId, Conflict)>,
-    promised: BTreeMap<ReplicaId, Promises>,
+    diverged: Option<(InstanceId, Conflict)>,
+    promises: Promises,
 }
 
-/// A packet of a peer.
-pub(super) struct Arrival<'a, S: Service> {
-    pub peer: ReplicaId,
-    pub process: InstanceId,
-    pub packet: &'a Packet<S>,
-    /// The digests that accompany gossip.
-    pub digests: &'a [u64],
-}
-
-impl Divergence {
-    pub fn new(me: ReplicaId) -> Self {
-        Self { me, refused: BTreeMap::new(), promised: BTreeMap::new() }
-    }
-
-    /// Returns the conflict with the sender of a packet, if there is one. Errors: this replica has lost state
-    /// and must stop.
+impl History {
+    /// Returns the conflict with the sender of a packet, if there is one. `theirs` are the digests that
+    /// accompany gossip. Errors: this replica has lost state and must stop.
     pub fn check<S: Service>(
         &mut self,
-        replica: &Replica<S>,
-        digests: &Digests,
         arrival: &Arrival<'_, S>,
+        theirs: &[u64],
+        machine: &StateMachine<S>,
     ) -> Result<Option<Conflict>, HostError> {
-        let Arrival { peer, process, packet, .. } = *arrival;
+        let Arrival { peer, instance, packet, .. } = *arrival;
         let differences = match packet {
-            Packet::Message(Message::Gossip(gossip)) => {
-                let theirs = claims(gossip).zip(arrival.digests.iter().copied());
-                digests.differences(theirs, &gossip.log)
-            }
-            Packet::HeartbeatReply(report) if is_foreign(replica, report) => {
-                self.refused.insert(peer, (process, Conflict::OtherCluster));
+            Packet::Message(Message::Gossip(gossip)) => machine
+                .digests()
+                .differences(claims(gossip).zip(theirs.iter().copied()), &gossip.log),
+            Packet::HeartbeatReply(report) if is_foreign(machine.replica(), report) => {
+                self.diverged = Some((instance, Conflict::OtherCluster));
                 Vec::new()
             }
             Packet::HeartbeatReply(report) => {
-                check_nothing_is_lost(replica, peer, report)?;
-                digests.differences::<S>(report.digests.iter().copied(), &[])
+                check_nothing_is_lost(machine.replica(), peer, report)?;
+                machine.digests().differences::<S>(report.digests.iter().copied(), &[])
             }
             Packet::Message(Message::Sequencing(message)) => {
-                add_promises(self.promised.entry(peer).or_default(), message);
+                add_promises(&mut self.promises, message);
                 Vec::new()
             }
             _ => Vec::new(),
         };
-        if differences.iter().any(|key| key.origin == self.me) {
+        if differences.iter().any(|key| key.origin == machine.node().id) {
             return Err(HostError::NumbersReused { peer });
         }
         if differences.iter().any(|key| key.origin == peer) {
-            self.refused.insert(peer, (process, Conflict::OldCopy));
+            self.diverged = Some((instance, Conflict::OldCopy));
         } else if !differences.is_empty() {
-            self.refused.insert(peer, (process, Conflict::OtherHistory));
+            self.diverged = Some((instance, Conflict::OtherHistory));
         }
-        let refused = self.refused.get(&peer).filter(|(refused, _)| *refused == process);
-        Ok(refused.map(|(_, conflict)| *conflict))
+        Ok(self
+            .diverged
+            .filter(|(diverged, _)| *diverged == instance)
+            .map(|(_, conflict)| conflict))
     }
 
-    /// Returns the report with which a peer that has the records in `held` checks its own state.
+    /// Returns the report with which the peer, which has the records in `held`, checks its own state.
     pub fn report<S: Service>(
         &self,
-        state: &ManagerState<S>,
-        digests: &Digests,
         peer: ReplicaId,
         held: &Timestamp,
-    ) -> Packet<S> {
-        Packet::HeartbeatReply(PeerReport {
-            replica_ts: known_of(state, peer),
-            digests: digests.shared_with(held),
-            promises: self.promised.get(&peer).copied().unwrap_or_default(),
-            secret: state.replica.lineage.secret,
-        })
+        machine: &StateMachine<S>,
+    ) -> PeerReport {
+        PeerReport {
+            replica_ts: expected_at(machine.state(), peer),
+            digests: machine.digests().shared_with(held),
+            promises: self.promises,
+            secret: machine.secret(),
+        }
+    }
+}
+
+/// Returns the updates that a peer must have, according to this replica.
+pub(super) fn expected_at<S: Service>(state: &ManagerState<S>, peer: ReplicaId) -> Timestamp {
+    let row = state.known_by_peer[peer.index()].clone();
+    if peer.index() < row.len() {
+        // The peer must also have all records that it made itself.
+        row.with(peer, state.replica.replica_ts().get(peer).max(row.get(peer)))
+    } else {
+        row
     }
 }
 

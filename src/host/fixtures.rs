@@ -1,0 +1,113 @@
+//! The values and the neighbouring parts that the tests of a part need.
+
+use super::{
+    Counters, Envelope, HostConfig, journal::Journal, outbox::Outbox, state_machine::StateMachine,
+};
+use crate::{
+    protocol::{
+        ClientId, Effects, Input, Membership, Message, ReplicaId, ReplicaManager, RequestId,
+        Sender, Serial, Update,
+    },
+    services::Counter,
+    storage::{MemoryStorage, Saved, Storage, StorageError},
+    wire::{ClusterId, Codec, Packet},
+};
+use std::{net::SocketAddr, time::Duration};
+
+pub const MS: Duration = Duration::from_millis(1);
+pub const SECOND: Duration = Duration::from_secs(1);
+pub const MEMBERS: Membership = Membership::of(2);
+pub const PEER: ReplicaId = ReplicaId(1);
+
+pub fn address(port: u16) -> SocketAddr {
+    ([127, 0, 0, 1], port).into()
+}
+
+/// Returns the settings of the first of two replicas.
+pub fn config() -> HostConfig {
+    HostConfig::without_handshake(
+        ReplicaManager::new(ReplicaId(0), MEMBERS),
+        Codec::new(ClusterId(7), MEMBERS),
+    )
+}
+
+/// Returns the first update of a client, which depends on this number of the peer's updates.
+pub fn update(client: u64, of_peer: u64) -> Update<Counter> {
+    let id = RequestId { front_end: ClientId(client), serial: Serial::default() };
+    Update { id, acknowledged: id.serial, prev: MEMBERS.zero().with(PEER, of_peer), op: 1 }
+}
+
+pub fn from_client(now: Duration, client: ClientId) -> Envelope<'static> {
+    Envelope { now, sender: Sender::FrontEnd(client), from: address(9), bytes: &[0; 40] }
+}
+
+/// Storage in memory that can be full, and counts its syncs.
+#[derive(Debug, Default)]
+pub struct TestStorage {
+    memory: MemoryStorage,
+    pub is_full: bool,
+    pub syncs: u32,
+}
+
+impl Storage for TestStorage {
+    fn load(&mut self) -> Result<Saved, StorageError> {
+        self.memory.load()
+    }
+
+    fn reserve(&mut self, _bytes: usize) -> Result<(), StorageError> {
+        if self.is_full { Err(StorageError::NoSpace { path: "journal".into() }) } else { Ok(()) }
+    }
+
+    fn append(&mut self, batch: &[u8]) -> Result<(), StorageError> {
+        self.memory.append(batch)
+    }
+
+    fn sync(&mut self) -> Result<(), StorageError> {
+        self.syncs += 1;
+        Ok(())
+    }
+
+    fn checkpoint(&mut self, snapshot: &[u8]) -> Result<(), StorageError> {
+        self.reserve(snapshot.len())?;
+        self.memory.checkpoint(snapshot)
+    }
+}
+
+/// The parts on which most other parts depend, for an empty replica.
+pub struct Parts {
+    pub machine: StateMachine<Counter>,
+    pub journal: Journal<Counter, TestStorage>,
+    pub outbox: Outbox<Counter>,
+    pub observer: Counters,
+}
+
+impl Parts {
+    pub fn new(config: &HostConfig) -> Self {
+        let mut observer = Counters::default();
+        let (journal, saved) =
+            Journal::open(TestStorage::default(), config.durability, Duration::ZERO).unwrap();
+        let (machine, ..) =
+            StateMachine::recover(config.node.clone(), saved, &mut observer).unwrap();
+        Self { machine, journal, outbox: Outbox::new(config, &[], None), observer }
+    }
+
+    /// Lets the protocol handle a message, and queues the changes.
+    pub fn step(&mut self, sender: Sender, message: Message<Counter>) {
+        let mut fx = Effects::default();
+        self.machine.step(Input::Message(sender, message), &mut fx, &mut self.observer).unwrap();
+        self.journal.queue(&mut fx.journal);
+    }
+
+    pub fn record(&mut self, update: Update<Counter>) {
+        self.step(Sender::FrontEnd(update.id.front_end), Message::Update(update));
+    }
+
+    /// Returns the packets that were queued for a certain address.
+    pub fn sent(&mut self) -> Vec<(SocketAddr, Packet<Counter>)> {
+        let datagrams = self.outbox.take_datagrams(&mut self.observer);
+        datagrams
+            .iter()
+            .map(|(to, bytes)| (*to, self.outbox.codec().decode(bytes).unwrap().1))
+            .collect()
+    }
+}

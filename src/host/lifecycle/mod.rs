@@ -1,0 +1,405 @@
+//! The start of a replica, until it serves. `peers` keeps verifying its peers afterwards.
+//!
+//! ```text
+//! restored from a backup:  Restoring ─┐
+//! replaces a replica:      Copying ───┼─> Recovering ─> Serving
+//! any other start:         ───────────┘
+//! ```
+//!
+//! Two exchanges are independent of the phase: the handshake with each peer can outlast `Recovering`, and a
+//! replica in any earlier phase can lack the secret of its cluster.
+
+mod copy;
+mod handshake;
+mod restore;
+mod secret;
+
+use super::{
+    HostConfig, HostError, Observer, journal::Journal, outbox::Outbox, state_machine::StateMachine,
+};
+use crate::{
+    protocol::{
+        ClusterSecret, Message, Replica, ReplicaId, ReplicaManager, Sender, Service, Timer, Votes,
+    },
+    storage::Storage,
+    wire::{Chunk, Packet, RestoreOffer, StateError},
+};
+use copy::Copying;
+use handshake::Handshake;
+use restore::Restoring;
+use secret::SecretCandidates;
+use std::{net::SocketAddr, time::Duration};
+
+/// The progress of a start.
+#[derive(Debug)]
+pub(super) struct Lifecycle<S: Service> {
+    phase: Phase<S>,
+    /// The other members.
+    peers: Vec<ReplicaId>,
+    handshake: Handshake,
+    /// `Some` while the replica waits for the secret of its cluster.
+    secret: Option<SecretCandidates>,
+}
+
+#[derive(Debug)]
+enum Phase<S: Service> {
+    /// The replica does not know yet from which number on updates are counted.
+    Restoring(Restoring),
+    /// The replica holds nothing that anyone may build on, and receives the snapshot of a peer.
+    Copying(Box<Copying<S>>),
+    /// Peers may still report that the replica has lost data.
+    Recovering,
+    /// The replica accepted updates at its last commit, and always will.
+    Serving,
+}
+
+/// The effect of a chunk of a snapshot.
+pub(super) enum CopyProgress {
+    Pending,
+    /// The snapshot is complete, but this program cannot read it.
+    Unreadable(StateError),
+    /// The snapshot is durable and has replaced the state. These timers replace all others.
+    Installed(Vec<Timer>),
+}
+
+impl<S: Service> Lifecycle<S> {
+    /// Chooses the first phase for a recovered replica.
+    pub fn start(
+        config: &HostConfig,
+        now: Duration,
+        machine: &mut StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<Self, HostError> {
+        let ReplicaManager { id: me, membership, .. } = config.node;
+        let peers: Vec<_> = membership.members().filter(|peer| *peer != me).collect();
+        let is_empty = machine.replica().replica_ts().entries().all(|(_, count)| count == 0);
+        let phase = if !restore::offer_of(machine.replica()).agreed {
+            let restoring = Restoring::new(now, &peers);
+            if restoring.conclude(machine, journal, observer)? {
+                Phase::Recovering
+            } else {
+                Phase::Restoring(restoring)
+            }
+        } else if membership.is_newcomer(me) && is_empty && !config.grace.is_zero() {
+            // If this is not the first start of the replacement, its peers report the lost data.
+            Phase::Copying(Box::new(Copying::new(now)))
+        } else {
+            Phase::Recovering
+        };
+        let proposed = config.proposed_secret.filter(|_| machine.secret().is_none());
+        let secret = proposed.map(|random| SecretCandidates::new(me, membership, random));
+        let handshake = Handshake::new(now, &peers, config.grace, is_empty);
+        Ok(Self { phase, peers, handshake, secret })
+    }
+
+    // ---- what the replica may do ----
+
+    pub fn is_restoring(&self) -> bool {
+        matches!(self.phase, Phase::Restoring(_))
+    }
+
+    pub fn is_copying(&self) -> bool {
+        matches!(self.phase, Phase::Copying(_))
+    }
+
+    /// Returns whether the replica accepted updates at its last commit.
+    pub fn is_serving(&self) -> bool {
+        matches!(self.phase, Phase::Serving)
+    }
+
+    /// Returns whether the replica has no valid state yet.
+    pub fn awaits_data(&self) -> bool {
+        self.is_restoring() || self.is_copying()
+    }
+
+    pub fn awaits_secret(&self) -> bool {
+        self.secret.is_some()
+    }
+
+    /// Returns whether the replica may accept updates and send gossip.
+    pub fn accepts_updates(&self, now: Duration) -> bool {
+        match self.phase {
+            Phase::Restoring(_) | Phase::Copying(_) => false,
+            Phase::Recovering => !self.awaits_secret() && self.handshake.has_waited_enough(now),
+            Phase::Serving => true,
+        }
+    }
+
+    /// Returns whether the replica has updates, but not yet the secret with which to sign their timestamps.
+    pub fn cannot_sign(&self, replica: &Replica<S>) -> bool {
+        self.awaits_secret() && replica.replica_ts().weight() > 0
+    }
+
+    /// Returns whether the replica can answer queries and polls.
+    pub fn may_answer(&self, replica: &Replica<S>) -> bool {
+        !self.awaits_data() && !self.cannot_sign(replica)
+    }
+
+    /// Returns whether the start has advanced far enough for a handler to get this message.
+    pub fn may_handle(
+        &self,
+        now: Duration,
+        sender: Sender,
+        message: &Message<S>,
+        machine: &StateMachine<S>,
+    ) -> bool {
+        let is_ready = match message {
+            Message::Update(_) => self.accepts_updates(now),
+            Message::Sequencing(_) => self.accepts_updates(now) && self.may_vote(sender, machine),
+            _ => true,
+        };
+        let must_stay_empty = self.handshake.must_stay_empty() || self.awaits_secret();
+        let is_peer = matches!(sender, Sender::Replica(_));
+        is_ready && self.may_answer(machine.replica()) && !(is_peer && must_stay_empty)
+    }
+
+    /// Returns whether this replica holds the dependencies of its accepted proposal, and the sender of a vote
+    /// has confirmed that this replica has forgotten no earlier vote.
+    ///
+    /// A replacement replica can take over a vote that is newer than its snapshot. It waits for gossip then,
+    /// because recording this proposal would leave a gap in its log.
+    fn may_vote(&self, sender: Sender, machine: &StateMachine<S>) -> bool {
+        if matches!(sender, Sender::Replica(peer) if !self.handshake.has_answered(peer)) {
+            return false;
+        }
+        let replica = machine.replica();
+        let first = replica.votes().accepted.as_ref().and_then(|proposal| proposal.records.first());
+        first.is_none_or(|record| {
+            machine.node().rules().may_vote(&record.update.prev, replica.replica_ts())
+        })
+    }
+
+    /// Begins to serve if the wait is over. Each commit calls this.
+    pub fn advance(&mut self, now: Duration) {
+        if self.accepts_updates(now) {
+            self.phase = Phase::Serving;
+        }
+    }
+
+    // ---- the handshake ----
+
+    /// Queues the offers of a restored replica. In the other phases, returns the peers that must get a
+    /// heartbeat now.
+    pub fn ask(
+        &mut self,
+        now: Duration,
+        replica: &Replica<S>,
+        outbox: &mut Outbox<S>,
+    ) -> Vec<ReplicaId> {
+        if let Phase::Restoring(restoring) = &mut self.phase {
+            restoring.ask(now, replica, outbox);
+            return Vec::new();
+        }
+        self.handshake.ask(now, self.secret.is_some())
+    }
+
+    /// Returns when to call [`Lifecycle::ask`] and [`Lifecycle::request_snapshot`].
+    pub fn deadline(&self, node: &ReplicaManager) -> Option<Duration> {
+        let handshake = self.handshake.deadline(self.awaits_secret());
+        match &self.phase {
+            Phase::Restoring(restoring) => Some(restoring.deadline()),
+            Phase::Copying(copying) if self.may_copy(node) => {
+                handshake.into_iter().chain([copying.deadline()]).min()
+            }
+            Phase::Copying(_) | Phase::Recovering | Phase::Serving => handshake,
+        }
+    }
+
+    /// Handles the report of a peer, which has shown no loss of state.
+    pub fn on_report(&mut self, peer: ReplicaId, secret: Option<ClusterSecret>) {
+        if let Some(candidates) = &mut self.secret {
+            candidates.on_report(secret);
+        }
+        // If the votes of the peer were lost, the peer is asked again.
+        if !matches!(&self.phase, Phase::Copying(copying) if !copying.has_votes_of(peer)) {
+            self.handshake.on_answer(peer);
+        }
+    }
+
+    /// Waits longer, because a peer checks whether another process serves as this replica.
+    pub fn on_identity_check(&mut self, now: Duration) {
+        if !self.is_serving() {
+            self.handshake.prolong(now);
+        }
+    }
+
+    /// Handles the refusal of a peer that has recorded another data directory for this replica. Errors: the
+    /// replica has not served yet, and must stop.
+    pub fn on_directory_refused(
+        &mut self,
+        now: Duration,
+        peer: ReplicaId,
+        from: SocketAddr,
+    ) -> Result<(), HostError> {
+        if !self.is_serving() && self.handshake.on_refusal(peer, now) {
+            return Err(HostError::OtherDirectory {
+                peer,
+                from,
+                accepted: self.handshake.is_accepted(),
+            });
+        }
+        Ok(())
+    }
+
+    /// Stores the secret of the cluster as soon as it is known. Returns whether it has just become durable.
+    pub fn store_secret(
+        &mut self,
+        now: Duration,
+        machine: &mut StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<bool, HostError> {
+        let Some(candidates) = &mut self.secret else { return Ok(false) };
+        let Some(secret) = candidates.due(now, self.handshake.unanswered()) else {
+            return Ok(false);
+        };
+        if !machine.store_secret(secret, journal, observer)? {
+            journal.set_disk_full(true);
+            return Ok(false);
+        }
+        self.secret = None;
+        Ok(true)
+    }
+
+    // ---- copying ----
+
+    /// Keeps the promises that a member has made in the vote on ordered updates, for the snapshot.
+    pub fn on_votes(&mut self, member: ReplicaId, votes: Votes<S>) {
+        if let Phase::Copying(copying) = &mut self.phase {
+            copying.on_votes(member, votes);
+        }
+    }
+
+    /// Asks for chunks once all members have recorded the replacement. An answer in this epoch proves that a
+    /// member has.
+    pub fn request_snapshot(
+        &mut self,
+        now: Duration,
+        node: &ReplicaManager,
+        outbox: &mut Outbox<S>,
+    ) {
+        if self.is_copying()
+            && self.may_copy(node)
+            && let Phase::Copying(copying) = &mut self.phase
+        {
+            while let Some((peer, packet)) = copying.ask(now, &self.peers) {
+                outbox.queue_packet(peer, packet);
+            }
+        }
+    }
+
+    fn may_copy(&self, node: &ReplicaManager) -> bool {
+        node.rules().may_copy(self.peers.len() - self.handshake.unanswered(), self.peers.len())
+    }
+
+    /// Handles a chunk. A complete snapshot is durable before the replica sends any further message.
+    pub fn on_chunk(
+        &mut self,
+        now: Duration,
+        from: ReplicaId,
+        chunk: &Chunk,
+        machine: &mut StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<CopyProgress, HostError> {
+        let Phase::Copying(copying) = &mut self.phase else { return Ok(CopyProgress::Pending) };
+        let mut replica = match copying.on_chunk(
+            now,
+            from,
+            &self.peers,
+            chunk,
+            machine.node().membership.writable,
+        ) {
+            None => return Ok(CopyProgress::Pending),
+            Some(Err(why)) => return Ok(CopyProgress::Unreadable(why)),
+            Some(Ok(replica)) => replica,
+        };
+        replica.add_votes(copying.votes().chain([machine.replica().votes()]));
+        replica.lineage.secret = machine.secret();
+        let timers = machine.install(replica, journal, observer)?;
+        journal.set_disk_full(timers.is_none());
+        let Some(timers) = timers else { return Ok(CopyProgress::Pending) };
+        self.phase = Phase::Recovering;
+        Ok(CopyProgress::Installed(timers))
+    }
+
+    // ---- restoring ----
+
+    /// Handles the offer of a restored peer, and answers with the durable offer of this replica.
+    pub fn on_restore_offer(
+        &mut self,
+        peer: ReplicaId,
+        theirs: RestoreOffer,
+        machine: &mut StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+        outbox: &mut Outbox<S>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<(), HostError> {
+        if let Phase::Restoring(restoring) = &mut self.phase {
+            match restoring.on_offer(peer, theirs, &self.peers, machine, journal, observer)? {
+                restore::Progress::Pending => {}
+                restore::Progress::DiskFull => return Ok(()),
+                restore::Progress::Agreed => self.phase = Phase::Recovering,
+            }
+        }
+        if theirs.asks {
+            outbox.queue_packet(peer, Packet::Restored(restore::offer_of(machine.replica())));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        host::{
+            START_GRACE,
+            fixtures::{MS, PEER, Parts, SECOND, config, update},
+        },
+        services::Counter,
+    };
+
+    fn start(parts: &mut Parts) -> Lifecycle<Counter> {
+        let config = HostConfig { grace: START_GRACE, ..config() };
+        Lifecycle::start(
+            &config,
+            Duration::ZERO,
+            &mut parts.machine,
+            &mut parts.journal,
+            &mut parts.observer,
+        )
+        .unwrap()
+    }
+
+    #[test]
+    fn only_an_empty_replica_waits_beyond_the_grace() {
+        let mut parts = Parts::new(&config());
+        let mut empty = start(&mut parts);
+        parts.record(update(1, 0));
+        let with_data = start(&mut parts);
+
+        assert!(
+            !with_data.accepts_updates(START_GRACE - MS) && with_data.accepts_updates(START_GRACE)
+        );
+        assert!(!empty.accepts_updates(60 * SECOND));
+        empty.on_report(PEER, None);
+        assert!(empty.accepts_updates(MS));
+    }
+
+    /// A deadline in the past would make the event loop spin until the last peer is restored.
+    #[test]
+    fn restored_replica_sleeps_between_its_offers() {
+        let mut parts = Parts::new(&config());
+        let restored =
+            parts.machine.replica().restored(parts.machine.node().rules(), 2, true, (1, 1_000));
+        parts.machine.install(restored, &mut parts.journal, &mut parts.observer).unwrap();
+        let mut lifecycle = start(&mut parts);
+
+        lifecycle.ask(SECOND, parts.machine.replica(), &mut parts.outbox);
+
+        assert!(lifecycle.is_restoring());
+        assert_eq!(lifecycle.deadline(parts.machine.node()), Some(SECOND + 100 * MS));
+    }
+}

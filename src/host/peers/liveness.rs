@@ -1,0 +1,194 @@
+//! The failure detector: finds out whether this replica and a peer hear each other, and the reason if they do
+//! not.
+//!
+//! An idle cluster sends nothing, so silence alone means nothing. A replica therefore sends each peer a
+//! heartbeat every [`HEARTBEAT_INTERVAL`]. A reply proves that datagrams arrive in both directions. The lost
+//! contact of a peer never stops a replica from serving: it is only reported.
+
+use crate::{
+    net::socket::canonical,
+    protocol::ReplicaId,
+    wire::{LinkError, LostPeer},
+};
+use std::{mem, net::SocketAddr, time::Duration};
+
+/// How often a peer that replies gets a heartbeat.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How often a peer gets a heartbeat if it has not replied to the last one.
+const HEARTBEAT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a datagram proves that messages from its sender arrive. This covers the heartbeats of a peer that
+/// gets no replies, but not the last gossip before a crash.
+const HEARD_FOR: Duration = Duration::from_millis(1_500);
+
+/// How long a peer may leave all heartbeats unanswered before its contact counts as lost. This covers seven
+/// heartbeats, so that a lossy network rarely causes a false report.
+pub const LOST_AFTER: Duration = Duration::from_secs(5);
+
+/// How many heartbeats must be unanswered as well. A process that was suspended for a minute has sent none.
+const UNANSWERED_MIN: u32 = 4;
+
+/// The contact with one peer.
+#[derive(Debug)]
+pub(super) struct Liveness {
+    replied_at: Duration,
+    probe_at: Duration,
+    unanswered: u32,
+    /// When a datagram of the peer arrived last, and from which address.
+    heard: Option<(Duration, SocketAddr)>,
+    last_error: Option<(Duration, LinkError)>,
+    was_lost: bool,
+}
+
+impl Liveness {
+    pub fn new(now: Duration) -> Self {
+        Self {
+            replied_at: now,
+            probe_at: now + HEARTBEAT_INTERVAL,
+            unanswered: 0,
+            heard: None,
+            last_error: None,
+            was_lost: false,
+        }
+    }
+
+    pub fn on_datagram(&mut self, now: Duration, from: SocketAddr) {
+        self.heard = Some((now, canonical(from)));
+    }
+
+    /// Records the reply to a heartbeat.
+    pub fn on_reply(&mut self, now: Duration) {
+        self.replied_at = now;
+        self.probe_at = now + HEARTBEAT_INTERVAL;
+        self.unanswered = 0;
+    }
+
+    /// Records an error that blocked a datagram from or to this peer.
+    pub fn on_link_error(&mut self, now: Duration, error: LinkError) {
+        self.last_error = Some((now, error));
+    }
+
+    /// Returns whether to send a heartbeat now, and if so, counts it.
+    pub fn probe(&mut self, now: Duration) -> bool {
+        let is_due = now >= self.probe_at;
+        if is_due {
+            self.probe_at = now + HEARTBEAT_RETRY_INTERVAL;
+            self.unanswered = self.unanswered.saturating_add(1);
+        }
+        is_due
+    }
+
+    /// Returns the time of the next heartbeat.
+    pub fn deadline(&self) -> Duration {
+        self.probe_at
+    }
+
+    /// Returns whether the contact was lost or found since the last call.
+    pub fn has_changed(&mut self, now: Duration) -> bool {
+        let is_lost = self.is_lost(now);
+        mem::replace(&mut self.was_lost, is_lost) != is_lost
+    }
+
+    /// Describes the peer if its contact is lost. `address` is its configured address, if its name has one.
+    pub fn lost(
+        &self,
+        now: Duration,
+        peer: ReplicaId,
+        address: Option<SocketAddr>,
+    ) -> Option<LostPeer> {
+        let seconds =
+            u32::try_from(now.saturating_sub(self.replied_at).as_secs()).unwrap_or(u32::MAX);
+        self.is_lost(now).then(|| LostPeer {
+            peer,
+            seconds,
+            link_error: self.diagnose(now, address),
+        })
+    }
+
+    fn is_lost(&self, now: Duration) -> bool {
+        now.saturating_sub(self.replied_at) >= LOST_AFTER && self.unanswered >= UNANSWERED_MIN
+    }
+
+    fn diagnose(&self, now: Duration, address: Option<SocketAddr>) -> LinkError {
+        let within = |time, at: Duration| now.saturating_sub(at) < time;
+        let error =
+            self.last_error.filter(|(at, _)| within(LOST_AFTER, *at)).map(|(_, error)| error);
+        let heard = self.heard.filter(|(at, _)| within(HEARD_FOR, *at)).map(|(_, from)| from);
+        match (address.map(canonical), error, heard) {
+            (_, Some(error), None) => error,
+            (None, ..) => LinkError::NoAddress,
+            (Some(address), _, Some(from)) if from != address => LinkError::OtherAddress(from),
+            (_, Some(error), _) => error,
+            (_, None, Some(_)) => LinkError::OneWay,
+            (_, None, None) => LinkError::Silent,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::fixtures::{SECOND, address};
+
+    /// The reason that is given 60 s after the start, when `event` has happened just before.
+    fn reason(
+        configured: Option<SocketAddr>,
+        event: impl FnOnce(&mut Liveness),
+    ) -> Option<LinkError> {
+        let mut liveness = Liveness::new(Duration::ZERO);
+        for second in 0..60 {
+            liveness.probe(second * SECOND);
+        }
+        event(&mut liveness);
+        liveness.lost(60 * SECOND, ReplicaId(1), configured).map(|lost| lost.link_error)
+    }
+
+    #[test]
+    fn reason_for_lost_contact_is_named() {
+        let now = 59 * SECOND;
+        let at = Some(address(1));
+        assert_eq!(reason(at, |_| {}), Some(LinkError::Silent));
+        assert_eq!(reason(None, |_| {}), Some(LinkError::NoAddress));
+        assert_eq!(reason(at, |peer| peer.on_datagram(now, address(1))), Some(LinkError::OneWay));
+        let other = LinkError::OtherAddress(address(2));
+        assert_eq!(reason(at, |peer| peer.on_datagram(now, address(2))), Some(other));
+        let unknown = LinkError::UnknownKey;
+        assert_eq!(reason(at, |peer| peer.on_link_error(now, unknown)), Some(unknown));
+        assert_eq!(
+            reason(at, |peer| peer.on_link_error(SECOND, unknown)),
+            Some(LinkError::Silent),
+            "long ago"
+        );
+        assert_eq!(reason(at, |peer| peer.on_reply(now)), None);
+    }
+
+    #[test]
+    fn suspended_replica_asks_before_it_reports() {
+        let mut liveness = Liveness::new(Duration::ZERO);
+        assert!(!liveness.has_changed(70 * SECOND));
+        assert!(liveness.probe(70 * SECOND));
+    }
+
+    #[test]
+    fn idle_peer_is_rarely_probed_but_reported_lost() {
+        let mut liveness = Liveness::new(Duration::ZERO);
+        let mut asked = 0;
+        for tick in 0..100 {
+            let now = SECOND / 10 * tick;
+            if liveness.probe(now) {
+                asked += 1;
+                liveness.on_reply(now);
+            }
+            assert!(!liveness.has_changed(now));
+        }
+        assert_eq!(asked, 4, "once every 2 s");
+
+        let reported = (100..300).find(|tick| {
+            let now = SECOND / 10 * *tick;
+            liveness.probe(now);
+            liveness.has_changed(now)
+        });
+        assert_eq!(reported, Some(130), "5 s after the last answer");
+    }
+}

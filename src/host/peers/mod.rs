@@ -1,0 +1,608 @@
+//! Everything that a host knows about the other replicas. One [`Peer`] holds all state for one of them, and
+//! each file of this folder has one aspect of that state.
+//!
+//! Of two processes that claim to be one replica, the later one ends while it starts, before it takes any
+//! update. A replica that serves reports a conflict and continues, unless all of its peers have accepted a
+//! copy in its place. Neither side takes in the other's updates.
+
+mod history;
+mod identity;
+mod liveness;
+mod pacing;
+mod pulls;
+
+pub use liveness::{HEARTBEAT_INTERVAL, LOST_AFTER};
+pub use pacing::{SILENT_AFTER, SILENT_RECORDS_MAX, TELL_SILENT_INTERVAL};
+pub(super) use pulls::PullHint;
+pub use pulls::{PULL_INTERVAL, PULLS_MAX};
+
+use super::{
+    DropReason, Envelope, HostConfig, HostError, Observer,
+    lifecycle::Lifecycle,
+    outbox::{Outbox, Route},
+    state_machine::StateMachine,
+};
+use crate::{
+    net::socket::canonical,
+    protocol::{
+        Destination, Gossip, ManagerState, Message, ReplicaId, ReplicaManager, Sender, Sequencing,
+        Service, Timestamp, Votes,
+    },
+    wire::{Conflict, InstanceId, LAGS_MAX, LinkError, Packet, Rejection},
+};
+use history::{History, expected_at};
+use identity::{IdentityCheck, IdentityClaim, PeerIdentity};
+use liveness::Liveness;
+use pacing::Pacing;
+use pulls::Pulls;
+use std::{collections::BTreeMap, fmt::Display, net::SocketAddr, time::Duration};
+use tracing::error;
+
+/// How long the status shows a conflict or unreadable data at least, after it was noticed last.
+const PROBLEM_SHOWN_FOR: Duration = Duration::from_secs(60);
+
+/// How often old conflicts are forgotten.
+const CONFLICT_SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How often the duration of a lost contact is reported to the observer.
+const LOST_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The peers of a replica.
+#[derive(Debug)]
+pub(super) struct Peers {
+    me: ReplicaId,
+    /// By replica number. The entries of this replica and of replaced ones are not active.
+    all: Vec<Peer>,
+    /// False if this replica has no data directory. It then accepts every process as its peer.
+    verifies_identities: bool,
+    sweep_conflicts_at: Duration,
+    report_lost_at: Option<Duration>,
+    /// Why data of a peer were unreadable, and the time at which to forget it.
+    unreadable: Option<(String, Duration)>,
+}
+
+/// All state for one replica.
+#[derive(Debug)]
+struct Peer {
+    id: ReplicaId,
+    /// Whether this is another member of the cluster.
+    is_active: bool,
+    is_writable: bool,
+    /// The configured address, once its name is resolved.
+    address: Option<SocketAddr>,
+    identity: PeerIdentity,
+    history: History,
+    liveness: Liveness,
+    pacing: Pacing,
+    pulls: Pulls,
+    /// The conflicts with the peer, each with the time at which it was noticed last.
+    conflicts: BTreeMap<Conflict, Duration>,
+}
+
+/// A packet that names a peer as its sender.
+pub(super) struct Arrival<'a, S: Service> {
+    envelope: Envelope<'a>,
+    peer: ReplicaId,
+    instance: InstanceId,
+    packet: &'a Packet<S>,
+}
+
+impl<'a, S: Service> Arrival<'a, S> {
+    pub fn new(envelope: Envelope<'a>, peer: ReplicaId, packet: &'a Packet<S>) -> Self {
+        Self { envelope, peer, instance: InstanceId::of(envelope.bytes), packet }
+    }
+}
+
+/// Whether a packet is from the peer that it names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Accepted,
+    /// The peer is accepted, and its data directory must be recorded before anything else is done.
+    FirstContact {
+        directory: u32,
+    },
+    Dropped(DropReason),
+}
+
+impl Peers {
+    /// `directories` are the recorded numbers of the data directories, by replica number.
+    pub fn new(config: &HostConfig, directories: &[u32], now: Duration) -> Self {
+        let ReplicaManager { id: me, membership, .. } = config.node;
+        let directory = |id: ReplicaId| directories.get(id.index()).copied().unwrap_or_default();
+        let peer = |id| Peer {
+            id,
+            is_active: id != me && membership.is_member(id),
+            is_writable: membership.is_writable(id),
+            address: None,
+            identity: PeerIdentity::new(directory(id)),
+            history: History::default(),
+            liveness: Liveness::new(now),
+            pacing: Pacing::new(&membership.zero(), config.gossip_interval),
+            pulls: Pulls::default(),
+            conflicts: BTreeMap::new(),
+        };
+        Self {
+            me,
+            all: membership.places().map(peer).collect(),
+            verifies_identities: directory(me) != 0,
+            sweep_conflicts_at: now + CONFLICT_SWEEP_INTERVAL,
+            report_lost_at: None,
+            unreadable: None,
+        }
+    }
+
+    pub fn set_address(&mut self, peer: ReplicaId, address: SocketAddr) {
+        self.all[peer.index()].address = Some(address);
+    }
+
+    pub fn route(&self, id: ReplicaId) -> Option<Route<'_>> {
+        let peer = &self.all[id.index()];
+        Some(Route::Peer { id, address: peer.address?, held: peer.pacing.held() })
+    }
+
+    /// Returns the time of the next heartbeat or pull. `held` are the records of this replica.
+    pub fn deadline(&self, held: &Timestamp) -> Option<Duration> {
+        let of_peer = |peer: &Peer| {
+            let heartbeat = peer.liveness.deadline();
+            peer.pulls.deadline(peer.count_in(held)).map_or(heartbeat, |pull| pull.min(heartbeat))
+        };
+        self.active().map(of_peer).min()
+    }
+
+    fn active(&self) -> impl Iterator<Item = &Peer> {
+        self.all.iter().filter(|peer| peer.is_active)
+    }
+
+    fn active_mut(&mut self) -> impl Iterator<Item = &mut Peer> {
+        self.all.iter_mut().filter(|peer| peer.is_active)
+    }
+
+    // ---- verification ----
+
+    /// Checks the data directory and the process that sent a packet. Errors: a peer rejects this replica, and
+    /// it must stop.
+    pub fn verify_identity<S: Service>(
+        &mut self,
+        arrival: &Arrival<'_, S>,
+        state: &ManagerState<S>,
+        lifecycle: &mut Lifecycle<S>,
+        outbox: &mut Outbox<S>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<Verdict, HostError> {
+        let index = arrival.peer.index();
+        let verdict = match *arrival.packet {
+            _ if !self.verifies_identities => Verdict::Accepted,
+            Packet::Rejected { why, other }
+                if self.all[index].identity.may_be(arrival.instance) =>
+            {
+                Verdict::Dropped(self.on_rejected(arrival, why, other, lifecycle, observer)?)
+            }
+            _ => self.all[index].verify_identity(arrival, state, outbox, observer),
+        };
+        let Envelope { now, from, .. } = arrival.envelope;
+        if let Verdict::Dropped(DropReason::Conflict(_)) = verdict {
+            self.all[index].liveness.on_link_error(now, LinkError::Refused);
+        } else {
+            self.all[index].liveness.on_datagram(now, from);
+        }
+        Ok(verdict)
+    }
+
+    /// Returns a reason to drop a packet if the peer has another history than this replica. Errors: this
+    /// replica has lost state and must stop.
+    pub fn verify_history<S: Service>(
+        &mut self,
+        arrival: &Arrival<'_, S>,
+        machine: &StateMachine<S>,
+        outbox: &mut Outbox<S>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<Option<DropReason>, HostError> {
+        let Envelope { now, from, bytes, .. } = arrival.envelope;
+        let peer = &mut self.all[arrival.peer.index()];
+        let digests = outbox.codec().evidence_in(bytes).digests;
+        let Some(conflict) = peer.history.check(arrival, &digests, machine)? else {
+            return Ok(None);
+        };
+        // With this report, the peer finds the difference too.
+        match arrival.packet {
+            Packet::Message(Message::Gossip(Gossip { ts: held, .. }))
+            | Packet::Heartbeat { replica_ts: held } => {
+                peer.send_report(held, machine, outbox);
+            }
+            Packet::HeartbeatReply(_) => peer.liveness.on_reply(now),
+            _ => {}
+        }
+        Ok(Some(peer.record_conflict(now, from, conflict, observer)))
+    }
+
+    /// Records that a packet of this peer has passed both checks.
+    pub fn on_verified(&mut self, peer: ReplicaId) {
+        self.all[peer.index()].pacing.on_datagram();
+    }
+
+    /// Handles the notice that a peer does not accept this replica. `other` is the process that it accepts.
+    fn on_rejected<S: Service>(
+        &mut self,
+        arrival: &Arrival<'_, S>,
+        why: Rejection,
+        other: Option<SocketAddr>,
+        lifecycle: &mut Lifecycle<S>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<DropReason, HostError> {
+        let Envelope { now, from, .. } = arrival.envelope;
+        let peer = &mut self.all[arrival.peer.index()];
+        match why {
+            Rejection::Checking => {
+                lifecycle.on_identity_check(now);
+                Ok(DropReason::Unconfirmed)
+            }
+            Rejection::SecondProcess => {
+                let dropped = peer.record_conflict(now, from, Conflict::RefusedProcess, observer);
+                // Further updates of this process would reach no peer, and would be lost when the other
+                // process continues.
+                let all_refuse = self
+                    .active()
+                    .all(|peer| peer.conflicts.contains_key(&Conflict::RefusedProcess));
+                if all_refuse || !lifecycle.is_serving() {
+                    return Err(HostError::SecondProcess { peer: arrival.peer, other });
+                }
+                Ok(dropped)
+            }
+            Rejection::OtherDirectory => {
+                lifecycle.on_directory_refused(now, peer.id, from)?;
+                Ok(peer.record_conflict(now, from, Conflict::RefusedDirectory, observer))
+            }
+        }
+    }
+
+    // ---- heartbeats ----
+
+    /// Queues a heartbeat for each peer whose turn it is, and for the peers in `also`.
+    pub fn send_heartbeats<S: Service>(
+        &mut self,
+        now: Duration,
+        also: &[ReplicaId],
+        held: &Timestamp,
+        outbox: &mut Outbox<S>,
+    ) {
+        for peer in self.active_mut() {
+            if peer.liveness.probe(now) || also.contains(&peer.id) {
+                outbox.queue_packet(peer.id, Packet::Heartbeat { replica_ts: held.clone() });
+            }
+        }
+    }
+
+    /// Answers the heartbeat of a peer that has the records in `held`.
+    pub fn on_heartbeat<S: Service>(
+        &self,
+        peer: ReplicaId,
+        held: &Timestamp,
+        machine: &StateMachine<S>,
+        outbox: &mut Outbox<S>,
+    ) {
+        // A replacement replica needs the promises of this one in the vote on ordered updates. One that holds
+        // updates has its snapshot already, and the promises can contain a long proposal.
+        if machine.node().membership.is_newcomer(peer)
+            && held.entries().all(|(_, count)| count == 0)
+        {
+            let Votes { view, accepted, barrier } = machine.replica().votes().clone();
+            let joined = Message::Sequencing(Sequencing::Joined { view, accepted, barrier });
+            outbox.queue_packet(peer, Packet::Message(joined));
+        }
+        self.all[peer.index()].send_report(held, machine, outbox);
+    }
+
+    pub fn on_heartbeat_reply(&mut self, now: Duration, peer: ReplicaId) {
+        self.all[peer.index()].liveness.on_reply(now);
+    }
+
+    /// Sends each peer the reply to a heartbeat, without being asked.
+    pub fn report_to_all<S: Service>(&self, machine: &StateMachine<S>, outbox: &mut Outbox<S>) {
+        for peer in self.active() {
+            peer.send_report(&machine.node().membership.zero(), machine, outbox);
+        }
+    }
+
+    /// Records why a datagram from or to this address did not arrive.
+    pub fn on_link_error(&mut self, now: Duration, address: SocketAddr, error: LinkError) {
+        for peer in self.active_mut() {
+            if peer.address.map(canonical) == Some(canonical(address)) {
+                peer.liveness.on_link_error(now, error);
+            }
+        }
+    }
+
+    /// Reports the peers without contact: when a contact is lost or found, and regularly while one is lost.
+    pub fn report_lost<S: Service>(&mut self, now: Duration, observer: &mut impl Observer<S>) {
+        let mut is_due = self.report_lost_at.is_some_and(|at| now >= at);
+        for peer in self.active_mut() {
+            is_due |= peer.liveness.has_changed(now);
+        }
+        if is_due {
+            let lost: Vec<_> = self
+                .active()
+                .filter_map(|peer| peer.liveness.lost(now, peer.id, peer.address))
+                .collect();
+            self.report_lost_at = (!lost.is_empty()).then_some(now + LOST_REPORT_INTERVAL);
+            observer.peers_lost(&lost);
+        }
+    }
+
+    // ---- pacing and pulls ----
+
+    /// Returns whether the peer has left gossip unanswered for so long that it is probably absent.
+    pub fn is_silent(&self, peer: ReplicaId, now: Duration) -> bool {
+        self.all[peer.index()].pacing.is_silent(now)
+    }
+
+    /// Returns whether the peer is silent and has got gossip recently.
+    pub fn is_throttled(&self, peer: ReplicaId, now: Duration) -> bool {
+        self.all[peer.index()].pacing.is_throttled(now)
+    }
+
+    /// Removes the records from gossip that the peer probably gets anyway. Returns whether to send the rest.
+    pub fn pace<S: Service>(
+        &mut self,
+        now: Duration,
+        peer: ReplicaId,
+        gossip: &mut Gossip<S>,
+    ) -> bool {
+        self.all[peer.index()].pacing.trim(self.me, gossip, now)
+    }
+
+    /// Notes which records the sender of an accepted message has, and which it requests.
+    pub fn before_step<S: Service>(
+        &mut self,
+        sender: Sender,
+        message: &Message<S>,
+        held: &Timestamp,
+    ) {
+        if let Sender::Replica(peer) = sender {
+            self.all[peer.index()].pacing.on_message(message, held);
+        }
+    }
+
+    /// Notes the updates that are still missing after a message was handled.
+    pub fn after_step(&mut self, now: Duration, hint: Option<PullHint>, held: &Timestamp) {
+        match hint {
+            None => {}
+            Some(PullHint::Claim(peer, count)) => {
+                let peer = &mut self.all[peer.index()];
+                peer.pulls.on_claim(count, peer.count_in(held));
+            }
+            Some(PullHint::Fragment(peer)) => self.all[peer.index()].pulls.on_fragment(now),
+            Some(PullHint::Dependencies(prev)) => {
+                for (origin, count) in prev.entries() {
+                    // The leader sends ordered updates without being asked.
+                    if origin != ReplicaId::SEQUENCER && count > held.get(origin) {
+                        self.all[origin.index()].pulls.on_dependency(count);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Replaces the pulls of the protocol among these messages by the pulls that are due.
+    pub fn pull_missing<S: Service>(
+        &mut self,
+        now: Duration,
+        held: &Timestamp,
+        messages: &mut Vec<(Destination, Message<S>)>,
+    ) {
+        let mut requested = Vec::new();
+        messages.retain(|(to, message)| match (to, message) {
+            (Destination::Replica(peer), Message::Pull { .. }) => {
+                requested.push(*peer);
+                false
+            }
+            _ => true,
+        });
+        for peer in self.active_mut() {
+            if peer.pulls.try_pull(now, requested.contains(&peer.id), peer.count_in(held)) {
+                messages.push((
+                    Destination::Replica(peer.id),
+                    Message::Pull { replica_ts: held.clone() },
+                ));
+            }
+        }
+    }
+
+    /// Adds a pull for every peer to these messages.
+    pub fn pull_from_all<S: Service>(
+        &self,
+        held: &Timestamp,
+        messages: &mut Vec<(Destination, Message<S>)>,
+    ) {
+        for peer in self.active() {
+            messages
+                .push((Destination::Replica(peer.id), Message::Pull { replica_ts: held.clone() }));
+        }
+    }
+
+    // ---- problems, for the status ----
+
+    /// Returns the first conflicts among those that were noticed lately.
+    pub fn conflicts(&self) -> Vec<(ReplicaId, Conflict)> {
+        let all = self
+            .all
+            .iter()
+            .flat_map(|peer| peer.conflicts.keys().map(|conflict| (peer.id, *conflict)));
+        all.take(LAGS_MAX.into()).collect()
+    }
+
+    /// Reports that this program cannot decode the data of a peer.
+    pub fn on_unreadable(&mut self, now: Duration, peer: ReplicaId, why: &dyn Display) {
+        let text =
+            format!("it cannot read data from {peer:?}, so both need the same program: {why}");
+        if self.unreadable.is_none() {
+            error!("this replica has a problem: {text}");
+        }
+        self.unreadable = Some((text, now + PROBLEM_SHOWN_FOR));
+    }
+
+    pub fn unreadable_data(&self) -> Option<&str> {
+        self.unreadable.as_ref().map(|(text, _)| text.as_str())
+    }
+
+    /// Forgets the problems that have not recurred.
+    pub fn expire_problems(&mut self, now: Duration) {
+        self.unreadable.take_if(|(_, until)| now >= *until);
+        if now >= self.sweep_conflicts_at {
+            self.sweep_conflicts_at = now + CONFLICT_SWEEP_INTERVAL;
+            for peer in &mut self.all {
+                peer.conflicts.retain(|_, noticed| now < *noticed + PROBLEM_SHOWN_FOR);
+            }
+        }
+    }
+}
+
+impl Peer {
+    /// Returns how many of this peer's own updates a timestamp counts: zero for a read-only peer.
+    fn count_in(&self, ts: &Timestamp) -> u64 {
+        if self.is_writable { ts.get(self.id) } else { 0 }
+    }
+
+    fn verify_identity<S: Service>(
+        &mut self,
+        arrival: &Arrival<'_, S>,
+        state: &ManagerState<S>,
+        outbox: &mut Outbox<S>,
+        observer: &mut impl Observer<S>,
+    ) -> Verdict {
+        let Arrival { envelope: Envelope { now, from, .. }, instance, packet, .. } = *arrival;
+        let takes_part = matches!(packet, Packet::Message(_));
+        if self.identity.is_current(instance, from, takes_part) {
+            if matches!(packet, Packet::HeartbeatReply(_))
+                && let Some(rival) = self.identity.on_reply()
+            {
+                self.reject(rival, Rejection::SecondProcess, outbox);
+                self.record_conflict(now, rival, Conflict::SecondProcess, observer);
+            }
+            return Verdict::Accepted;
+        }
+        let holds_nothing = expected_at(state, self.id).entries().all(|(_, count)| count == 0);
+        let claim =
+            IdentityClaim { instance, from, configured: self.address, holds_nothing, takes_part };
+        let (rejection, why) = match self.identity.check(now, claim) {
+            IdentityCheck::Accepted => return Verdict::Accepted,
+            IdentityCheck::FirstContact => {
+                return Verdict::FirstContact { directory: instance.directory };
+            }
+            IdentityCheck::Checking => (Rejection::Checking, DropReason::Unconfirmed),
+            IdentityCheck::Refused(conflict) => {
+                let is_copy = conflict == Conflict::SecondProcess;
+                let rejection =
+                    if is_copy { Rejection::SecondProcess } else { Rejection::OtherDirectory };
+                (rejection, self.record_conflict(now, from, conflict, observer))
+            }
+        };
+        // A rejection is never answered, or two replicas could reject each other without end.
+        if self.address.is_some()
+            && !matches!(packet, Packet::Rejected { .. })
+            && self.identity.may_reject(now)
+        {
+            self.reject(from, rejection, outbox);
+            if rejection == Rejection::Checking {
+                self.challenge(from, state.replica.replica_ts(), outbox);
+            }
+        }
+        Verdict::Dropped(why)
+    }
+
+    /// Asks the process that was heard earlier whether it still runs, wherever it may be.
+    fn challenge<S: Service>(&self, rival: SocketAddr, held: &Timestamp, outbox: &mut Outbox<S>) {
+        let heard = self.identity.address();
+        let configured = self.address.filter(|at| Some(*at) != heard);
+        for to in [heard, configured].into_iter().flatten().filter(|at| *at != rival) {
+            outbox.queue_datagram(to, &Packet::Heartbeat { replica_ts: held.clone() });
+        }
+    }
+
+    fn reject<S: Service>(&self, to: SocketAddr, why: Rejection, outbox: &mut Outbox<S>) {
+        outbox.queue_datagram(to, &Packet::Rejected { why, other: self.identity.address() });
+    }
+
+    /// Tells the peer, which has the records in `held`, which state it must have.
+    fn send_report<S: Service>(
+        &self,
+        held: &Timestamp,
+        machine: &StateMachine<S>,
+        outbox: &mut Outbox<S>,
+    ) {
+        outbox.queue_packet(
+            self.id,
+            Packet::HeartbeatReply(self.history.report(self.id, held, machine)),
+        );
+    }
+
+    fn record_conflict<S: Service>(
+        &mut self,
+        now: Duration,
+        at: SocketAddr,
+        conflict: Conflict,
+        observer: &mut impl Observer<S>,
+    ) -> DropReason {
+        self.conflicts.insert(conflict, now);
+        observer.conflict(self.id, at, conflict);
+        DropReason::Conflict(conflict)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        host::fixtures::{MEMBERS, MS, PEER, Parts, SECOND, address, config},
+        services::Counter,
+    };
+
+    /// The challenge is repeated, because after one lost datagram a copy would take the place of its
+    /// original.
+    #[test]
+    fn known_process_is_challenged_throughout_the_check() {
+        let Parts { machine, journal, observer, .. } = &mut Parts::new(&config());
+        let mut lifecycle =
+            Lifecycle::start(&config(), Duration::ZERO, machine, journal, observer).unwrap();
+        let mut parts = Parts::new(&config());
+        let mut peers = Peers::new(&config(), &[1, 7], Duration::ZERO);
+        peers.set_address(PEER, address(1));
+        let packet = Packet::Heartbeat { replica_ts: MEMBERS.zero() };
+        let bytes = &InstanceId { directory: 7, process: 2 }.bytes();
+
+        for ms in 0..1_000 {
+            let envelope =
+                Envelope { now: ms * MS, sender: Sender::Replica(PEER), from: address(2), bytes };
+            let arrival = Arrival::new(envelope, PEER, &packet);
+            let verdict = peers.verify_identity(
+                &arrival,
+                machine.state(),
+                &mut lifecycle,
+                &mut parts.outbox,
+                observer,
+            );
+            assert_eq!(verdict.unwrap(), Verdict::Dropped(DropReason::Unconfirmed));
+        }
+
+        assert_eq!(parts.sent().iter().filter(|(to, _)| *to == address(1)).count(), 10);
+    }
+
+    #[test]
+    fn lost_contact_is_reported_every_second() {
+        struct Reports(Vec<u32>);
+        impl Observer<Counter> for Reports {
+            fn peers_lost(&mut self, peers: &[crate::wire::LostPeer]) {
+                self.0.extend(peers.iter().map(|lost| lost.seconds));
+            }
+        }
+        let mut parts = Parts::new(&config());
+        let mut peers = Peers::new(&config(), &[], Duration::ZERO);
+        let mut reports = Reports(Vec::new());
+
+        for now in (0..80).map(|tick| SECOND / 10 * tick) {
+            peers.send_heartbeats(now, &[], &MEMBERS.zero(), &mut parts.outbox);
+            peers.report_lost(now, &mut reports);
+        }
+
+        assert_eq!(reports.0, [5, 6, 7]);
+    }
+}
