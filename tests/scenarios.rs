@@ -119,7 +119,7 @@ fn every_observable_seeded_bug_has_a_scenario() {
         scripts.iter().flat_map(|s| &s.mutants).map(|(mutant, _)| &**mutant).collect();
     // The scenarios also run on hosts, and there they replace no replica.
     let replaces = |name| catalogue::find(name).is_some_and(|model| model.replaces);
-    // `models/src/tests/exported.rs` makes the scenarios for the bugs of ordered updates.
+    // `models/tests/exported.rs` makes the scenarios for the bugs of ordered updates.
     let orders = |name| catalogue::find(name).is_some_and(|model| model.service.has_order());
     // Without a line `claim`, scenarios judge states and not single steps.
     let shown = |model, by| !replaces(model) && !orders(model) && !is_step_property(by);

@@ -39,9 +39,9 @@ pub struct UnreducedModel {
     inner: ActorModel<NodeActor>,
     net: NetworkModel,
     membership: Membership,
-    setting: Constants,
+    constants: Constants,
     /// See [`Model::retries_forever`].
-    asks_on: bool,
+    retries_forever: bool,
 }
 
 impl UnreducedModel {
@@ -71,8 +71,8 @@ impl UnreducedModel {
             .max_crashes(1); // At one time: `actions` and the replicas' budgets say how often.
         let net = model.network;
         let membership = model.membership();
-        let setting = model.constants();
-        Self { inner, net, membership, setting, asks_on: model.retries_forever() }
+        let constants = model.constants();
+        Self { inner, net, membership, constants, retries_forever: model.retries_forever() }
     }
 
     /// The state of each node.
@@ -198,7 +198,7 @@ impl UnreducedModel {
             NodeState::Replica(_) => {
                 self.membership.members().any(|to| self.has_reason(state, node, to))
             }
-            NodeState::Client(client) => self.asks_on && !client.state.in_flight.is_empty(),
+            NodeState::Client(client) => self.retries_forever && !client.state.in_flight.is_empty(),
         };
         if (0..state.actor_states.len()).any(speaks) {
             return false;
@@ -214,7 +214,7 @@ impl UnreducedModel {
     /// Returns whether the property holds in this state, or the witness occurs in it.
     pub fn check(&self, property: &Property, state: &UnreducedState) -> bool {
         let all = || state.actor_states.iter().map(|local| &**local).enumerate();
-        let holds = || (property.holds)(&View::of(&self.setting, all()));
+        let holds = || (property.holds)(&View::of(&self.constants, all()));
         match (property.scope, property.kind) {
             (Scope::Node | Scope::Pair, _) => holds(),
             (Scope::Idle, Kind::Always) => holds() || !self.is_idle(state),

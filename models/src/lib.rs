@@ -22,9 +22,3 @@ pub mod system;
 pub mod trace;
 pub mod user;
 pub mod view;
-
-// All tests of this package are one program, because each program compiles the generic code again.
-#[cfg(test)]
-extern crate self as chinwag_models;
-#[cfg(test)]
-mod tests;

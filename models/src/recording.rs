@@ -101,7 +101,7 @@ pub struct InFlightMessage {
 impl Recording {
     /// Returns whether steps were left out.
     pub fn is_truncated(&self) -> bool {
-        self.notes.contains(&cut())
+        self.notes.contains(&truncation_note())
     }
 
     /// Records that the last step violated these properties, and why: a sentence each.
@@ -204,7 +204,7 @@ impl<K: Eq + Hash> RunBuilder<K> {
             self.recording.run.steps.push(step);
             self.recording.frames.push(moment);
         } else if !self.recording.is_truncated() {
-            self.recording.notes.push(cut());
+            self.recording.notes.push(truncation_note());
         }
     }
 
@@ -219,7 +219,7 @@ impl<K: Eq + Hash> RunBuilder<K> {
     }
 }
 
-fn cut() -> String {
+fn truncation_note() -> String {
     format!("It has more steps than the {STEPS_MAX} that are shown.")
 }
 

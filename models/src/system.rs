@@ -27,7 +27,7 @@ pub struct System {
     pub model: Model,
     /// Replicas first, then clients.
     pub nodes: Vec<Node>,
-    setting: Constants,
+    constants: Constants,
     infos: Vec<PropertyInfo>,
 }
 
@@ -69,7 +69,7 @@ impl System {
             bit,
         });
         let infos = infos.collect();
-        Self { model: model.clone(), nodes, setting: model.constants(), infos }
+        Self { model: model.clone(), nodes, constants: model.constants(), infos }
     }
 
     /// How the network and the reductions are set for this model.
@@ -122,9 +122,10 @@ impl System {
     }
 
     fn check(&self, scope: &[Scope], nodes: &[(usize, &NodeState)]) -> Evaluation {
-        let view = View::of(&self.setting, nodes.iter().copied());
+        let view = View::of(&self.constants, nodes.iter().copied());
         let mut verdict = Evaluation::NOTHING;
-        if !self.setting.connected && scope.iter().any(|s| matches!(s, Scope::Idle | Scope::End)) {
+        if !self.constants.connected && scope.iter().any(|s| matches!(s, Scope::Idle | Scope::End))
+        {
             return verdict;
         }
         for (property, bit) in

@@ -78,7 +78,7 @@ fn check_file(
     drop(text);
     let read = started.elapsed().as_secs_f64();
     let started = Instant::now();
-    let judgement = check(&history, &questions(&args.ask));
+    let judgement = check(&history, &consistency_models(&args.ask));
     let judged = started.elapsed().as_secs_f64();
     print_size(&history, format, read, judged, console);
     print_answers(&judgement, console);
@@ -100,7 +100,7 @@ const HISTORY: InputKind = InputKind {
     bytes_max: FILE_BYTES_MAX,
 };
 
-fn questions(asked: &[ConsistencyArg]) -> Vec<ConsistencyModel> {
+fn consistency_models(asked: &[ConsistencyArg]) -> Vec<ConsistencyModel> {
     if asked.is_empty() {
         return ConsistencyModel::ALL.to_vec();
     }

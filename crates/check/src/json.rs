@@ -138,7 +138,7 @@ fn finding(found: &Finding) -> Value {
 }
 
 /// A kill matrix.
-pub fn studied(
+pub fn mutant_results(
     runner: &SearchRunner,
     all: &[MutantResult],
     kills: &[(&str, Vec<&str>)],

@@ -80,8 +80,8 @@ pub fn all(limits: SearchLimits, common: &Common, console: &Console) -> CommandR
     matrix::invariants(console, &all, &kills);
     let (exit, verdict) = matrix::verdict(&runner, &all, &kills);
     verdict.print(console);
-    report::write(common, report::MUTANTS, || report::studied(&all, &kills, &verdict))?;
-    json::write(common, || json::studied(&runner, &all, &kills, exit))?;
+    report::write(common, report::MUTANTS, || report::mutant_results(&all, &kills, &verdict))?;
+    json::write(common, || json::mutant_results(&runner, &all, &kills, exit))?;
     Ok(exit)
 }
 

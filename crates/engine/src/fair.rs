@@ -108,7 +108,7 @@ pub(super) fn fair_steps<S: System>(
         state.net.iter().min_by_key(|message_id| tables.messages.get(**message_id).fingerprint)
     else {
         let nodes = state.nodes.iter().enumerate();
-        return nodes.flat_map(|(node, state_id)| turn(tables, node, *state_id)).collect();
+        return nodes.flat_map(|(node, state_id)| node_round(tables, node, *state_id)).collect();
     };
     let entry = tables.messages.get(message_id);
     for node in bits(entry.receivers) {
@@ -125,7 +125,7 @@ pub(super) fn fair_steps<S: System>(
 }
 
 /// The fair steps of one node in a round, as far as the earlier ones leave them enabled.
-fn turn<S: System>(tables: &Tables<S>, node: usize, mut state_id: u32) -> Vec<FairStep> {
+fn node_round<S: System>(tables: &Tables<S>, node: usize, mut state_id: u32) -> Vec<FairStep> {
     let mut steps = Vec::new();
     for wanted in tables.fair(state_id) {
         let now = tables.fair(state_id);

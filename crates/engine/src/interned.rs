@@ -49,13 +49,17 @@ impl<S: System> Interned<S> {
     /// Checks a state, including idle states, but without fair continuations.
     pub fn check(&self, state: &InternedState<S>) -> Evaluation {
         let examine = || {
-            Evaluator::new(Cursor::with_small_caches(&self.tables)).evaluate(&state.flat, ALL, None)
+            Evaluator::new(Cursor::with_small_caches(&self.tables)).evaluate(
+                &state.packed,
+                ALL,
+                None,
+            )
         };
         *state.verdict.get_or_init(|| examine().verdict)
     }
 
-    fn state(&self, flat: PackedState) -> InternedState<S> {
-        InternedState { flat, tables: self.tables.clone(), verdict: OnceLock::new() }
+    fn state(&self, packed: PackedState) -> InternedState<S> {
+        InternedState { packed, tables: self.tables.clone(), verdict: OnceLock::new() }
     }
 }
 
@@ -64,7 +68,7 @@ const ALL: u32 = u32::MAX;
 
 /// A state of the model: numbers, and the tables that explain them.
 pub struct InternedState<S: System> {
-    flat: PackedState,
+    packed: PackedState,
     tables: Arc<Tables<S>>,
     /// Computed when first asked for: stateright asks once for each property.
     verdict: OnceLock<Evaluation>,
@@ -73,27 +77,27 @@ pub struct InternedState<S: System> {
 impl<S: System> InternedState<S> {
     /// Returns the fingerprint of the state. It is the same in every process of one version.
     pub fn fingerprint(&self) -> u64 {
-        self.flat.fingerprint
+        self.packed.fingerprint
     }
 
     /// The state as people read it.
     pub fn snapshot(&self) -> Snapshot<S> {
-        snapshot(&self.tables, &self.flat)
+        snapshot(&self.tables, &self.packed)
     }
 }
 
 impl<S: System> Clone for InternedState<S> {
     fn clone(&self) -> Self {
-        let flat = self.flat.clone();
+        let packed = self.packed.clone();
         let tables = self.tables.clone();
         let verdict = self.verdict.clone();
-        InternedState { flat, tables, verdict }
+        InternedState { packed, tables, verdict }
     }
 }
 
 impl<S: System> PartialEq for InternedState<S> {
     fn eq(&self, other: &Self) -> bool {
-        self.flat.nodes == other.flat.nodes && self.flat.net == other.flat.net
+        self.packed.nodes == other.packed.nodes && self.packed.net == other.packed.net
     }
 }
 
@@ -102,7 +106,7 @@ impl<S: System> Eq for InternedState<S> {}
 impl<S: System> Hash for InternedState<S> {
     /// The fingerprint alone: it does not depend on numbers, so neither do the explorer's addresses.
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.flat.fingerprint.hash(state);
+        self.packed.fingerprint.hash(state);
     }
 }
 
@@ -156,14 +160,14 @@ impl<S: System> Model for Interned<S> {
     fn actions(&self, state: &Self::State, actions: &mut Vec<Self::Action>) {
         let mut cursor = Cursor::with_small_caches(&self.tables);
         let mut global_steps = Vec::new();
-        match cursor.eager(&state.flat, Changed::ALL) {
+        match cursor.eager(&state.packed, Changed::ALL) {
             Some(eager) => global_steps.push(eager),
-            None => cursor.global_steps(&state.flat, &mut global_steps),
+            None => cursor.global_steps(&state.packed, &mut global_steps),
         }
         actions.extend(global_steps.into_iter().map(|global_step| Move {
             global_step,
             state_id: match global_step {
-                GlobalStep::Fire { node, .. } => state.flat.nodes[node],
+                GlobalStep::Fire { node, .. } => state.packed.nodes[node],
                 GlobalStep::Deliver { .. } | GlobalStep::Drop { .. } => 0,
             },
             tables: self.tables.clone(),
@@ -171,9 +175,9 @@ impl<S: System> Model for Interned<S> {
     }
 
     fn next_state(&self, last: &Self::State, action: Self::Action) -> Option<Self::State> {
-        let mut flat = last.flat.clone();
-        Cursor::with_small_caches(&self.tables).take(&mut flat, action.global_step);
-        Some(self.state(flat))
+        let mut packed = last.packed.clone();
+        Cursor::with_small_caches(&self.tables).take(&mut packed, action.global_step);
+        Some(self.state(packed))
     }
 
     fn format_action(&self, action: &Self::Action) -> String {

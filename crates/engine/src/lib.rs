@@ -39,9 +39,6 @@ mod trace;
 mod visited;
 mod worker;
 
-#[cfg(test)]
-mod tests;
-
 pub use dead_messages::{Checked, DeadMessageError, DeadReason, check_dead};
 pub use fair::FAIR_STEPS_MAX;
 pub use interned::{Interned, InternedState, Move};

@@ -177,7 +177,7 @@ impl Oracle {
         manager.handle(&mut after, input.clone(), &mut fx);
 
         let names = Names::of(&before.replica, before.waiting.keys().copied(), Some(input));
-        let Some((function, arguments)) = self.question(manager, before, input, &names) else {
+        let Some((function, arguments)) = self.proved_call(manager, before, input, &names) else {
             // Replicas ignore this input, so there is no proved function for it.
             same("state after an input that is none", &after, before)?;
             same("effects of an input that is none", &fx, &Effects::default())?;
@@ -190,7 +190,7 @@ impl Oracle {
     }
 
     /// Returns the proved function for this input, with its arguments.
-    fn question<S: Hashable>(
+    fn proved_call<S: Hashable>(
         &self,
         manager: &ReplicaManager,
         before: &ManagerState<S>,
@@ -300,12 +300,12 @@ impl<S: Hashable> ComparedStep<'_, S> {
     /// Compares the texts of waiting queries, because the states of Coq contain only their identifiers.
     fn same_questions(&self, after: &ManagerState<S>) -> Result<(), Mismatch> {
         for (id, waiting) in &after.waiting {
-            same("a waiting query", &Some(&waiting.query), &self.question(*id))?;
+            same("a waiting query", &Some(&waiting.query), &self.proved_call(*id))?;
         }
         Ok(())
     }
 
-    fn question(&self, of: RequestId) -> Option<&S::Query> {
+    fn proved_call(&self, of: RequestId) -> Option<&S::Query> {
         match self.input {
             Input::Message(_, Message::Query { id, query, .. }) if *id == of => Some(query),
             _ => self.before.waiting.get(&of).map(|waiting| &waiting.query),
@@ -341,7 +341,7 @@ impl<S: Hashable> ComparedStep<'_, S> {
     fn answered(&self, out: Out) -> Result<(Out, Option<S::Answer>), Error> {
         let Out::Answer { id, value: history, ts } = out else { return Ok((out, None)) };
         let value = self.value(&history)?;
-        let query = self.names.request_id(id).and_then(|id| self.question(id));
+        let query = self.names.request_id(id).and_then(|id| self.proved_call(id));
         let answer = query.map(|query| value.answer(query));
         Ok((Out::Answer { id, value: Vec::new(), ts }, answer))
     }

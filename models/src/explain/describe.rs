@@ -197,7 +197,9 @@ pub fn label(message: &Message<Application>) -> String {
     match message {
         Message::Update(u) => format!("update {:?} {:?} after {:?}", u.id, u.op, u.prev),
         Message::Query { id, prev, .. } => format!("query {id:?} after {prev:?}"),
-        Message::Tell { ts, body } => format!("news of {} at {ts:?}", told(body)),
+        Message::Tell { ts, body } => {
+            format!("news of {} at {ts:?}", describe_client_message(body))
+        }
         Message::Gossip(gossip) => gossip_label(gossip),
         Message::UpdateReply { .. }
         | Message::QueryReply { .. }
@@ -216,9 +218,12 @@ pub(super) fn gossip_label(gossip: &Gossip<Application>) -> String {
 }
 
 /// Describes a message between clients.
-pub(super) fn told(body: &[u8]) -> String {
+pub(super) fn describe_client_message(body: &[u8]) -> String {
     let word = <[u8; 4]>::try_from(body).map(u32::from_le_bytes);
-    word.map_or_else(|_| crate::node::word(body).to_owned(), |tags| format!("{:?}", Tags(tags)))
+    word.map_or_else(
+        |_| crate::node::describe_membership_message(body).to_owned(),
+        |tags| format!("{:?}", Tags(tags)),
+    )
 }
 
 /// A message on its way, on one line: `fe0 -> rm1: update fe0#0 a after [0,0]`.

@@ -3,7 +3,7 @@
 
 use super::{
     Action, Snapshot,
-    describe::{gossip_label, label, told},
+    describe::{describe_client_message, gossip_label, label},
     describe_script, lane, with_change,
 };
 use crate::{
@@ -145,7 +145,9 @@ pub(crate) fn describe_receipt(message: &Message<Application>, from: &str) -> St
         Message::Refused { id, reason } => format!("is refused {id:?}: {reason:?}"),
         Message::Gossip(gossip) => format!("receives {} from {from}", gossip_label(gossip)),
         Message::Pull { .. } => format!("is asked by {from} for missing records"),
-        Message::Tell { body, .. } => format!("hears of {} from {from}", told(body)),
+        Message::Tell { body, .. } => {
+            format!("hears of {} from {from}", describe_client_message(body))
+        }
     }
 }
 

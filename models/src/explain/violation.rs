@@ -37,7 +37,7 @@ pub fn explain_violation(
             unseen(was, view, |c| c.told, "had heard of")
         }
         "a read reflects everything its session has seen" => stale_answer(was, view),
-        "an update is applied at most once" => twice(view),
+        "an update is applied at most once" => applied_twice(view),
         "no update is mistaken for another" => lost_updates(view),
         "replicas with equal updates give equal answers" => different_answers(view),
         "values have the properties of their service" | "no balance is ever negative" => {
@@ -207,7 +207,7 @@ fn clients<'v>(
     pairs.map(|(id, (before, now))| (id, *before, *now))
 }
 
-fn twice(view: &View<'_>) -> Vec<String> {
+fn applied_twice(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for (id, manager) in &view.replicas {
         let ran = manager.order();

@@ -13,7 +13,7 @@ mod replica_step;
 pub use client::{
     ClientAction, ClientEvent, ClientNode, ClientNodeState, Dependencies, ObservedAnswer,
 };
-pub use replacement::{MemberState, MembershipEvent, Role, word};
+pub use replacement::{MemberState, MembershipEvent, Role, describe_membership_message};
 pub use replica::{ReplicaNode, ReplicaNodeState, UNLIMITED};
 
 use crate::application::Application;

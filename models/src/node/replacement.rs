@@ -306,7 +306,7 @@ fn widening_adds_only_zeros(replica: &Replica<Application>) -> bool {
 }
 
 /// Returns the printed name of a message of the replacement.
-pub fn word(body: &[u8]) -> &'static str {
+pub fn describe_membership_message(body: &[u8]) -> &'static str {
     match body {
         CONFIRMATION => "the replacement that it has recorded",
         CONFIRMATION_REQUEST => "its question whether it is recorded",

@@ -306,7 +306,7 @@ impl<F: SystemUnderTest> Cluster<F> {
 
     /// Checks all properties of these scopes.
     pub fn check(&self, scopes: &[Scope]) -> Result<(), StopReason> {
-        let setting = self.setting();
+        let setting = self.constants();
         let whole = |scope| setting.connected || !matches!(scope, Scope::Idle | Scope::End);
         let view = View::of(&setting, self.locals.iter().enumerate());
         let claimed = |property_name| self.claim.is_none_or(|claim| claim == property_name);
@@ -318,7 +318,7 @@ impl<F: SystemUnderTest> Cluster<F> {
         if property_names.is_empty() { Ok(()) } else { Err(StopReason::Violated(property_names)) }
     }
 
-    pub(super) fn setting(&self) -> Constants {
+    pub(super) fn constants(&self) -> Constants {
         // Convergence is not required during a partition.
         let whole = self.links.is_none();
         Constants { updates: self.asked, connected: whole, ..self.model.constants() }

@@ -104,7 +104,7 @@ pub enum Command {
     /// The state of a replica or client.
     Show(String),
     /// The messages in flight.
-    Flight,
+    InFlight,
     /// Ends the faults: delivers all messages and fires all timers until the cluster is idle.
     Settle {
         /// Whether clients wait for replies instead of repeating requests.
@@ -252,7 +252,7 @@ impl Command {
                 MembershipEvent::RequestSnapshot(ReplicaId(number(from)?)),
             ),
             ["show", node] => Self::Show(node.into()),
-            ["in", "flight"] => Self::Flight,
+            ["in", "flight"] => Self::InFlight,
             ["settle"] => Self::Settle { patiently: false },
             ["settle", "patiently"] => Self::Settle { patiently: true },
             [client, "sends", ref rest @ ..] => ask(client, rest, false)?,

@@ -123,7 +123,7 @@ impl<F: SystemUnderTest> Run<F> {
         if let Some((node, local)) = &cluster.previous {
             before[*node] = local.clone();
         }
-        let setting = cluster.setting();
+        let setting = cluster.constants();
         let was = View::of(&setting, before.iter().enumerate());
         let view = View::of(&setting, cluster.locals.iter().enumerate());
         let restless = || {

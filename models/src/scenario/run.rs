@@ -107,7 +107,7 @@ impl<F: SystemUnderTest> Run<F> {
                 show::node(cluster, node, out);
                 Ok(())
             }
-            Command::Flight => {
+            Command::InFlight => {
                 out.extend(
                     cluster.in_flight.iter().map(|packet| show::message_line(cluster, packet)),
                 );
@@ -147,7 +147,7 @@ impl<F: SystemUnderTest> Run<F> {
         let via = self.contact(via, 0)?;
         let sent = self
             .cluster
-            .act(node, &words(asked), |client, local| ask_line(client, local, via, line))?;
+            .act(node, &in_words(asked), |client, local| ask_line(client, local, via, line))?;
         if sent.is_empty() && *asked != ClientRequest::Wait {
             out.push("the request is queued".into());
         }
@@ -326,7 +326,7 @@ impl<F: SystemUnderTest> Run<F> {
 }
 
 /// Describes a request of a client.
-fn words(asked: &ClientRequest) -> String {
+fn in_words(asked: &ClientRequest) -> String {
     match asked {
         ClientRequest::Update(tag) => format!("requests update {}", name(*tag)),
         ClientRequest::Independent(tag) => {

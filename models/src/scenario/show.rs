@@ -23,7 +23,7 @@ pub(super) fn arrival<F: SystemUnderTest>(
 ) -> String {
     let to = cluster.node_name(packet.to);
     match (before, &packet.message) {
-        (NodeState::Client(before), message) => heard(cluster, &to, before, message),
+        (NodeState::Client(before), message) => describe_receipt(cluster, &to, before, message),
         (NodeState::Replica(before), Message::Gossip(gossip)) if has_lost(cluster, packet.to) => {
             let id = ReplicaId(packet.to as u16);
             let from = cluster.node_name(packet.from);
@@ -47,7 +47,7 @@ pub(super) fn arrival<F: SystemUnderTest>(
             let sent: Vec<_> = sent.iter().map(|packet| message_line(cluster, packet)).collect();
             let comes =
                 if sent.is_empty() { String::new() } else { format!(": {}", sent.join("; ")) };
-            format!("{to} receives {}{comes}", words(cluster, message))
+            format!("{to} receives {}{comes}", in_words(cluster, message))
         }
     }
 }
@@ -56,7 +56,7 @@ fn has_lost<F: SystemUnderTest>(cluster: &Cluster<F>, node: usize) -> bool {
     cluster.manager(node).is_some_and(|manager| manager.member_state == MemberState::Lost)
 }
 
-fn heard<F: SystemUnderTest>(
+fn describe_receipt<F: SystemUnderTest>(
     cluster: &Cluster<F>,
     to: &str,
     before: &ClientNodeState,
@@ -82,7 +82,7 @@ fn heard<F: SystemUnderTest>(
 }
 
 /// A message in a few words.
-fn words<F: SystemUnderTest>(cluster: &Cluster<F>, message: &Message<Application>) -> String {
+fn in_words<F: SystemUnderTest>(cluster: &Cluster<F>, message: &Message<Application>) -> String {
     match message {
         Message::Update(u) => {
             format!("update {} {} after {:?}", name(u.op.tag), cluster.request_name(u.id), u.prev)
@@ -111,7 +111,7 @@ fn words<F: SystemUnderTest>(cluster: &Cluster<F>, message: &Message<Application
 pub(super) fn message_line<F: SystemUnderTest>(cluster: &Cluster<F>, packet: &Packet) -> String {
     let from = cluster.node_name(packet.from);
     let to = cluster.receiver_name(packet);
-    format!("{from} -> {to} {}", words(cluster, &packet.message))
+    format!("{from} -> {to} {}", in_words(cluster, &packet.message))
 }
 
 /// Prints the state of a node.

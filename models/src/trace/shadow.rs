@@ -23,7 +23,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 /// The shadows of all replicas.
 pub struct Shadow {
-    setting: Constants,
+    constants: Constants,
     tags: BTreeMap<RequestId, Tag>,
     /// The order that each client asked for. A decided operation can have another one.
     orders: BTreeMap<RequestId, Order>,
@@ -66,7 +66,7 @@ impl Shadow {
         let whole = true;
         let lawful = true;
         let replaced = None;
-        let setting = Constants {
+        let constants = Constants {
             membership,
             honest_clients: honest,
             connected: whole,
@@ -85,12 +85,12 @@ impl Shadow {
         };
         let replicas: Vec<_> = nodes.map(manager).collect();
         let locals = replicas.iter().map(|manager| NodeState::Replica(manager.start())).collect();
-        Self { setting, tags, orders: BTreeMap::new(), replicas, locals, previous: None }
+        Self { constants, tags, orders: BTreeMap::new(), replicas, locals, previous: None }
     }
 
     /// A client is malicious. Properties for honest clients are no longer checked.
     pub fn allow_forged_dependencies(&mut self) {
-        self.setting.honest_clients = false;
+        self.constants.honest_clients = false;
     }
 
     /// Limits the next proposal to the length of the recorded one, because the real operations have other
@@ -138,7 +138,7 @@ impl Shadow {
 
     /// Every property of nodes and pairs.
     pub fn check(&self) -> Result<(), Violation> {
-        let view = View::of(&self.setting, self.locals.iter().enumerate());
+        let view = View::of(&self.constants, self.locals.iter().enumerate());
         let mut asked = PROPERTIES
             .iter()
             .filter(|p| p.kind == Kind::Always && matches!(p.scope, Scope::Node | Scope::Pair));
@@ -157,7 +157,7 @@ impl Shadow {
         if let Some((node, local)) = &self.previous {
             before[*node] = local.clone();
         }
-        let was = View::of(&self.setting, before.iter().enumerate());
+        let was = View::of(&self.constants, before.iter().enumerate());
         let mut why = explain::explain_violation(property_name, &was, view, Vec::new);
         let mut names: Vec<_> = self.tags.iter().map(|(id, tag)| (tag, id)).collect();
         names.sort();

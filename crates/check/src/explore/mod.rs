@@ -74,7 +74,7 @@ pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Comman
     };
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).map_err(unusable)?;
     let port = listener.local_addr().map_err(unusable)?.port();
-    let comparison = next_port(port)?;
+    let stateright_port = next_port(port)?;
     console.print_line(&start_page.about);
     console.print_line(&format!("http://127.0.0.1:{port}/{}  (Ctrl-C to stop)", start_page.hash));
     let model = start_page.model;
@@ -82,12 +82,12 @@ pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Comman
     let threads = common.threads.max(1);
     let name = model.name;
     console.print_line(&format!(
-        "http://127.0.0.1:{comparison}/  stateright's own explorer, of the model {name}"
+        "http://127.0.0.1:{stateright_port}/  stateright's own explorer, of the model {name}"
     ));
     progress::end_on_interrupt();
-    std::thread::spawn(move || stateright::serve(model, mutant, comparison, threads));
+    std::thread::spawn(move || stateright::serve(model, mutant, stateright_port, threads));
     let StartPage { hash: start_page, opened, .. } = start_page;
-    let setting = page::PageSettings { comparison, start_page, model, opened };
+    let setting = page::PageSettings { stateright_port, start_page, model, opened };
     page::serve(listener, setting, explorer).map_err(unusable)?;
     loop {
         std::thread::park();
@@ -147,9 +147,9 @@ fn scenario_of(file: &Path) -> Result<PathBuf, String> {
     }
     let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let stem = FORMATS.iter().find_map(|format| name.strip_suffix(format)?.strip_suffix('.'));
-    let comparison = stem.map(|stem| file.with_file_name(format!("{stem}.{SCENARIO}")));
-    match comparison.filter(|comparison| comparison.is_file()) {
-        Some(comparison) => Ok(comparison),
+    let sibling = stem.map(|stem| file.with_file_name(format!("{stem}.{SCENARIO}")));
+    match sibling.filter(|sibling| sibling.is_file()) {
+        Some(sibling) => Ok(sibling),
         None if name.ends_with(".txt") => Ok(file.to_owned()),
         None => Err(format!(
             "not a scenario (NAME.txt), and there is no NAME.{SCENARIO} of --trace-dir beside it"

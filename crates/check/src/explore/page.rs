@@ -29,7 +29,7 @@ const BAD_REQUEST: u16 = 400;
 /// The settings of the page.
 pub struct PageSettings {
     /// The port of stateright's explorer.
-    pub comparison: u16,
+    pub stateright_port: u16,
     /// The default content: the last part of an address.
     pub start_page: String,
     /// The model of stateright's explorer.
@@ -54,7 +54,7 @@ fn reply(request: &Request, setting: &PageSettings, explorer: &Explorer) -> Resp
         ("GET", "/cards.js") => Response::ok("text/javascript", live::CARDS),
         ("GET", "/api/catalogue") => {
             let mut all = explorer.catalogue();
-            all["stateright"] = json!(format!("http://127.0.0.1:{}/", setting.comparison));
+            all["stateright"] = json!(format!("http://127.0.0.1:{}/", setting.stateright_port));
             all["stateright_model"] = json!(setting.model.name);
             all["opening"] = json!(setting.start_page);
             Response::ok(JSON, all.to_string())
@@ -64,7 +64,7 @@ fn reply(request: &Request, setting: &PageSettings, explorer: &Explorer) -> Resp
             Response::text(415, "the body must be application/json")
         }
         ("POST", path) => match str::from_utf8(request.body()) {
-            Ok(body) => asked(path, body, setting, explorer),
+            Ok(body) => parse_request(path, body, setting, explorer),
             Err(error) => Response::text(BAD_REQUEST, &format!("the body is not text: {error}")),
         },
         _ => Response::not_found(),
@@ -79,7 +79,7 @@ struct Export {
     format: String,
 }
 
-fn asked(path: &str, body: &str, setting: &PageSettings, explorer: &Explorer) -> Response {
+fn parse_request(path: &str, body: &str, setting: &PageSettings, explorer: &Explorer) -> Response {
     let answered = runner::catch_panic(|| match path {
         "/api/state" => explorer.state(&read(body)?),
         "/api/find" => explorer.find(&read(body)?),

@@ -57,7 +57,7 @@ pub fn of(model: &Interned<System>, mutant: Option<&'static Mutant>, view: &View
         "at": view.at,
         "length": view.length,
         "texts": view.texts,
-        "last": happened(system, trace, last),
+        "last": describe_last_steps(system, trace, last),
         "parties": nodes.map(|(i, (was, is))| node_view(&names[i], was, is)).collect::<Vec<_>>(),
         "messages": messages(&before.in_flight, &after.in_flight, &names),
         "choices": choices.map(|(i, choice)| step(system, i, choice, &names)).collect::<Vec<_>>(),
@@ -95,7 +95,7 @@ fn last_steps(view: &View) -> usize {
 }
 
 /// Describes the last position, one step per line.
-fn happened(system: &System, trace: &Trace<System>, from: usize) -> Vec<String> {
+fn describe_last_steps(system: &System, trace: &Trace<System>, from: usize) -> Vec<String> {
     let steps = trace.steps[from..].iter();
     let steps = steps.filter(|s| !(s.stage == Stage::Fair && matches!(s.action, Action::Drop(_))));
     let line = |step: &chinwag_models::engine::PathStep<System>| {

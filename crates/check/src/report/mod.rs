@@ -232,7 +232,11 @@ fn witnesses(all: &[ModelResult], vacuous: &Vacuous) -> String {
 }
 
 /// The page of the mutants.
-pub fn studied(all: &[MutantResult], kills: &[(&str, Vec<&str>)], verdict: &Conclusion) -> String {
+pub fn mutant_results(
+    all: &[MutantResult],
+    kills: &[(&str, Vec<&str>)],
+    verdict: &Conclusion,
+) -> String {
     let cut = all.iter().any(|one| one.is_cut_off);
     let row = |(property_name, killed): &(&str, Vec<&str>)| {
         let names = match (killed.len(), cut) {

@@ -1,6 +1,6 @@
 //! Explains errors in timestamps, logs, tables and journals.
 
-use super::{records_of, well_formedness::both};
+use super::{records_of, well_formedness::before_and_after};
 use crate::{
     application::{name, names},
     explain::describe::order,
@@ -186,7 +186,7 @@ pub fn not_durable(view: &View<'_>) -> Vec<String> {
 /// The record that came in the last step, of an update that its replica had forgotten.
 pub fn late_duplicate_applied(was: &View<'_>, view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, before, now) in both(was, view) {
+    for (id, before, now) in before_and_after(was, view) {
         let is_new = |r: &&Record| !before.received.contains_key(&r.key());
         let again = now.records().filter(is_new).find(|r| before.forgotten.contains(&r.update.id));
         if let Some(record) = again {

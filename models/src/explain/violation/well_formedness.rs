@@ -194,7 +194,7 @@ pub fn decreased_timestamps(was: &View<'_>, view: &View<'_>) -> Vec<String> {
             found.push(format!("{what} of {who} was {before:?} and is {now:?}."));
         }
     };
-    for (id, a, b) in both(was, view) {
+    for (id, a, b) in before_and_after(was, view) {
         let before = &a.state.replica;
         let now = &b.state.replica;
         let who = || format!("{id:?}");
@@ -213,7 +213,7 @@ pub fn decreased_timestamps(was: &View<'_>, view: &View<'_>) -> Vec<String> {
 }
 
 /// Each replica before the last step and after it.
-pub fn both<'v>(
+pub fn before_and_after<'v>(
     was: &'v View<'_>,
     view: &'v View<'_>,
 ) -> impl Iterator<Item = (ReplicaId, &'v ReplicaNodeState, &'v ReplicaNodeState)> {
@@ -229,15 +229,15 @@ fn new_violators<'v>(
     view: &'v View<'_>,
     invariant: u32,
 ) -> impl Iterator<Item = (ReplicaId, &'v ReplicaNodeState)> {
-    let broke =
-        both(was, view).filter(move |(_, a, b)| (b.violations & !a.violations) & invariant != 0);
+    let broke = before_and_after(was, view)
+        .filter(move |(_, a, b)| (b.violations & !a.violations) & invariant != 0);
     broke.map(|(id, _, now)| (id, now))
 }
 
 /// Describes all nodes that violated a step property in the last step.
 pub fn step_violations(was: &View<'_>, view: &View<'_>) -> Vec<String> {
-    let replicas =
-        both(was, view).map(|(id, a, b)| (format!("{id:?}"), b.violations & !a.violations));
+    let replicas = before_and_after(was, view)
+        .map(|(id, a, b)| (format!("{id:?}"), b.violations & !a.violations));
     let clients = was.clients.iter().zip(&view.clients).enumerate();
     let clients = clients.map(|(n, (a, b))| (format!("fe{n}"), b.violations & !a.violations));
     let all = replicas.chain(clients).filter(|(_, broken)| *broken != 0);

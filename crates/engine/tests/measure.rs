@@ -3,7 +3,7 @@
 //! `cargo test --release -p chinwag-engine measure -- --ignored --nocapture --test-threads 1`
 
 use super::toy::Toy;
-use crate::*;
+use chinwag_engine::{ModelOptions, Network, Options, Tables, search};
 use std::sync::Arc;
 
 fn measure(toy: &Toy, rules: ModelOptions, options: &Options) {

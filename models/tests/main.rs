@@ -1,6 +1,5 @@
 //! Tests of the models and their properties.
 
-#[path = "support/small.rs"]
 mod small;
 mod support;
 

@@ -98,7 +98,7 @@ pub fn verdicts(report: &Report) -> Verdicts {
 
 /// The result of an engine: unique states, generated states, depth, and verdicts.
 #[derive(Debug, PartialEq)]
-pub struct Opinion {
+pub struct SearchResult {
     pub unique: u64,
     pub generated: u64,
     pub depth: usize,
@@ -110,14 +110,14 @@ pub struct Opinion {
 ///
 /// Stateright's search is unsuitable, because it reports the last violating state instead of the first (see
 /// its `checker/bfs.rs`). So its paths are not the shortest, even with one thread.
-pub fn explore<M: stateright::Model>(model: &M, mut look: impl FnMut(&M::State)) -> Opinion
+pub fn explore<M: stateright::Model>(model: &M, mut look: impl FnMut(&M::State)) -> SearchResult
 where
     M::State: Eq + Hash + Clone,
 {
     let mut level = model.init_states();
     let mut undecided = model.properties();
     let mut seen: HashSet<M::State, ahash::RandomState> = level.iter().cloned().collect();
-    let mut opinion = Opinion { unique: 0, generated: 1, depth: 0, verdicts: Verdicts::new() };
+    let mut opinion = SearchResult { unique: 0, generated: 1, depth: 0, verdicts: Verdicts::new() };
     for depth in 0.. {
         opinion.unique += level.len() as u64;
         opinion.depth = depth;

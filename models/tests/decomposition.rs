@@ -10,7 +10,7 @@ use small::{SMALL, bug, explore};
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn judging_nodes_and_pairs_is_judging_the_whole() {
+fn checking_nodes_and_pairs_equals_checking_the_whole() {
     let names = [
         "client-messages",
         "copies",

@@ -14,7 +14,7 @@ use small::{bug, explore};
 use std::collections::HashMap;
 
 #[rustfmt::skip]
-const TOLD: &[Model] = &[
+const HISTORY_MODELS: &[Model] = &[
     Model { name: "writes", scripts: &["uq", "uq"], histories: true, replica_choice: ReplicaChoice::Home(&[0, 1]), ..DEFAULTS },
     Model { name: "reads", scripts: &["u", "qq"], histories: true, ..DEFAULTS },
     Model { name: "roams", scripts: &["uuq"], histories: true, ..DEFAULTS },
@@ -25,7 +25,7 @@ const TOLD: &[Model] = &[
 
 /// How many different histories there are, and how many of them are refuted. Panics where the checkers
 /// differ.
-fn judged(model: &Model, name: &str) -> (usize, usize) {
+fn count_histories(model: &Model, name: &str) -> (usize, usize) {
     let (_, rules, disk) = bug(name);
     let plain = UnreducedModel::new(model, rules, disk);
     let setting = model.constants();
@@ -47,8 +47,8 @@ fn judged(model: &Model, name: &str) -> (usize, usize) {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn all_that_clients_see_is_causal() {
-    for model in TOLD {
-        let (all, refuted) = judged(model, "no bug");
+    for model in HISTORY_MODELS {
+        let (all, refuted) = count_histories(model, "no bug");
         println!("{:10} {all:4} histories", model.name);
         assert_eq!(refuted, 0, "{}", model.name);
         assert!(all > 1, "{}: {all}", model.name);
@@ -66,8 +66,8 @@ fn session_violations_are_detected() {
         ("answers too early", "roams"),
         ("applies duplicates", "retries"),
     ] {
-        let model = TOLD.iter().find(|m| m.name == model).expect("it is there");
-        let (all, refuted) = judged(model, name);
+        let model = HISTORY_MODELS.iter().find(|m| m.name == model).expect("it is there");
+        let (all, refuted) = count_histories(model, name);
         println!("{name}: {refuted} of {all} histories are refuted");
         assert!(refuted > 0, "{name} on {}", model.name);
     }

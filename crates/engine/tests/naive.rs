@@ -1,6 +1,6 @@
 //! A breadth-first search that shares nothing with the engine: real states in a hash set. For tests only.
 
-use crate::{Envelope, Evaluation, ModelOptions, Network, Receivers, System};
+use chinwag_engine::{Envelope, Evaluation, ModelOptions, Network, Receivers, System};
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 

@@ -1,6 +1,6 @@
 //! A toy system for the tests: clients ask servers to remember numbers, servers tell each other.
 
-use crate::{Evaluation, Expectation, PropertyInfo, Receivers, System, Transition};
+use chinwag_engine::{Evaluation, Expectation, PropertyInfo, Receivers, System, Transition};
 
 /// Numbers of a client: bit `NUMBERS * client + number` of a set stands for one.
 const NUMBERS: u32 = 4;

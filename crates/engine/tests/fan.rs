@@ -1,6 +1,9 @@
 //! A small test system that makes several messages eager at once.
 
-use crate::*;
+use chinwag_engine::{
+    Evaluation, Expectation, ModelOptions, Network, Options, PropertyInfo, Receivers, Stage,
+    System, Tables, Target, Transition, search, shortest,
+};
 use std::sync::Arc;
 
 /// Node 0 tells two nodes a number, once; each keeps the first it hears, and hears it at once.

@@ -5,7 +5,11 @@ mod measure;
 mod naive;
 mod toy;
 
-use super::*;
+use chinwag_engine::{
+    Action, DeadReason, End, Expectation, Interned, InternedState, ModelOptions, Move, Network,
+    Options, ReplayError, Report, Stage, System, TERMINATION, Tables, Target, Trace, check_dead,
+    replay, search, shortest,
+};
 use naive::{Counted, explore};
 use stateright::{Checker, Model};
 use std::collections::BTreeMap;

@@ -8,15 +8,15 @@ use chinwag_models::{
     engine::{Interned, Report},
     model::Model,
 };
-use small::{Bug, Opinion, SMALL, bug, complete, explore, some_bugs, tables, verdicts};
+use small::{Bug, SMALL, SearchResult, bug, complete, explore, some_bugs, tables, verdicts};
 use stateright::{Checker, Model as _};
 use std::collections::BTreeSet;
 
-fn opinion(report: &Report) -> Opinion {
+fn opinion(report: &Report) -> SearchResult {
     let unique = report.unique;
     let generated = report.generated;
     let depth = report.depth;
-    Opinion { unique, generated, depth, verdicts: verdicts(report) }
+    SearchResult { unique, generated, depth, verdicts: verdicts(report) }
 }
 
 fn plain(model: &Model, (_, rules, disk): Bug) -> UnreducedModel {
@@ -24,7 +24,7 @@ fn plain(model: &Model, (_, rules, disk): Bug) -> UnreducedModel {
 }
 
 /// Checks that a checker of stateright agrees, except for the lengths of paths (see `explore`).
-fn confirms<M: stateright::Model>(opinion: &Opinion, checker: &impl Checker<M>) -> bool
+fn confirms<M: stateright::Model>(opinion: &SearchResult, checker: &impl Checker<M>) -> bool
 where
     M::State: std::fmt::Debug + Clone + PartialEq + std::hash::Hash,
     M::Action: Clone + PartialEq,
