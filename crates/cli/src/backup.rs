@@ -79,14 +79,14 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
             let most = config.membership().replicas - 1;
             return Err(CliError::usage(format!("--replica: use 0 to {most}, not {at}")));
         }
-        None => fullest(&client.statuses(wait.min(Duration::from_secs(1))))?,
+        None => most_advanced(&client.statuses(wait.min(Duration::from_secs(1))))?,
     };
-    let backup = client.backup(&config, at, wait).map_err(|error| failed(&error))?;
+    let backup = client.backup(&config, at, wait).map_err(|error| to_cli_error(&error))?;
     let to_output = args.file == Path::new("-");
     if to_output {
         backup.write(&mut io::stdout().lock()).map_err(|error| CliError::new(1, error))?
     } else {
-        backup.save(&args.file).map_err(|error| failed(&error))?;
+        backup.save(&args.file).map_err(|error| to_cli_error(&error))?;
     }
     let file = args.file.display();
     let header = &backup.header;
@@ -104,7 +104,7 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
 }
 
 /// Returns the ready replica that holds the most updates.
-fn fullest(statuses: &[Option<Status>]) -> Result<ReplicaId, CliError> {
+fn most_advanced(statuses: &[Option<Status>]) -> Result<ReplicaId, CliError> {
     let found = (0..).map(ReplicaId).zip(statuses);
     let found = found.filter_map(|(id, status)| Some((id, status.as_ref()?)));
     let ready = found.filter(|(_, status)| status.readiness() != Readiness::Recovering);
@@ -113,7 +113,7 @@ fn fullest(statuses: &[Option<Status>]) -> Result<ReplicaId, CliError> {
         .ok_or_else(|| CliError::new(1, "no replica is reachable and ready; see `chinwag status`"))
 }
 
-fn failed(error: &BackupError) -> CliError {
+fn to_cli_error(error: &BackupError) -> CliError {
     let code = match error {
         BackupError::Silent(_) | BackupError::State(_) => 1,
         _ => 2,
@@ -136,12 +136,12 @@ pub fn restore(args: &RestoreArgs) -> Result<(), CliError> {
     services::select_for(&configs[0], &args.config[0])?;
     let backup = read(&args.backup)?;
     for config in &configs {
-        backup.check_service(&config.service).map_err(|error| failed(&error))?;
+        backup.check_service(&config.service).map_err(|error| to_cli_error(&error))?;
     }
-    backup.replica::<ErasedService>().map_err(|error| failed(&error))?;
+    backup.replica::<ErasedService>().map_err(|error| to_cli_error(&error))?;
     let start = restore_start();
     for config in &configs {
-        config.restore::<ErasedService>(&backup, start).map_err(|error| failed(&error))?;
+        config.restore::<ErasedService>(&backup, start).map_err(|error| to_cli_error(&error))?;
         let replica = config.replica.as_ref().expect("it was just looked at");
         let id = ReplicaId(replica.id);
         let path = replica.data_dir.display();
@@ -169,11 +169,11 @@ fn read(path: &Path) -> Result<Backup, CliError> {
     } else {
         Backup::read(path)
     };
-    backup.map_err(|error| failed(&error))
+    backup.map_err(|error| to_cli_error(&error))
 }
 
 /// Checks a backup and prints its content.
-pub fn look(path: &Path, json: bool, all: bool) -> Result<(), CliError> {
+pub fn inspect(path: &Path, json: bool, all: bool) -> Result<(), CliError> {
     let backup = Backup::read(path).map_err(|error| match error {
         BackupError::Damaged(..) => CliError::new(1, error),
         error => CliError::usage(error),
@@ -190,6 +190,6 @@ pub fn look(path: &Path, json: bool, all: bool) -> Result<(), CliError> {
         )
     });
     let replica = backup.replica::<ErasedService>().map_err(|error| CliError::new(1, error))?;
-    contents::tell(&replica, json, all);
+    contents::print_replica(&replica, json, all);
     Ok(())
 }

@@ -151,12 +151,12 @@ fn read(options: &QueryArgs, since: Option<Since>) -> Result<(), CliError> {
     if options.fresh {
         // The selected replica may be read-only, so any replica can take the fence.
         client.set_route(Route::Fastest);
-        client.synchronize().map_err(|error| failed(&error))?;
+        client.synchronize().map_err(|error| to_cli_error(&error))?;
         client.set_route(args.at.map_or(Route::Fastest, |at| Route::Only(ReplicaId(at))));
     }
     // Otherwise, a query directly after an update could miss it.
     else if args.session.is_none() && args.token.is_none() && args.at.is_none() {
-        client.catch_up().map_err(|error| failed(&error))?;
+        client.catch_up().map_err(|error| to_cli_error(&error))?;
     }
     let result = match since {
         Some(since) => print_changes(service, &mut client, &query, since, args.json),
@@ -203,7 +203,8 @@ fn send_update(
     op: ErasedOp,
     as_json: bool,
 ) -> Result<(), CliError> {
-    let Acknowledged { id, ts } = client.update(op.clone()).map_err(|error| failed(&error))?;
+    let Acknowledged { id, ts } =
+        client.update(op.clone()).map_err(|error| to_cli_error(&error))?;
     // The update is recorded, so an error of this query does not matter.
     let answer = (service.follow_up_query)(&op).and_then(|query| client.query(query).ok());
     let remark = answer.and_then(|answer| (service.warning)(&op, &answer));
@@ -234,7 +235,7 @@ fn print_answer(
     let mut next = Some(query);
     let mut is_first = true;
     while let Some(query) = next {
-        let answer = client.query(query.clone()).map_err(|error| failed(&error))?;
+        let answer = client.query(query.clone()).map_err(|error| to_cli_error(&error))?;
         if as_json {
             // A `Value` sorts the fields, but cannot hold an integer of 128 bits.
             let answer = serde_json::to_value(&answer)
@@ -265,8 +266,9 @@ fn print_changes(
     let stop = stop_flag()?;
     client.subscribe(query, since).map_err(CliError::usage)?;
     while !stop.load(Ordering::Relaxed) {
-        let next =
-            client.next_notification(chinwag::net::STOP_POLL).map_err(|error| failed(&error))?;
+        let next = client
+            .next_notification(chinwag::net::STOP_POLL)
+            .map_err(|error| to_cli_error(&error))?;
         let Some(news) = next else { continue };
         if as_json {
             let line = serde_json::to_string(&news);
@@ -284,7 +286,7 @@ fn print_changes(
     Ok(())
 }
 
-fn failed(error: &ClientError) -> CliError {
+fn to_cli_error(error: &ClientError) -> CliError {
     let code = match error {
         ClientError::OutcomeUnknown { .. } => 3,
         ClientError::TooLarge(_)

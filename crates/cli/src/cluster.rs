@@ -1,9 +1,6 @@
 //! A cluster on this machine, each replica a process.
 
-use crate::{
-    CliError, keys, live, output::program_name, paths::replica_config, read_config, reload_flag,
-    stop_flag,
-};
+use crate::{CliError, keys, live, output::program_name, read_config, reload_flag, stop_flag};
 use chinwag::{
     Config, ReplicaId,
     config::{REPLICAS_MAX, ReplicaConfig},
@@ -94,7 +91,7 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
     let main = main.canonicalize().map_err(io)?;
     let watch = if args.watch { Some(live::serve(&main).map_err(io)?) } else { None };
     if args.json {
-        let mut started = started(&main, &configs, &children)?;
+        let mut started = describe_processes(&main, &configs, &children)?;
         if let Some(at) = watch {
             started["watch"] = json!(format!("http://{at}/"));
         }
@@ -110,7 +107,7 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
         println!("  {program} top");
         // In the cluster's directory, so that both are deleted together.
         let session = main.with_file_name("me");
-        let (update, query) = example(&read_config(&main)?.service);
+        let (update, query) = example_requests(&read_config(&main)?.service);
         println!("  {program} update --session {} {update}", session.display());
         println!("  {program} query --session {} {query}", session.display());
         let first = configs.first().map(|(_, path)| read_config(path)).transpose()?;
@@ -126,7 +123,7 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
     if stop.load(Ordering::Relaxed) {
         Ok(())
     } else {
-        Err(CliError::new(1, nobody_left(args, children.len())))
+        Err(CliError::new(1, all_exited_message(args, children.len())))
     }
 }
 
@@ -152,7 +149,7 @@ fn wait_for_apis(
 }
 
 /// Prints the running processes as JSON.
-fn started(
+fn describe_processes(
     main: &Path,
     configs: &[(ReplicaId, PathBuf)],
     children: &[(ReplicaId, Child)],
@@ -174,7 +171,7 @@ fn started(
     Ok(json!({ "config": main, "replicas": replicas }))
 }
 
-fn example(service: &str) -> (&'static str, &'static str) {
+fn example_requests(service: &str) -> (&'static str, &'static str) {
     match service {
         "counter" => ("add 5", "value"),
         "set" => ("add milk", "elements"),
@@ -185,7 +182,7 @@ fn example(service: &str) -> (&'static str, &'static str) {
     }
 }
 
-fn nobody_left(args: &ClusterArgs, count: usize) -> String {
+fn all_exited_message(args: &ClusterArgs, count: usize) -> String {
     let dir = args.dir.display();
     format!(
         "all {count} replicas have ended; see their errors above. Their data is in {dir}: \
@@ -194,7 +191,7 @@ fn nobody_left(args: &ClusterArgs, count: usize) -> String {
 }
 
 /// Explains the end of a replica process, and how to start it again.
-fn epitaph(replica: ReplicaId, dir: &Path, status: ExitStatus) -> String {
+fn exit_message(replica: ReplicaId, dir: &Path, status: ExitStatus) -> String {
     let why = match status.code() {
         None => "killed".to_string(),
         Some(0) => "asked to stop".to_string(),
@@ -226,7 +223,7 @@ fn supervise(
         }
         for ((replica, child), gone) in children.iter_mut().zip(&mut gone) {
             if let (false, Ok(Some(status))) = (*gone, child.try_wait()) {
-                eprintln!("{}", epitaph(*replica, dir, status));
+                eprintln!("{}", exit_message(*replica, dir, status));
                 *gone = true;
             }
             // A child keeps its process ID until `try_wait` has reported its end.
@@ -290,7 +287,7 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
     if !names.contains(&service) {
         return Err(CliError::usage(format!("--service: use one of {}", names.join(", "))));
     }
-    let count = size(args)?;
+    let count = replica_count(args)?;
     create_private_directory(&args.dir).map_err(io)?;
     let addresses = net::free_addresses(count).map_err(io)?;
     let http = net::free_addresses(2 * count).map_err(io)?;
@@ -330,8 +327,13 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
     Ok(paths)
 }
 
+/// Returns the path of a replica's configuration, beside that of the cluster.
+pub fn replica_config(main: &Path, id: ReplicaId) -> PathBuf {
+    main.with_file_name(format!("{id:?}.toml"))
+}
+
 /// Returns the number of replicas, if it is valid.
-fn size(args: &ClusterArgs) -> Result<u16, CliError> {
+fn replica_count(args: &ClusterArgs) -> Result<u16, CliError> {
     let replicas = args.replicas.unwrap_or(REPLICAS);
     let read_only = args.read_only.unwrap_or(0);
     if !(1..=WRITABLE_MAX).contains(&replicas.into()) {

@@ -50,7 +50,7 @@ commands! {
     Keys(keys::KeysArgs) => keys::run;
     /// Measure the speed of a cluster, the limits of this machine, or the cost of gossip.
     #[command(subcommand)]
-    Bench(crate::bench::Bench) => crate::bench::run, if "bench";
+    Bench(crate::bench::BenchCommand) => crate::bench::run, if "bench";
     /// Back up a running replica.
     #[command(after_help = backup::ABOUT)]
     Backup(backup::BackupArgs) => backup::backup;

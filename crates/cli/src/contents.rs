@@ -5,8 +5,8 @@ use chinwag::protocol::Replica;
 use serde_json::{Value, json};
 
 /// Prints the content of an intact replica.
-pub fn tell(replica: &Replica<ErasedService>, json: bool, all: bool) {
-    self::print(json, "replica", &of_replica(replica, all), || {
+pub fn print_replica(replica: &Replica<ErasedService>, json: bool, all: bool) {
+    self::print(json, "replica", &replica_json(replica, all), || {
         format!(
             "intact: received {:?}, applied {:?}, log records {}, deduplication entries {}",
             replica.replica_ts(),
@@ -20,7 +20,7 @@ pub fn tell(replica: &Replica<ErasedService>, json: bool, all: bool) {
     }
 }
 
-fn of_replica(replica: &Replica<ErasedService>, all: bool) -> Value {
+fn replica_json(replica: &Replica<ErasedService>, all: bool) -> Value {
     let mut value = json!({
         "replica_ts": replica.replica_ts(),
         "value_ts": replica.value_ts(),

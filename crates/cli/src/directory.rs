@@ -2,7 +2,7 @@
 
 use crate::{
     CliError, backup,
-    contents::{print, tell},
+    contents::{print, print_replica},
     services,
 };
 use chinwag::encoding::erased::ErasedService;
@@ -32,22 +32,22 @@ pub struct DirectoryArgs {
 
 /// Checks a directory for damage.
 pub fn verify(args: &DirectoryArgs) -> Result<(), CliError> {
-    look(args, false)
+    check_path(args, false)
 }
 
 /// Prints the readable content of a directory.
 pub fn dump(args: &DirectoryArgs) -> Result<(), CliError> {
-    look(args, true)
+    check_path(args, true)
 }
 
-fn look(args: &DirectoryArgs, all: bool) -> Result<(), CliError> {
+fn check_path(args: &DirectoryArgs, all: bool) -> Result<(), CliError> {
     if args.directory.is_file() {
-        return backup::look(&args.directory, args.json, all);
+        return backup::inspect(&args.directory, args.json, all);
     }
     let found = inspect(&args.directory).map_err(CliError::usage)?;
     services::select(&found.identity.service).map_err(CliError::usage)?;
     let json = args.json;
-    self::print(json, "directory", &summary(&found), || words(&found));
+    self::print(json, "directory", &summary_json(&found), || summary_text(&found));
     if all {
         dump_all(&found, json)?;
     }
@@ -55,7 +55,7 @@ fn look(args: &DirectoryArgs, all: bool) -> Result<(), CliError> {
         return Err(CliError::new(1, damage));
     }
     let replica = found.replica::<ErasedService>().map_err(|error| CliError::new(1, error))?;
-    tell(&replica, json, all);
+    print_replica(&replica, json, all);
     Ok(())
 }
 
@@ -90,7 +90,7 @@ fn describe(change: &Change<ErasedService>) -> Vec<String> {
     [format!("  {first}")].into_iter().chain(records).collect()
 }
 
-fn summary(found: &Inspection) -> Value {
+fn summary_json(found: &Inspection) -> Value {
     let identity = &found.identity;
     json!({
         "cluster": identity.cluster,
@@ -109,7 +109,7 @@ fn summary(found: &Inspection) -> Value {
     })
 }
 
-fn words(found: &Inspection) -> String {
+fn summary_text(found: &Inspection) -> String {
     let snapshot = match &found.snapshot {
         None => "no readable checkpoint".into(),
         Some((_, snapshot)) if snapshot.is_empty() => "no checkpoint yet".into(),

@@ -4,7 +4,7 @@ use crate::{
     CliError,
     comparison::{Comparison, Verdict},
     config_with,
-    output::named,
+    output::rename_program,
     status::{self, StatusArgs, StatusClient},
 };
 use chinwag::{
@@ -75,7 +75,7 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     let members: Vec<_> = places.filter(|(replica, _)| membership.is_member(*replica)).collect();
     let asked = members.into_iter().map(|(replica, name)| {
         let start = Instant::now();
-        Asked { replica, name, status: client.status(replica, wait), took: start.elapsed() }
+        Probe { replica, name, status: client.status(replica, wait), took: start.elapsed() }
     });
     let asked: Vec<_> = asked.collect();
     let mut problems = Vec::new();
@@ -96,15 +96,16 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     }
     let statuses = asked.iter().filter_map(|one| Some((one.replica, one.status.as_ref()?)));
     let statuses: Vec<_> = statuses.collect();
-    problems.extend(minority(membership, &statuses).map(|problem| (None, problem)));
-    problems.extend(among(&statuses).map(|problem| (None, problem)));
-    problems.extend(behind(&statuses).map(|(replica, problem)| (Some(replica), problem)));
+    problems.extend(quorum_problem(membership, &statuses).map(|problem| (None, problem)));
+    problems.extend(mismatch(&statuses).map(|problem| (None, problem)));
+    problems
+        .extend(outdated_replicas(&statuses).map(|(replica, problem)| (Some(replica), problem)));
     for (replica, problem) in &problems {
         let who = replica.map_or("all".into(), |replica| format!("{replica:?}"));
         if json {
             println!("{}", json!({ "of": who, "problem": problem }))
         } else {
-            println!("{who}: {}", named(problem))
+            println!("{who}: {}", rename_program(problem))
         }
     }
     let verdicts = compare(&mut client, &asked, wait, Duration::from_millis((*compare_ms).into()));
@@ -122,7 +123,7 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
 /// Compares the values of the replicas. No step begins after `within`.
 fn compare(
     client: &mut StatusClient,
-    asked: &[Asked<'_>],
+    asked: &[Probe<'_>],
     wait: Duration,
     within: Duration,
 ) -> Vec<Verdict> {
@@ -172,7 +173,7 @@ fn print_verdict(verdict: &Verdict, json: bool) {
     if json {
         println!("{object}");
     } else {
-        println!("values: {}", named(&text));
+        println!("values: {}", rename_program(&text));
     }
 }
 
@@ -194,14 +195,14 @@ fn names(replicas: &[ReplicaId]) -> String {
 }
 
 /// A replica that was asked for its status.
-struct Asked<'a> {
+struct Probe<'a> {
     replica: ReplicaId,
     name: &'a str,
     status: Option<Status>,
     took: Duration,
 }
 
-impl Asked<'_> {
+impl Probe<'_> {
     /// Returns the last panic that has failed a request. It is no problem of the replica.
     fn note(&self) -> Option<String> {
         let report = self.status.as_ref()?.panic.as_deref()?;
@@ -209,7 +210,7 @@ impl Asked<'_> {
     }
 
     fn problems(&self, all: &[Self], wait: Duration) -> Vec<String> {
-        let Some(status) = &self.status else { return vec![self.silence(all, wait)] };
+        let Some(status) = &self.status else { return vec![self.explain_no_answer(all, wait)] };
         let mut found = Vec::new();
         if status.full || status.was_full {
             let since = if status.full { "is full" } else { "was full within the last minute" };
@@ -278,7 +279,7 @@ let place = absent.0;
     }
 
     /// Explains why the replica does not answer, and for how long it has not answered its peers.
-    fn silence(&self, all: &[Self], wait: Duration) -> String {
+    fn explain_no_answer(&self, all: &[Self], wait: Duration) -> String {
         let name = self.name;
         if net::lookup(name).is_none() {
             return format!(
@@ -305,7 +306,7 @@ let place = absent.0;
 }
 
 /// Finds out whether a cluster that uses ordered updates has too few replicas for them.
-fn minority(membership: Membership, answers: &[(ReplicaId, &Status)]) -> Option<String> {
+fn quorum_problem(membership: Membership, answers: &[(ReplicaId, &Status)]) -> Option<String> {
     let voters = membership.members().filter(|replica| membership.is_writable(*replica)).count();
     let present = answers.iter().filter(|(replica, _)| membership.is_writable(*replica)).count();
     let has_order = answers.iter().any(|(_, status)| status.replica_ts.ordered() > 0);
@@ -319,7 +320,7 @@ fn minority(membership: Membership, answers: &[(ReplicaId, &Status)]) -> Option<
 }
 
 /// Finds differences between the replicas.
-fn among(all: &[(ReplicaId, &Status)]) -> Option<String> {
+fn mismatch(all: &[(ReplicaId, &Status)]) -> Option<String> {
     let levels = |(_, status): &(_, &Status)| (status.durability, status.ack_replicas);
     let first = all.first().map(levels)?;
     let differs = all.iter().any(|status| levels(status) != first);
@@ -330,7 +331,7 @@ fn among(all: &[(ReplicaId, &Status)]) -> Option<String> {
 }
 
 /// Finds replicas that were not upgraded.
-fn behind(all: &[(ReplicaId, &Status)]) -> impl Iterator<Item = (ReplicaId, String)> {
+fn outdated_replicas(all: &[(ReplicaId, &Status)]) -> impl Iterator<Item = (ReplicaId, String)> {
     let version = |(_, status): &(_, &Status)| status.service_version;
     let newest = all.iter().map(version).max().unwrap_or_default();
     let older = all.iter().filter(move |(_, status)| status.service_version < newest);

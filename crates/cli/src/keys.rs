@@ -31,14 +31,14 @@ pub struct KeygenArgs {
 #[derive(Args)]
 pub struct KeysArgs {
     #[command(subcommand)]
-    action: Action,
+    action: KeysCommand,
     /// Print a JSON object for each key in the file, or only for the new one.
     #[arg(long, global = true)]
     json: bool,
 }
 
 #[derive(Subcommand)]
-enum Action {
+enum KeysCommand {
     /// Print the keys, without their secrets.
     List {
         /// The key ring.
@@ -49,7 +49,7 @@ enum Action {
         /// The key ring.
         ring: PathBuf,
         /// The users of the key.
-        used_by: Use,
+        used_by: KeyRole,
     },
     /// Use this key for sending.
     Activate {
@@ -91,7 +91,7 @@ enum Action {
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum Use {
+enum KeyRole {
     /// Replicas.
     Peer,
     /// Clients.
@@ -127,30 +127,30 @@ pub fn generate(args: &KeygenArgs) -> Result<(), CliError> {
 
 /// Lists or changes a ring.
 pub fn run(args: &KeysArgs) -> Result<(), CliError> {
-    let (Action::List { ring: path }
-    | Action::Add { ring: path, .. }
-    | Action::Activate { ring: path, .. }
-    | Action::Remove { ring: path, .. }
-    | Action::Issue { ring: path, .. }
-    | Action::Revoke { ring: path, .. }
-    | Action::ForClients { ring: path, .. }) = &args.action;
+    let (KeysCommand::List { ring: path }
+    | KeysCommand::Add { ring: path, .. }
+    | KeysCommand::Activate { ring: path, .. }
+    | KeysCommand::Remove { ring: path, .. }
+    | KeysCommand::Issue { ring: path, .. }
+    | KeysCommand::Revoke { ring: path, .. }
+    | KeysCommand::ForClients { ring: path, .. }) = &args.action;
     let mut ring = KeyRing::read(path).map_err(CliError::usage)?;
     let problem = |why: String| CliError::usage(format!("{}: {why}", path.display()));
     let mut added = None;
     match &args.action {
-        Action::List { .. } => {
+        KeysCommand::List { .. } => {
             list(ring.keys(), args.json);
             list_named(ring.named_keys(), args.json);
             return Ok(());
         }
-        Action::ForClients { file, .. } => {
+        KeysCommand::ForClients { file, .. } => {
             let clients = ring.for_clients();
             if clients.keys().is_empty() {
                 return Err(problem("there is no client key; `chinwag keys add` makes one".into()));
             }
-            return written(&clients, file, args.json, None);
+            return save_ring(&clients, file, args.json, None);
         }
-        Action::Issue { name, file, .. } => {
+        KeysCommand::Issue { name, file, .. } => {
             if KeyRing::read(file).is_ok_and(|old| old.primary(KeyUse::Peer).is_some()) {
                 let why =
                     format!("{}: has the keys of replicas; name another file", file.display());
@@ -158,29 +158,29 @@ pub fn run(args: &KeysArgs) -> Result<(), CliError> {
             }
             let own = ring.issue(name).map_err(problem)?;
             ring.write(path).map_err(CliError::usage)?;
-            return written(&own, file, args.json, own.keys().first().map(|key| key.id));
+            return save_ring(&own, file, args.json, own.keys().first().map(|key| key.id));
         }
-        Action::Revoke { name, .. } => {
+        KeysCommand::Revoke { name, .. } => {
             ring.revoke(name).map_err(problem)?;
             ring.write(path).map_err(CliError::usage)?;
             list_named(ring.named_keys().iter().filter(|key| key.name == *name), args.json);
             return Ok(());
         }
-        Action::Add { used_by, .. } => {
+        KeysCommand::Add { used_by, .. } => {
             let used_by = match used_by {
-                Use::Peer => KeyUse::Peer,
-                Use::Client => KeyUse::Client,
+                KeyRole::Peer => KeyUse::Peer,
+                KeyRole::Client => KeyUse::Client,
             };
             added = Some(ring.add(used_by).map_err(problem)?);
         }
-        Action::Activate { id, .. } => ring.make_primary(*id).map_err(problem)?,
-        Action::Remove { id, .. } => ring.remove(*id).map_err(problem)?,
+        KeysCommand::Activate { id, .. } => ring.make_primary(*id).map_err(problem)?,
+        KeysCommand::Remove { id, .. } => ring.remove(*id).map_err(problem)?,
     }
-    written(&ring, path, args.json, added)
+    save_ring(&ring, path, args.json, added)
 }
 
 /// Writes the key ring, and prints the new key.
-fn written(ring: &KeyRing, path: &Path, json: bool, added: Option<u16>) -> Result<(), CliError> {
+fn save_ring(ring: &KeyRing, path: &Path, json: bool, added: Option<u16>) -> Result<(), CliError> {
     ring.write(path).map_err(CliError::usage)?;
     match added {
         Some(id) if !json => println!("key {id}"),

@@ -11,7 +11,7 @@ macro_rules! println {
 /// Prints to standard error, with the name of this program in the commands that the text recommends.
 macro_rules! eprintln {
     ($($arguments:tt)*) => {{
-        let text = $crate::output::named(&format!($($arguments)*));
+        let text = $crate::output::rename_program(&format!($($arguments)*));
         $crate::output::line(&mut std::io::stderr(), format_args!("{text}"))
     }};
 }
@@ -36,7 +36,6 @@ mod live;
 mod log_writer;
 mod logs;
 mod output;
-mod paths;
 mod replace;
 mod serve;
 mod services;
@@ -84,8 +83,12 @@ fn run_program(services: Vec<ErasedSyntax>) -> ExitCode {
     let _log = logs::FinishOnDrop;
     let result = commands::run().and_then(|code| output::check().map(|()| code));
     result.unwrap_or_else(|error| {
-        if logs::are_on() {
-            tracing::error!(exit_code = error.code, "{}", output::named(&error.to_string()));
+        if logs::is_enabled() {
+            tracing::error!(
+                exit_code = error.code,
+                "{}",
+                output::rename_program(&error.to_string())
+            );
         } else {
             eprintln!("{}: {error}", output::program_name());
         }

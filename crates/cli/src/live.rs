@@ -2,7 +2,7 @@
 //!
 //! The server queries the replicas over HTTP on demand, and keeps only the latest result.
 
-use crate::paths::replica_config;
+use crate::cluster::replica_config;
 use chinwag::{
     Config, ReplicaId,
     config::ReplicaConfig,
@@ -30,7 +30,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// The last snapshot and its time. All open pages share it, so that more pages cost the replicas nothing.
-struct Looks {
+struct SnapshotCache {
     main: PathBuf,
     clock: SystemClock,
     last: Mutex<Option<(Duration, String)>>,
@@ -40,15 +40,15 @@ struct Looks {
 /// cluster, in the same directory as those of the replicas.
 pub fn serve(main: &Path) -> io::Result<SocketAddr> {
     let clock = SystemClock::default();
-    let looks = Looks { main: main.into(), clock, last: Mutex::default() };
-    let respond = move |request: &Request| respond(request, &looks);
+    let cache = SnapshotCache { main: main.into(), clock, last: Mutex::default() };
+    let respond = move |request: &Request| respond(request, &cache);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let at = listener.local_addr()?;
     http::serve(listener, respond)?;
     Ok(at)
 }
 
-fn respond(request: &Request, looks: &Looks) -> Response {
+fn respond(request: &Request, cache: &SnapshotCache) -> Response {
     if let Some(refusal) = request.refuse_remote() {
         return refusal;
     }
@@ -60,13 +60,13 @@ fn respond(request: &Request, looks: &Looks) -> Response {
         Ok("/cards.js") => Response::ok("text/javascript", CARDS),
         Ok("/live.js") => Response::ok("text/javascript", include_str!("live/live.js")),
         Ok("/links.js") => Response::ok("text/javascript", include_str!("live/links.js")),
-        Ok("/state") => Response::ok(JSON, looks.look()),
+        Ok("/state") => Response::ok(JSON, cache.get()),
         Ok(_) => Response::not_found(),
     }
 }
 
-impl Looks {
-    fn look(&self) -> String {
+impl SnapshotCache {
+    fn get(&self) -> String {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let now = self.clock.now();
         match &*last {

@@ -96,13 +96,13 @@ impl Drop for FinishOnDrop {
     }
 }
 
-/// Is there a log?
-pub fn are_on() -> bool {
+/// Returns whether this process writes a log.
+pub fn is_enabled() -> bool {
     tracing::dispatcher::has_been_set()
 }
 
 /// Notifies systemd, if it expects notifications.
-pub fn tell_supervisor(state: &NotifyState<'_>) {
+pub fn notify_supervisor(state: &NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(std::slice::from_ref(state)) {
         tracing::warn!("NOTIFY_SOCKET: {error}");
     }

@@ -23,7 +23,7 @@ pub fn program_name() -> &'static str {
 }
 
 /// The text with this program's name in the commands that it recommends, such as `chinwag doctor`.
-pub fn named(text: &str) -> String {
+pub fn rename_program(text: &str) -> String {
     text.replace("`chinwag ", &format!("`{} ", program_name()))
 }
 

@@ -35,9 +35,9 @@ pub struct ReplaceArgs {
     /// Write the configuration of the new replica to this file. It gets the settings of the first replica
     /// among the files, except `listen`, `http_listen`, `api` and `record`.
     #[arg(long = "new-config", value_name = "FILE")]
-    newcomer: Option<PathBuf>,
+    new_config: Option<PathBuf>,
     /// The data directory of the new replica.
-    #[arg(long, value_name = "DIR", requires = "newcomer")]
+    #[arg(long, value_name = "DIR", requires = "new_config")]
     data_dir: Option<String>,
     /// Replace the replica although it answers. Updates that only this replica has are lost.
     #[arg(long)]
@@ -54,7 +54,7 @@ pub struct ReplaceArgs {
 }
 
 /// A configuration file with its new content.
-struct Changed {
+struct EditedConfig {
     path: PathBuf,
     text: String,
     config: Config,
@@ -63,7 +63,8 @@ struct Changed {
 
 /// Changes all files, or none if something is wrong with any.
 pub fn replace(args: &ReplaceArgs) -> Result<(), CliError> {
-    let all: Vec<_> = args.files.iter().map(|path| change(path, args)).collect::<Result<_, _>>()?;
+    let all: Vec<_> =
+        args.files.iter().map(|path| edit_config(path, args)).collect::<Result<_, _>>()?;
     let first = &all[0];
     let cluster = first.config.codec().cluster;
     if let Some(other) = all.iter().find(|file| file.config.codec().cluster != cluster) {
@@ -74,27 +75,30 @@ pub fn replace(args: &ReplaceArgs) -> Result<(), CliError> {
         return Err(CliError::usage(format!("{other}: not the cluster of {one}: {why}")));
     }
     let new = ReplicaId(first.config.membership().replicas - 1);
-    let newcomer =
-        args.newcomer.as_ref().map(|path| newcomer(path, &all, new, args)).transpose()?;
+    let new_config = args
+        .new_config
+        .as_ref()
+        .map(|path| new_replica_config(path, &all, new, args))
+        .transpose()?;
     if !args.force {
         is_silent(first, args)?;
     }
-    let changes = all.iter().filter(|file| !file.already).chain(&newcomer);
+    let changes = all.iter().filter(|file| !file.already).chain(&new_config);
     for file in changes.filter(|_| !args.dry_run) {
         write(&file.path, &file.text)?;
     }
-    if let Some(file) = newcomer.as_ref().filter(|_| !args.dry_run) {
+    if let Some(file) = new_config.as_ref().filter(|_| !args.dry_run) {
         // Like the other files, the new one must be readable for the user of the service.
         let like = fs::metadata(&all[0].path).map(|like| like.permissions());
         let given = like.and_then(|permissions| fs::set_permissions(&file.path, permissions));
         given.map_err(|error| CliError::new(1, format!("{}: {error}", file.path.display())))?;
     }
-    tell(args, &all, newcomer.as_ref(), new);
+    print_result(args, &all, new_config.as_ref(), new);
     Ok(())
 }
 
 /// Returns the file with the replacement added. Keeps its comments and the order of its settings.
-fn change(path: &Path, args: &ReplaceArgs) -> Result<Changed, CliError> {
+fn edit_config(path: &Path, args: &ReplaceArgs) -> Result<EditedConfig, CliError> {
     // Change the target of a symbolic link instead of replacing the link.
     let path = fs::canonicalize(path)
         .map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?;
@@ -103,7 +107,7 @@ fn change(path: &Path, args: &ReplaceArgs) -> Result<Changed, CliError> {
     let config = Config::parse(&path, &text).map_err(CliError::usage)?;
     let is_new = |address: &String| *address == args.by;
     if config.replaced.last() == Some(&args.place) && config.replicas.last().is_some_and(is_new) {
-        return Ok(Changed { path, text, config, already: true });
+        return Ok(EditedConfig { path, text, config, already: true });
     }
     let membership = config.membership();
     if !membership.is_member(ReplicaId(args.place)) {
@@ -131,16 +135,16 @@ fn change(path: &Path, args: &ReplaceArgs) -> Result<Changed, CliError> {
     }
     let text = document.to_string();
     let config = Config::parse(&path, &text).map_err(CliError::usage)?;
-    Ok(Changed { path, text, config, already: false })
+    Ok(EditedConfig { path, text, config, already: false })
 }
 
 /// Returns the configuration of the new replica: the first existing one with its own identity.
-fn newcomer(
+fn new_replica_config(
     path: &Path,
-    all: &[Changed],
+    all: &[EditedConfig],
     new: ReplicaId,
     args: &ReplaceArgs,
-) -> Result<Changed, CliError> {
+) -> Result<EditedConfig, CliError> {
     if path.exists() {
         let path = path.display();
         return Err(CliError::usage(format!("{path}: already exists; name another --new-config")));
@@ -155,11 +159,11 @@ fn newcomer(
     replica["data_dir"] = value(args.data_dir.clone().unwrap_or_else(|| format!("rm{}", new.0)));
     let text = document.to_string();
     let config = Config::parse(path, &text).map_err(CliError::usage)?;
-    Ok(Changed { path: path.into(), text, config, already: false })
+    Ok(EditedConfig { path: path.into(), text, config, already: false })
 }
 
 /// A replica that answers is not lost, and may be the only one with some updates.
-fn is_silent(file: &Changed, args: &ReplaceArgs) -> Result<(), CliError> {
+fn is_silent(file: &EditedConfig, args: &ReplaceArgs) -> Result<(), CliError> {
     // The old configuration is used for this question. Paths of keys start at the directory of the file.
     let read = Config::read(&args.files[0]).map_err(CliError::usage)?;
     let config = if file.already { read.earlier().pop().unwrap_or(read) } else { read };
@@ -185,7 +189,12 @@ fn write(path: &Path, text: &str) -> Result<(), CliError> {
     })
 }
 
-fn tell(args: &ReplaceArgs, all: &[Changed], newcomer: Option<&Changed>, new: ReplicaId) {
+fn print_result(
+    args: &ReplaceArgs,
+    all: &[EditedConfig],
+    new_config: Option<&EditedConfig>,
+    new: ReplicaId,
+) {
     let old = ReplicaId(args.place);
     let by = &args.by;
     let files = all.iter().map(|file| (file.path.display(), file.already));
@@ -193,12 +202,12 @@ fn tell(args: &ReplaceArgs, all: &[Changed], newcomer: Option<&Changed>, new: Re
         let files: Vec<_> = files
             .map(|(path, already)| json!({ "path": path.to_string(), "changed": !already }))
             .collect();
-        let newcomer = newcomer.map(|file| file.path.display().to_string());
+        let new_config = new_config.map(|file| file.path.display().to_string());
         println!(
             "{}",
             json!({
                 "replaced": old.0, "replacement": new.0, "address": by, "files": files,
-                "new_config": newcomer, "dry_run": args.dry_run,
+                "new_config": new_config, "dry_run": args.dry_run,
             })
         );
         return;
@@ -214,13 +223,13 @@ fn tell(args: &ReplaceArgs, all: &[Changed], newcomer: Option<&Changed>, new: Re
     let others = all[0].config.membership().members().filter(|member| *member != new);
     let others: Vec<_> = others.map(|member| format!("{member:?}")).collect();
     let program = program_name();
-    let file = newcomer.map_or("FILE".into(), |file| file.path.display().to_string());
+    let file = new_config.map_or("FILE".into(), |file| file.path.display().to_string());
     println!(
         "{old:?} is replaced by {new:?} at {by}. Next: start {} again with this \
          configuration,\nthen the new replica: {program} serve --init --config {file}",
         others.join(" and ")
     );
-    if newcomer.is_some() {
+    if new_config.is_some() {
         println!("{file} has no addresses for metrics and the HTTP API.");
         println!("If you need them, add `http_listen` and `api` to its [replica] section.");
     }

@@ -71,8 +71,9 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
             stop.store(true, Ordering::Relaxed);
         });
     }
-    let tell = Some((|state: &str| logs::tell_supervisor(&NotifyState::Status(state))) as fn(&str));
-    let start = ServerOptions { init: args.init, stop, reload, on_status: tell };
+    let on_status =
+        Some((|state: &str| logs::notify_supervisor(&NotifyState::Status(state))) as fn(&str));
+    let start = ServerOptions { init: args.init, stop, reload, on_status };
     run_server(path, config, start)
 }
 
@@ -101,15 +102,15 @@ impl ReplicaArgs {
 
 fn run_server(path: &Path, config: Config, start: ServerOptions) -> Result<(), CliError> {
     let server =
-        Server::<ErasedService>::start(config, start).map_err(|error| failed(path, error))?;
+        Server::<ErasedService>::start(config, start).map_err(|error| to_cli_error(path, error))?;
     // Report readiness before the replica accepts updates, because that may need peers which start later.
-    logs::tell_supervisor(&NotifyState::Ready);
+    logs::notify_supervisor(&NotifyState::Ready);
     let served = server.run();
-    logs::tell_supervisor(&NotifyState::Stopping);
-    served.map_err(|error| failed(path, error))
+    logs::notify_supervisor(&NotifyState::Stopping);
+    served.map_err(|error| to_cli_error(path, error))
 }
 
-fn failed(path: &Path, error: ServerError) -> CliError {
+fn to_cli_error(path: &Path, error: ServerError) -> CliError {
     match error {
         ServerError::Host(error) => CliError::new(exit_code(&error), error),
         ServerError::Io(error) => {

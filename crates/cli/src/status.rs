@@ -54,7 +54,7 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
                 s.waiting,
                 s.dedup_entries,
                 s.dropped,
-                acknowledges(s),
+                describe_durability(s),
                 if s.leads { " LEADER" } else { "" },
                 if s.recovering { " RECOVERING" } else { "" },
                 if s.full { " DISK FULL" } else { "" },
@@ -96,7 +96,7 @@ pub fn data_client(config: &Config, wait: Duration) -> Result<Client<ErasedServi
 }
 
 /// Describes the durability of acknowledged updates in a few words.
-pub fn acknowledges(status: &Status) -> String {
+pub fn describe_durability(status: &Status) -> String {
     match status.ack_replicas {
         1 => status.durability.to_string(),
         count => format!("{} of {count}", status.durability),

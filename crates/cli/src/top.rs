@@ -2,7 +2,7 @@
 
 use crate::{
     CliError, config_with,
-    status::{StatusClient, acknowledges, client},
+    status::{StatusClient, client, describe_durability},
     stop_flag,
 };
 use chinwag::{
@@ -56,15 +56,15 @@ pub struct TopArgs {
 pub fn run(args: &TopArgs) -> Result<(), CliError> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     let interval = Duration::from_millis(args.interval_ms);
-    let mut poll = Poll {
+    let mut poll = Poller {
         client: client(&config, ANSWER_TIMEOUT)?,
         last: None,
         membership: config.membership(),
     };
-    poll.look();
+    poll.poll();
     if args.once || args.json {
         std::thread::sleep(interval);
-        let rows = poll.look();
+        let rows = poll.poll();
         if args.json {
             println!("{}", json(&config, &rows));
         } else {
@@ -96,14 +96,14 @@ struct Row {
     rates: Option<(f64, f64)>,
 }
 
-struct Poll {
+struct Poller {
     client: StatusClient,
     last: Option<(Duration, Vec<Option<Status>>)>,
     membership: Membership,
 }
 
-impl Poll {
-    fn look(&mut self) -> Vec<Row> {
+impl Poller {
+    fn poll(&mut self) -> Vec<Row> {
         thread_local!(static CLOCK: SystemClock = SystemClock::default());
         let statuses = self.client.statuses(ANSWER_TIMEOUT);
         let now = CLOCK.with(Clock::now);
@@ -175,20 +175,21 @@ fn lines(config: &Config, rows: &[Row], columns: usize, height: usize) -> Vec<St
 fn line(i: usize, address: &str, row: &Row, columns: usize) -> String {
     let name = format!("rm{i}");
     let Some(status) = &row.status else { return format!("{name:<5}DOWN     {address}") };
-    let rate = |rate: Option<f64>| rate.map_or("-".into(), |rate| short(rate.round() as u64));
+    let rate = |rate: Option<f64>| rate.map_or("-".into(), |rate| abbreviate(rate.round() as u64));
     let start = format!(
         "{name:<5}{:<10}{:>5}{:>7}{:>7}{:>7}{:>7}{:>6}  {:<10} ",
         status.readiness().word(),
         rate(row.rates.map(|(updates, _)| updates)),
         rate(row.rates.map(|(_, queries)| queries)),
-        short(status.log),
-        short(status.pending),
-        short(status.dedup_entries),
-        short(status.waiting),
-        acknowledges(status).replace(" of ", "/"),
+        abbreviate(status.log),
+        abbreviate(status.pending),
+        abbreviate(status.dedup_entries),
+        abbreviate(status.waiting),
+        describe_durability(status).replace(" of ", "/"),
     );
-    let lag =
-        |(peer, lag): (usize, &u32)| if peer == i { "-".to_string() } else { short((*lag).into()) };
+    let lag = |(peer, lag): (usize, &u32)| {
+        if peer == i { "-".to_string() } else { abbreviate((*lag).into()) }
+    };
     let all: Vec<_> = status.lag.iter().enumerate().map(lag).collect();
     let all = all.join(" ");
     if start.len() + all.len() <= columns {
@@ -196,13 +197,13 @@ fn line(i: usize, address: &str, row: &Row, columns: usize) -> String {
     } else {
         // The slowest replica determines the length of the log.
         let most = status.lag.iter().enumerate().max_by_key(|(_, lag)| **lag);
-        let worst = most.map(|(peer, lag)| format!("rm{peer}:{}", short((*lag).into())));
+        let worst = most.map(|(peer, lag)| format!("rm{peer}:{}", abbreviate((*lag).into())));
         start + &worst.unwrap_or_default()
     }
 }
 
 /// Formats a count in at most six characters.
-fn short(count: u64) -> String {
+fn abbreviate(count: u64) -> String {
     match count {
         0..100_000 => count.to_string(),
         100_000..10_000_000 => format!("{}k", count / 1_000),
@@ -232,12 +233,12 @@ impl Drop for Screen {
 
 fn watch(
     config: &Config,
-    poll: &mut Poll,
+    poll: &mut Poller,
     interval: Duration,
     stop: &AtomicBool,
 ) -> io::Result<()> {
     while !stop.load(Ordering::Relaxed) {
-        let rows = poll.look();
+        let rows = poll.poll();
         let (columns, height) = terminal::size()?;
         let mut lines = lines(config, &rows, columns.into(), height.into());
         lines.push("q ends".into());
@@ -247,14 +248,14 @@ fn watch(
             queue!(out, MoveTo(0, row), Print(line))?;
         }
         out.flush()?;
-        if event::poll(interval)? && ends(&event::read()?) {
+        if event::poll(interval)? && is_quit_key(&event::read()?) {
             break;
         }
     }
     Ok(())
 }
 
-fn ends(event: &Event) -> bool {
+fn is_quit_key(event: &Event) -> bool {
     let Event::Key(KeyEvent { code, modifiers, .. }) = event else { return false };
     match code {
         KeyCode::Char('q') | KeyCode::Esc => true,

@@ -32,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The size and the gossip settings of the cluster.
 #[derive(Clone, Copy, Debug)]
-pub struct Gossiping {
+pub struct GossipSettings {
     /// Replicas.
     pub replicas: u16,
     /// The gossip interval for each peer.
@@ -60,7 +60,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts the replicas, without the addresses of their peers.
-    pub fn start(gossip: Gossiping, directory: &Path) -> Result<Self, Box<dyn Error>> {
+    pub fn start(gossip: GossipSettings, directory: &Path) -> Result<Self, Box<dyn Error>> {
         let membership = Membership::of(gossip.replicas);
         // All replicas run in this program, so their types are equal.
         let codec = Codec::new(ClusterId::of("bench", "kv", membership), membership);
@@ -86,7 +86,7 @@ impl Cluster {
         &mut self,
         replica: ReplicaId,
         socket: UdpTransport,
-        gossip: Gossiping,
+        gossip: GossipSettings,
         directory: &Path,
     ) -> Result<(), Box<dyn Error>> {
         let Codec { cluster, membership, .. } = self.codec;
@@ -112,7 +112,7 @@ impl Cluster {
         self.tell.push(tell);
         let stop = Arc::clone(&self.stop);
         let counts = Arc::clone(&self.counts);
-        let transport = Counted { socket, peers: self.addresses.clone(), counts };
+        let transport = CountingTransport { socket, peers: self.addresses.clone(), counts };
         self.running.push(thread::spawn(move || serve(config, storage, transport, &told, &stop)));
         Ok(())
     }
@@ -182,7 +182,7 @@ impl Drop for Cluster {
 fn serve(
     config: HostConfig,
     storage: FileStorage,
-    mut transport: Counted,
+    mut transport: CountingTransport,
     told: &Receiver<(ReplicaId, SocketAddr)>,
     stop: &AtomicBool,
 ) -> Result<Counters, String> {
@@ -195,13 +195,13 @@ fn serve(
 }
 
 /// A socket that counts the datagrams to peers.
-struct Counted {
+struct CountingTransport {
     socket: UdpTransport,
     peers: Vec<SocketAddr>,
     counts: Arc<Counts>,
 }
 
-impl Transport for Counted {
+impl Transport for CountingTransport {
     fn send(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
         if self.peers.contains(&to) {
             self.counts.datagrams.fetch_add(1, Ordering::Relaxed);

@@ -39,7 +39,7 @@ pub struct Load {
 
 /// The results of a measurement.
 #[derive(Debug)]
-pub struct Measured {
+pub struct Measurement {
     /// Microseconds from the due time of a request to its reply. Unanswered requests count with the time
     /// until the end.
     pub latency: Histogram<u64>,
@@ -53,7 +53,7 @@ pub struct Measured {
     pub time: Duration,
 }
 
-impl Measured {
+impl Measurement {
     /// Requests answered a second.
     pub fn per_second(&self) -> f64 {
         self.answered as f64 / self.time.as_secs_f64()
@@ -61,7 +61,7 @@ impl Measured {
 }
 
 /// A request in flight.
-struct Open {
+struct InFlight {
     /// When it was due: latency counts from here, so that a slow server cannot hide behind a client that
     /// waits for it (coordinated omission).
     due: Duration,
@@ -75,7 +75,7 @@ pub fn drive(
     transport: &mut impl Transport,
     target: &mut impl Target,
     load: Load,
-) -> io::Result<Measured> {
+) -> io::Result<Measurement> {
     let mut run = Run::new(load);
     let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
     while run.now < run.end {
@@ -101,11 +101,11 @@ struct Run {
     now: Duration,
     end: Duration,
     repeat_at: Duration,
-    open: Vec<Option<Open>>,
+    open: Vec<Option<InFlight>>,
     idle: VecDeque<usize>,
     /// Requests that were due so far, in an open loop.
     issued: u64,
-    measured: Measured,
+    measured: Measurement,
 }
 
 impl Run {
@@ -119,7 +119,7 @@ impl Run {
             open: (0..load.clients).map(|_| None).collect(),
             idle: (0..load.clients).collect(),
             issued: 0,
-            measured: Measured { latency, answered: 0, repeated: 0, open: 0, time: load.time },
+            measured: Measurement { latency, answered: 0, repeated: 0, open: 0, time: load.time },
             load,
         }
     }
@@ -148,7 +148,7 @@ impl Run {
             self.issued += 1;
             let (to, bytes) = target.request(client);
             transport.send(to, &bytes)?;
-            self.open[client] = Some(Open { due, sent: self.now, to, bytes });
+            self.open[client] = Some(InFlight { due, sent: self.now, to, bytes });
         }
         Ok(())
     }
@@ -183,7 +183,7 @@ impl Run {
     }
 
     /// Unanswered requests count with the time until now.
-    fn finish(mut self) -> Measured {
+    fn finish(mut self) -> Measurement {
         let mut due: Vec<_> = self.open.iter().flatten().map(|open| open.due).collect();
         while let Some(at) = self.due_at().filter(|at| *at < self.end) {
             due.push(at);

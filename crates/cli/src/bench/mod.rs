@@ -1,11 +1,11 @@
 //! `chinwag bench`: measures a cluster, the limits of the machine, and the cost of gossip.
 
+mod baseline;
 mod cluster;
-mod limits;
+mod gossip;
 mod load;
 mod report;
 mod sessions;
-mod spread;
 
 use crate::{CliError, config_with, services};
 use chinwag::encoding::erased::ErasedService;
@@ -16,8 +16,8 @@ use chinwag::{
 };
 use chinwag::{Service, services::Store};
 use clap::{Args, Subcommand};
-use cluster::Gossiping;
-use load::{Load, Measured};
+use cluster::GossipSettings;
+use load::{Load, Measurement};
 use report::Row;
 use sessions::Sessions;
 use std::{fs, net::SocketAddr, path::PathBuf, time::Duration};
@@ -36,7 +36,7 @@ const SECONDS_MAX: f64 = 3_600.0;
 
 /// The kind of measurement.
 #[derive(Subcommand)]
-pub enum Bench {
+pub enum BenchCommand {
     /// Load a running cluster with updates.
     Update(ClusterLoad),
     /// Load a running cluster with queries.
@@ -125,27 +125,29 @@ pub struct LoadArgs {
 }
 
 /// Runs a benchmark and prints its results.
-pub fn run(bench: &Bench) -> Result<(), CliError> {
+pub fn run(bench: &BenchCommand) -> Result<(), CliError> {
     let io = |error| CliError::new(1, error);
     match bench {
-        Bench::Update(args) => cluster(args, true),
-        Bench::Query(args) => cluster(args, false),
-        Bench::BaselineUdp(args) => cases(args, "udp echo", |load| limits::udp(load).map_err(io)),
-        Bench::BaselineFsync { dir, load } => cases(load, "durable echo", |load| {
-            limits::durable(load, dir)
+        BenchCommand::Update(args) => cluster(args, true),
+        BenchCommand::Query(args) => cluster(args, false),
+        BenchCommand::BaselineUdp(args) => {
+            cases(args, "udp echo", |load| baseline::udp(load).map_err(io))
+        }
+        BenchCommand::BaselineFsync { dir, load } => cases(load, "durable echo", |load| {
+            baseline::durable(load, dir)
                 .map_err(|error| CliError::new(1, format!("{}: {error}", dir.display())))
         }),
-        Bench::Gossip(args) => gossip(args),
+        BenchCommand::Gossip(args) => gossip(args),
     }
 }
 
 fn gossip(args: &GossipArgs) -> Result<(), CliError> {
     services::ready_made_table(Store::NAME).install();
     let every = Duration::from_millis(args.gossip_interval_ms);
-    let gossiping = Gossiping { replicas: args.replicas, every, batch: args.batch };
-    let spread = spread::measure(gossiping, args.updates, &args.dir)
+    let settings = GossipSettings { replicas: args.replicas, every, batch: args.batch };
+    let report = gossip::measure(settings, args.updates, &args.dir)
         .map_err(|error| CliError::new(1, error))?;
-    let value = serde_json::to_value(&spread).expect("numbers can be written");
+    let value = serde_json::to_value(&report).expect("numbers can be written");
     match (args.json, value.as_object()) {
         (false, Some(all)) => {
             for (name, value) in all.iter() {
@@ -161,7 +163,7 @@ fn gossip(args: &GossipArgs) -> Result<(), CliError> {
 fn cases(
     args: &LoadArgs,
     name: &str,
-    mut measure: impl FnMut(Load) -> Result<Measured, CliError>,
+    mut measure: impl FnMut(Load) -> Result<Measurement, CliError>,
 ) -> Result<(), CliError> {
     let mut rows = Vec::new();
     let loads = loads(args)?;

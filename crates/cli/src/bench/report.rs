@@ -1,6 +1,6 @@
 //! Reports measurements as text, JSON, CSV and diagrams.
 
-use super::load::{Load, Measured};
+use super::load::{Load, Measurement};
 use chinwag_render::{Scale, Series, chart};
 use serde::Serialize;
 use std::{fmt::Write as _, path::Path};
@@ -36,7 +36,7 @@ pub struct Row {
 
 impl Row {
     /// The numbers of a measurement.
-    pub fn new(case: &str, load: Load, measured: &Measured) -> Self {
+    pub fn new(case: &str, load: Load, measured: &Measurement) -> Self {
         let at = |quantile| measured.latency.value_at_quantile(quantile);
         Self {
             case: case.into(),

@@ -1,6 +1,6 @@
 //! The limits of this machine: servers without a protocol, under the same load.
 
-use super::load::{Load, Measured, Target, drive};
+use super::load::{Load, Measurement, Target, drive};
 use chinwag::{net::STOP_POLL, net::UdpTransport};
 use std::{
     fs::{self, File},
@@ -21,7 +21,7 @@ const FILE_BYTES: usize = 64 << 20;
 const REQUEST_BYTES: usize = 128;
 
 /// A server that returns each datagram.
-pub fn udp(load: Load) -> io::Result<Measured> {
+pub fn udp(load: Load) -> io::Result<Measurement> {
     measure(load, |socket, stop| {
         let mut buffer = [0; REQUEST_BYTES];
         while !stop.load(Ordering::Relaxed) {
@@ -34,25 +34,25 @@ pub fn udp(load: Load) -> io::Result<Measured> {
 }
 
 /// A server that writes each datagram to a file in this directory, syncs it, and returns it.
-pub fn durable(load: Load, directory: &Path) -> io::Result<Measured> {
+pub fn durable(load: Load, directory: &Path) -> io::Result<Measurement> {
     let path = directory.join(format!("chinwag-limit-{}", std::process::id()));
-    let mut file = zeros(&path)?;
+    let mut file = zeroed_file(&path)?;
     let measured = measure(load, |socket, stop| append_and_echo(socket, stop, &mut file.0));
     drop(file);
     measured
 }
 
 /// The file, which is removed when it is no longer needed.
-struct Scratch(File, PathBuf);
+struct TempFile(File, PathBuf);
 
-impl Drop for Scratch {
+impl Drop for TempFile {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.1);
     }
 }
 
-fn zeros(path: &Path) -> io::Result<Scratch> {
-    let mut scratch = Scratch(File::create_new(path)?, path.into());
+fn zeroed_file(path: &Path) -> io::Result<TempFile> {
+    let mut scratch = TempFile(File::create_new(path)?, path.into());
     let zeros = vec![0; 1 << 20];
     for _ in 0..FILE_BYTES / zeros.len() {
         scratch.0.write_all(&zeros)?;
@@ -108,7 +108,7 @@ fn next(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<Option<(usize, Sock
 fn measure(
     load: Load,
     serve: impl FnOnce(&UdpSocket, &AtomicBool) -> io::Result<()> + Send,
-) -> io::Result<Measured> {
+) -> io::Result<Measurement> {
     let socket = UdpSocket::bind("127.0.0.1:0")?;
     socket.set_read_timeout(Some(STOP_POLL))?;
     let mut echo = Echo { to: socket.local_addr()?, numbers: vec![0; load.clients] };

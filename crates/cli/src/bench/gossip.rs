@@ -1,7 +1,7 @@
 //! Measures the cost of gossip, and how soon all replicas have an update.
 
 use super::{
-    cluster::{Cluster, Gossiping},
+    cluster::{Cluster, GossipSettings},
     load::Target,
     sessions::Sessions,
 };
@@ -34,7 +34,7 @@ const LOST_AFTER: Duration = Duration::from_millis(500);
 
 /// The results.
 #[derive(Debug, Serialize)]
-pub struct Spread {
+pub struct GossipReport {
     /// Replicas.
     pub replicas: u16,
     /// Updates between two messages of gossip.
@@ -64,17 +64,17 @@ pub struct Spread {
 
 /// Runs all measurements, with temporary files in the directory.
 pub fn measure(
-    gossip: Gossiping,
+    gossip: GossipSettings,
     updates: u64,
     directory: &Path,
-) -> Result<Spread, Box<dyn Error>> {
+) -> Result<GossipReport, Box<dyn Error>> {
     let scratch = directory.join(format!("chinwag-bench-{}", std::process::id()));
     let result = (|| {
-        let visible = visible(gossip, &scratch.join("visible"))?;
+        let visible = visibility_latency(gossip, &scratch.join("visible"))?;
         let converged = converge(gossip, updates, &scratch.join("converge"))?;
         let (messages, bytes, idle) = load(gossip, updates, &scratch.join("load"))?;
         let others = f64::from(gossip.replicas - 1);
-        Ok(Spread {
+        Ok(GossipReport {
             replicas: gossip.replicas,
             batch: gossip.batch,
             gossip_interval_ms: gossip.every.as_millis() as u64,
@@ -105,7 +105,10 @@ fn get() -> ErasedQuery {
     ErasedQuery::new::<Store>(StoreQuery::Get("key-00000".into()))
 }
 
-fn visible(gossip: Gossiping, directory: &Path) -> Result<Histogram<u64>, Box<dyn Error>> {
+fn visibility_latency(
+    gossip: GossipSettings,
+    directory: &Path,
+) -> Result<Histogram<u64>, Box<dyn Error>> {
     let cluster = Cluster::start(gossip, directory)?;
     cluster.connect();
     let mut client = cluster.client()?;
@@ -127,7 +130,11 @@ fn visible(gossip: Gossiping, directory: &Path) -> Result<Histogram<u64>, Box<dy
     Ok(found)
 }
 
-fn converge(gossip: Gossiping, updates: u64, directory: &Path) -> Result<Duration, Box<dyn Error>> {
+fn converge(
+    gossip: GossipSettings,
+    updates: u64,
+    directory: &Path,
+) -> Result<Duration, Box<dyn Error>> {
     let cluster = Cluster::start(gossip, directory)?;
     fill(&cluster, updates)?;
     let mut client = cluster.client()?;
@@ -161,7 +168,7 @@ fn see_all(
 
 /// Messages, bytes between replicas, and datagrams in a round without news.
 fn load(
-    gossip: Gossiping,
+    gossip: GossipSettings,
     updates: u64,
     directory: &Path,
 ) -> Result<(u64, u64, f64), Box<dyn Error>> {
@@ -185,16 +192,16 @@ fn fill(cluster: &Cluster, updates: u64) -> Result<(), Box<dyn Error>> {
     let to = vec![cluster.addresses[0]];
     let first = client::random_client_id()?.0;
     let mut sessions: Sessions<ErasedService> = Sessions::new(cluster.codec, to, work, first);
-    let mut under_way: Vec<_> = (0..CLIENTS).map(|client| sessions.request(client)).collect();
+    let mut in_flight: Vec<_> = (0..CLIENTS).map(|client| sessions.request(client)).collect();
     let mut asked = CLIENTS as u64;
     let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
-    for (to, bytes) in &under_way {
+    for (to, bytes) in &in_flight {
         transport.send(*to, bytes)?;
     }
     let mut answered = 0;
     while answered < updates {
         let Some((length, _)) = transport.receive(&mut buffer, LOST_AFTER)? else {
-            for (to, bytes) in &under_way {
+            for (to, bytes) in &in_flight {
                 transport.send(*to, bytes)?;
             }
             continue;
@@ -203,8 +210,8 @@ fn fill(cluster: &Cluster, updates: u64) -> Result<(), Box<dyn Error>> {
         answered += 1;
         if asked < updates {
             asked += 1;
-            under_way[client] = sessions.request(client);
-            let (to, bytes) = &under_way[client];
+            in_flight[client] = sessions.request(client);
+            let (to, bytes) = &in_flight[client];
             transport.send(*to, bytes)?;
         }
     }
