@@ -1,7 +1,8 @@
 //! The properties of the protocol, one line each: scope, name and predicate. `docs/properties.md` explains
 //! them.
 //!
-//! The checker, the simulator and the trace checker check the same properties.
+//! The model checker, the simulator and the trace checker share this table. The simulator omits the step
+//! properties ([`is_step_property`]): it checks only the consequences of steps.
 
 mod bookkeeping;
 mod causality;
