@@ -2,7 +2,7 @@
 //!
 //! Forced and immediate updates are tested in `ordered.rs`, and the replacement of a replica in `replace.rs`.
 
-use crate::common;
+use crate::common::{self, ClusterExt};
 
 mod agreement; // statements 22 to 44, and 47 to 50
 mod cost; // statements 45 and 46

@@ -19,6 +19,7 @@ pub mod reachability;
 pub mod scenario;
 pub mod shard;
 pub mod system;
+pub mod test_cluster;
 pub mod trace;
 pub mod user;
 pub mod view;

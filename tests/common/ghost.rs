@@ -1,15 +1,16 @@
 //! An observer that sees all messages and states, and checks the properties of `docs/properties.md` after
 //! each step.
 
-use super::{Texts, Transcript, entries};
+use super::{Packet, Texts, Transcript, entries};
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
     protocol::{
-        Change, ClientId, Effects, Event, FrontEndState, LogRecord, ManagerState, Membership,
+        Change, Input, Sender, Effects, Event, FrontEndState, LogRecord, ManagerState, Membership,
         Message, RecordKey, Replica, ReplicaManager, Request,
     },
 };
-use std::{
+use chinwag_models::test_cluster::{Hook, TestReplica};
+use std::{convert::Infallible, 
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     sync::Arc,
 };
@@ -36,31 +37,20 @@ pub struct Ghost {
     /// For each message that a client will send to another client: the updates that its receiver then has
     /// seen.
     words: Vec<VecDeque<Texts>>,
+    /// The same for the messages that were sent, by the numbers of their packets.
+    spoken: BTreeMap<usize, Texts>,
+    /// The state of the replica that is taking a step.
+    before: Option<ManagerState<Transcript>>,
     /// The updates that must be applied before an update, or be in the answer to a query.
     past: BTreeMap<RequestId, Texts>,
 }
 
-impl Ghost {
-    pub fn new(membership: Membership) -> Self {
-        let n = usize::from(membership.replicas);
-        Self {
-            membership,
-            records: BTreeMap::new(),
-            stamps: HashMap::new(),
-            received: vec![BTreeSet::new(); n],
-            folded: vec![Replica::empty(membership.writable.into()); n],
-            forgotten: vec![BTreeSet::new(); n],
-            texts: BTreeMap::new(),
-            seen: Vec::new(),
-            session: Vec::new(),
-            words: Vec::new(),
-            past: BTreeMap::new(),
-        }
-    }
+impl Hook<Transcript> for Ghost {
+type Failure = Infallible;
 
     // ---- clients ----
 
-    pub fn new_session(&mut self, client: usize) {
+    fn client_started(&mut self, client: usize) {
         self.seen.resize(self.seen.len().max(client + 1), Texts::new());
         self.session.resize(self.seen.len(), Texts::new());
         self.seen[client].clear();
@@ -69,7 +59,7 @@ impl Ghost {
         self.words[client].clear();
     }
 
-    pub fn issued(&mut self, client: usize, id: RequestId, request: &Request<Transcript>) {
+    fn before_request(&mut self, client: usize, id: RequestId, request: &Request<Transcript>) {
         let mut past = self.seen[client].clone();
         if !matches!(request, Request::Independent(_)) {
             past.extend(self.session[client].iter().cloned());
@@ -88,24 +78,27 @@ impl Ghost {
         }
     }
 
-    pub fn hears(&mut self, client: usize, seen: &Texts) {
-        self.seen[client].extend(seen.iter().cloned());
+    fn sent(&mut self, packet: &Packet) {
+        if let (Sender::FrontEnd(from), Message::Tell { .. }) = (packet.from, &packet.message) {
+            let seen = self.words[from.0 as usize].pop_front().expect("it was asked to");
+            self.spoken.insert(packet.number, seen);
+        }
     }
 
-    /// A client sends a message to another client. Returns the updates that the message's timestamp must
-    /// cover.
-    pub fn speaks(&mut self, client: ClientId) -> Texts {
-        self.words[client.0 as usize].pop_front().expect("it was asked to")
+    fn arrives(&mut self, packet: &Packet) {
+        if let (Sender::FrontEnd(to), Some(seen)) = (packet.to, self.spoken.get(&packet.number)) {
+            self.seen[to.0 as usize].extend(seen.iter().cloned());
+        }
     }
 
-    pub fn client_stepped(
+    fn after_client_step(
         &mut self,
         client: usize,
-        before: &FrontEndState<Transcript>,
+        before: &Timestamp,
         after: &FrontEndState<Transcript>,
         fx: &Effects<Transcript>,
     ) {
-        assert!(after.ts.covers(&before.ts), "the timestamp of client {client} shrank");
+        assert!(after.ts.covers(before), "the timestamp of client {client} shrank");
         for event in &fx.events {
             match event {
                 Event::Acknowledged { id, ts, .. } => {
@@ -128,20 +121,34 @@ impl Ghost {
 
     // ---- replicas ----
 
-    pub fn recovered(&self, manager: ReplicaId, replica: &Replica<Transcript>) {
-        assert_eq!(&self.folded[manager.index()], replica, "{manager:?} is not its journal");
+    fn replica_started(&mut self, replica: &TestReplica<Transcript>) -> Result<(), Infallible> {
+        let me = replica.node.id;
+        assert_eq!(&self.folded[me.index()], replica.durable(), "{me:?} is not its journal");
+        let peers = usize::from(self.membership.replicas) - 1;
+        assert_eq!(replica.timers.len(), peers, "{me:?} needs a gossip timer for each peer");
+        Ok(())
     }
 
-    pub fn manager_stepped(
+    fn before_replica_step(
         &mut self,
-        party: &ReplicaManager,
-        before: &ManagerState<Transcript>,
+        _: &ReplicaManager,
+        state: &ManagerState<Transcript>,
+        _: &Input<Transcript>,
+    ) -> Result<(), Infallible> {
+        self.before = Some(state.clone());
+        Ok(())
+    }
+
+    fn after_replica_step(
+        &mut self,
+        node: &ReplicaManager,
         after: &ManagerState<Transcript>,
         fx: &Effects<Transcript>,
-    ) {
-        let me = party.id;
+    ) -> Result<(), Infallible> {
+        let before = &self.before.take().expect("the step has begun");
+        let me = node.id;
         for change in &fx.journal {
-            self.folded[me.index()].commit(party.rules(), change);
+            self.folded[me.index()].commit(node.rules(), change);
             match change {
                 Change::Log { records, .. } => self.logged(me, records),
                 Change::Discard { upto } => self.discarded(me, upto, &after.replica),
@@ -159,6 +166,28 @@ impl Ghost {
         let had: BTreeSet<RequestId> = ids(before);
         let has: BTreeSet<RequestId> = ids(after);
         self.forgotten[me.index()].extend(had.difference(&has));
+Ok(())
+    }
+}
+
+impl Ghost {
+    pub fn new(membership: Membership) -> Self {
+        let n = usize::from(membership.replicas);
+        Self {
+            membership,
+            records: BTreeMap::new(),
+            stamps: HashMap::new(),
+            received: vec![BTreeSet::new(); n],
+            folded: vec![Replica::empty(membership.writable.into()); n],
+            forgotten: vec![BTreeSet::new(); n],
+            texts: BTreeMap::new(),
+            seen: Vec::new(),
+            session: Vec::new(),
+            words: Vec::new(),
+spoken: BTreeMap::new(),
+before: None,
+            past: BTreeMap::new(),
+        }
     }
 
     fn logged(&mut self, me: ReplicaId, records: &[Record]) {

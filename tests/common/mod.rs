@@ -12,11 +12,13 @@ pub mod packets;
 mod seeded_bug;
 mod transcript;
 
-pub use cluster::{Client, Cluster, Manager, Packet, Texts};
+pub use chinwag_models::test_cluster::{TestReplica, pairs};
+pub use cluster::{Cluster, ClusterExt, Packet, Texts};
+pub use ghost::Ghost;
 pub use seeded_bug::rules;
 pub use transcript::{Transcript, entries};
 
-use chinwag::{ReplicaId, Timestamp, protocol::Membership};
+use chinwag::{ReplicaId, Timestamp};
 
 /// Returns the identifier of replica `n`.
 pub fn rm(n: u16) -> ReplicaId {
@@ -26,10 +28,4 @@ pub fn rm(n: u16) -> ReplicaId {
 /// Returns a timestamp with these entries.
 pub fn ts<const N: usize>(entries: [u64; N]) -> Timestamp {
     entries.into_iter().collect()
-}
-
-/// Returns all ordered pairs of different replicas.
-pub fn pairs(membership: Membership) -> Vec<(ReplicaId, ReplicaId)> {
-    let all = || membership.members();
-    all().flat_map(|a| all().filter(move |b| a != *b).map(move |b| (a, b))).collect()
 }

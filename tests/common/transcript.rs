@@ -1,6 +1,7 @@
 //! The service of the tests. Its value lists the applied updates in order.
 
 use chinwag::{AppliedUpdate, Service, Timestamp};
+use chinwag_models::test_cluster::Numbered;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -39,4 +40,12 @@ impl Service for Transcript {
     fn answer(&self, (): &()) -> Vec<String> {
         self.0.clone()
     }
+}
+
+impl Numbered for Transcript {
+    fn op(number: u64) -> String {
+        format!("u{number}")
+    }
+
+    fn query(_: u64) {}
 }

@@ -60,7 +60,7 @@ fn reply_to_a_copy_covers_all_records() {
         Message::Update(update),
     );
 
-    cluster.step_manager(rm(1), input);
+    cluster.step_replica(rm(1), input);
 
     let reply = cluster.network.iter().find(|p| p.is("update reply")).expect("a reply");
     assert_eq!(reply.message, Message::UpdateReply { id, ts: ts([1, 1, 0]), decided: None });
@@ -98,7 +98,7 @@ fn repeated_blocked_record_is_stored_once() {
     }
 
     assert_eq!(cluster.replica(rm(2)).log().len(), 1);
-    assert_eq!(cluster.managers[2].journal.len(), 1);
+    assert_eq!(cluster.replicas[2].journal.len(), 1);
 }
 
 /// Creates rm0 with an empty state, although it has made updates. This is not possible in a `Cluster`, whose

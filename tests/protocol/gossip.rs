@@ -373,17 +373,17 @@ fn record_beyond_the_gossip_timestamp_is_ignored() {
     cluster.post(ann, "a");
     cluster.post(ann, "b");
     let mut fx = Effects::default();
-    let Manager { party, state, .. } = &mut cluster.managers[0];
+    let TestReplica { node, state, .. } = &mut cluster.replicas[0];
     let timer = Timer::Gossip { to: rm(1) };
-    party.handle(state.as_mut().unwrap(), Input::Timer(timer), &mut fx);
+    node.handle(state.as_mut().unwrap(), Input::Timer(timer), &mut fx);
     let Some((_, Message::Gossip(mut gossip))) = fx.sends.pop() else { panic!("no gossip") };
     assert_eq!((gossip.log.len(), &gossip.ts), (2, &ts([2, 0])));
     gossip.ts = ts([1, 0]);
 
-    let Manager { party, state, .. } = &mut cluster.managers[1];
+    let TestReplica { node, state, .. } = &mut cluster.replicas[1];
     let state = state.as_mut().unwrap();
     let input = Input::Message(Sender::Replica(rm(0)), Message::Gossip(gossip));
-    party.handle(state, input, &mut Effects::default());
+    node.handle(state, input, &mut Effects::default());
 
     assert_eq!(state.replica.replica_ts(), &ts([1, 0]));
     assert_eq!(state.replica.value().0, ["a"]);

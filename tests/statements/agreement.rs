@@ -234,11 +234,11 @@ fn records_that_are_held_already_are_left_out() {
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
     cluster.gossip(rm(0), rm(1));
-    let journal = cluster.managers[1].journal.len();
+    let journal = cluster.replicas[1].journal.len();
 
     cluster.gossip(rm(0), rm(1)); // rm0 has not received an acknowledgement, so it sends the record again.
 
-    assert_eq!(cluster.managers[1].journal.len(), journal, "nothing new");
+    assert_eq!(cluster.replicas[1].journal.len(), journal, "nothing new");
     assert_eq!(cluster.ran(rm(1)), ["a"]);
 }
 

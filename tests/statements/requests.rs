@@ -40,12 +40,12 @@ fn a_query_changes_nothing() {
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
     let before = cluster.replica(rm(0)).clone();
-    let journal = cluster.managers[0].journal.len();
+    let journal = cluster.replicas[0].journal.len();
 
     assert_eq!(cluster.ask(ann), Some(vec!["a".into()]));
 
     assert_eq!(*cluster.replica(rm(0)), before);
-    assert_eq!(cluster.managers[0].journal.len(), journal);
+    assert_eq!(cluster.replicas[0].journal.len(), journal);
 }
 
 /// Statement 4 of `docs/protocol.md`. An update cannot read anything, because `Service::apply` returns
@@ -68,7 +68,7 @@ fn a_client_may_send_each_request_to_another_replica() {
     let ann = cluster.client_with(Routing::Any, |_| ());
 
     for n in 0..3 {
-        cluster.choice = rm(n);
+        cluster.turn_to(ann, rm(n));
         cluster.post(ann, &format!("at {n}"));
     }
 
@@ -150,8 +150,8 @@ fn consistency_holds_while_replicas_cannot_communicate() {
 #[test]
 fn a_timestamp_has_one_entry_for_each_writable_replica() {
     let mut cluster = Cluster::build(Membership::of(3).and_read_only(2), |_| ());
-    for manager in &cluster.managers {
-        let node = Node::Manager(manager.party.clone());
+    for manager in &cluster.replicas {
+        let node = Node::Manager(manager.node.clone());
         let state = node.start::<Transcript>(None, &mut Effects::default());
         let NodeState::Manager(state) = state else { panic!("{state:?}") };
         assert_eq!(*state.replica.replica_ts(), ts([0, 0, 0]));

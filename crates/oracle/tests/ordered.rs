@@ -1,6 +1,6 @@
 //! Compares random steps of clusters that order updates with the proved functions.
 
-use super::changes::{self, changed};
+use super::{changes::{self, changed}, comparison::NETWORK_MAX};
 use chinwag::{
     AppliedUpdate, Order, ReplicaId, RequestId, Service, Timestamp,
     protocol::{
@@ -10,6 +10,7 @@ use chinwag::{
     },
 };
 use chinwag_models::mutants;
+use chinwag_models::test_cluster::{Hook, Packet, TestCluster, TestReplica};
 use chinwag_oracle::{Mismatch, Oracle};
 use proptest::{
     prelude::*,
@@ -20,9 +21,6 @@ use std::{cell::RefCell, collections::BTreeSet, sync::Arc};
 
 /// Steps of one run.
 const STEPS_MAX: usize = 150;
-
-/// Maximum number of messages in flight. Beyond it, the oldest are lost.
-const NETWORK_MAX: usize = 60;
 
 const CLIENTS: usize = 3;
 
@@ -48,25 +46,20 @@ impl Service for Applied {
     }
 }
 
-struct Node {
-    manager: ReplicaManager,
-    state: ManagerState<Applied>,
-    checkpoint: Replica<Applied>,
-    journal: Vec<Change<Applied>>,
-}
-
-/// Each client sends one update after another, and repeats the last one.
+/// Each client sends one update after another, and repeats the last one. Unlike a `FrontEnd`, it does not
+/// wait for replies.
 #[derive(Clone)]
 struct Client {
     update: Update<Applied>,
     seen: Timestamp,
 }
 
-struct Cluster<'a> {
+type Cluster<'a> = TestCluster<Applied, Observer<'a>>;
+
+/// Compares the steps, counts events, and receives the replies for the clients.
+struct Observer<'a> {
     oracle: &'a Oracle,
-    nodes: Vec<Node>,
     clients: Vec<Client>,
-    network: Vec<(Sender, Destination, Message<Applied>)>,
     next_op: u64,
     /// All proposals: position, update, and view of the leader.
     proposed: BTreeSet<(u64, RequestId, View)>,
@@ -105,74 +98,61 @@ impl Counts {
     }
 }
 
-impl<'a> Cluster<'a> {
-    fn new(oracle: &'a Oracle, replicas: u16, rules: &'static Rules) -> Result<Self, Mismatch> {
-        let membership = Membership::of(replicas);
-        let node = |id| {
-            let manager = ReplicaManager::new(id, membership).with_rules(rules);
-            let checkpoint = Replica::empty(replicas.into());
-            let state = oracle.start_ordered(&manager, checkpoint.clone())?;
-            Ok(Node { manager, state, checkpoint, journal: Vec::new() })
-        };
-        let client = |number: usize| {
-            let id = RequestId { front_end: ClientId(number as u64), serial: Serial::default() };
-            let acknowledged = Serial::default();
-            let prev = membership.zero();
-            Client { update: Update { id, acknowledged, prev, op: 0 }, seen: membership.zero() }
-        };
-        Ok(Self {
-            oracle,
-            nodes: membership.members().map(node).collect::<Result<_, Mismatch>>()?,
-            clients: (0..CLIENTS).map(client).collect(),
-            network: Vec::new(),
-            next_op: 0,
-            proposed: BTreeSet::new(),
-            counts: Counts::default(),
-        })
+impl Hook<Applied> for Observer<'_> {
+    type Failure = Mismatch;
+
+    fn replica_started(&mut self, replica: &TestReplica<Applied>) -> Result<(), Mismatch> {
+        self.counts.compared += 1;
+        self.oracle.start_ordered(&replica.node, replica.checkpoint.clone()).map(drop)
     }
 
-    fn play(&mut self, (kind, choice): (u8, usize)) -> Result<(), Mismatch> {
-        let nodes = self.nodes.len();
-        let flying = self.network.len();
-        match kind {
-            0..=2 => self.update(choice % CLIENTS, choice / CLIENTS % nodes, true),
-            3 => self.update(choice % CLIENTS, choice / CLIENTS % nodes, false),
-            4 => self.step(choice % nodes, Input::Timer(Timer::Order)),
-            5..=6 => {
-                let from = choice % nodes;
-                let to = choice / nodes % nodes;
-                let to = ReplicaId(to as u16);
-                if from == to.index() {
-                    return Ok(());
-                }
-                self.step(from, Input::Timer(Timer::Gossip { to }))
-            }
-            7 => self.crash(choice % nodes),
-            8 => self.query(choice % CLIENTS, choice / CLIENTS % nodes),
-            9 => self.remind(choice % nodes, choice / nodes % nodes),
-            _ if flying == 0 => Ok(()),
-            10 => {
-                self.network.remove(choice % flying);
-                Ok(())
-            }
-            11 => {
-                let packet = self.network[choice % flying].clone();
-                self.deliver(packet)
-            }
-            // Mostly, messages arrive in order.
-            12..=15 => {
-                let packet = self.network.remove(choice % flying);
-                self.deliver(packet)
-            }
-            _ => {
-                let packet = self.network.remove(0);
-                self.deliver(packet)
-            }
+    fn before_crash(&mut self, replica: &TestReplica<Applied>, recovered: &Replica<Applied>) -> Result<(), Mismatch> {
+        assert!(recovered == replica.durable(), "the journal restores the replica");
+        self.counts.crashes += 1;
+        Ok(())
+    }
+
+    fn before_replica_step(
+        &mut self,
+        node: &ReplicaManager,
+        before: &ManagerState<Applied>,
+        input: &Input<Applied>,
+    ) -> Result<(), Mismatch> {
+        let (after, fx) = self.oracle.step_ordered(node, before, input)?;
+        let leads = |state: &ManagerState<_>| matches!(state.sequencer.phase, Phase::Leader { .. });
+        let is_elected = node.membership.replicas > 1 && !leads(before) && leads(&after);
+        self.counts.elections += usize::from(is_elected);
+        self.counts.compared += 1;
+        let is_proposal =
+            matches!(input, Input::Message(_, Message::Sequencing(Sequencing::Propose(_))));
+        let is_new_view = |(_, message): &(_, Message<_>)| {
+            matches!(message, Message::Sequencing(Sequencing::NewView { .. }))
+        };
+        self.counts.deposed += usize::from(is_proposal && fx.sends.iter().any(is_new_view));
+        Ok(())
+    }
+
+    fn sent(&mut self, packet: &Packet<Applied>) {
+        if let Message::Sequencing(Sequencing::Propose(proposal)) = &packet.message {
+            let view = proposal.ballot.view;
+            self.proposed.extend(proposal.records.iter().map(|r| (r.key().seq, r.update.id, view)));
         }
     }
 
+    fn arrives(&mut self, packet: &Packet<Applied>) {
+        if let (Sender::FrontEnd(to), Message::UpdateReply { id, ts, .. }) = (packet.to, &packet.message) {
+            let client = &mut self.clients[to.0 as usize];
+            client.seen.merge(ts);
+            if *id == client.update.id {
+                client.update.acknowledged = id.serial;
+            }
+        }
+    }
+}
+
+impl Observer<'_> {
     /// A client sends its next update, or the last one again.
-    fn update(&mut self, client: usize, to: usize, new: bool) -> Result<(), Mismatch> {
+    fn update(&mut self, client: usize, new: bool) -> Input<Applied> {
         let Client { update, seen } = &mut self.clients[client];
         if new {
             self.next_op += 1;
@@ -182,93 +162,18 @@ impl<'a> Cluster<'a> {
         } else if Applied::order(&update.op) == Order::Forced {
             self.counts.repeats += 1;
         }
-        let id = update.id.front_end;
-        let message = Message::Update(update.clone());
-        self.step(to, Input::Message(Sender::FrontEnd(id), message))
+        Input::Message(Sender::FrontEnd(update.id.front_end), Message::Update(update.clone()))
     }
 
     /// A client sends a query that depends on all its replies.
-    fn query(&mut self, client: usize, to: usize) -> Result<(), Mismatch> {
+    fn query(&mut self, client: usize) -> Input<Applied> {
         self.next_op += 1;
         let serial = Serial { number: self.next_op, ..Serial::default() };
         // Queries have identifiers of their own, so that the last update can still be repeated.
         let front_end = ClientId((CLIENTS + client) as u64);
         let id = RequestId { front_end, serial };
         let prev = self.clients[client].seen.clone();
-        let message = Message::Query { id, prev, query: () };
-        self.step(to, Input::Message(Sender::FrontEnd(front_end), message))
-    }
-
-    /// A replica hears of a view that it has led, but forgotten in a power loss. No replica forgets a view
-    /// here, so the test invents one. This is safe, because no replica leads it.
-    fn remind(&mut self, at: usize, from: usize) -> Result<(), Mismatch> {
-        let node = &self.nodes[at];
-        let view =
-            View { round: node.state.replica.votes().view.round + 1, leader: node.manager.id };
-        let message = Message::Sequencing(Sequencing::NewView { view });
-        self.step(at, Input::Message(Sender::Replica(ReplicaId(from as u16)), message))
-    }
-
-    fn deliver(
-        &mut self,
-        (from, to, message): (Sender, Destination, Message<Applied>),
-    ) -> Result<(), Mismatch> {
-        match (to, message) {
-            (Destination::Replica(to), message) => {
-                self.step(to.index(), Input::Message(from, message))
-            }
-            (Destination::FrontEnd(to), Message::UpdateReply { id, ts, .. }) => {
-                let client = &mut self.clients[to.0 as usize];
-                client.seen.merge(&ts);
-                if id == client.update.id {
-                    client.update.acknowledged = id.serial;
-                }
-                Ok(())
-            }
-            _ => Ok(()),
-        }
-    }
-
-    fn step(&mut self, at: usize, input: Input<Applied>) -> Result<(), Mismatch> {
-        let is_group = self.nodes.len() > 1;
-        let node = &mut self.nodes[at];
-        let (after, fx) = self.oracle.step_ordered(&node.manager, &node.state, &input)?;
-        let leads = |state: &ManagerState<_>| matches!(state.sequencer.phase, Phase::Leader { .. });
-        let is_elected = is_group && !leads(&node.state) && leads(&after);
-        self.counts.elections += usize::from(is_elected);
-        self.counts.compared += 1;
-        let is_proposal =
-            matches!(input, Input::Message(_, Message::Sequencing(Sequencing::Propose(_))));
-        let is_new_view = |(_, message): &(_, Message<_>)| {
-            matches!(message, Message::Sequencing(Sequencing::NewView { .. }))
-        };
-        self.counts.deposed += usize::from(is_proposal && fx.sends.iter().any(is_new_view));
-        node.state = after;
-        node.journal.extend(fx.journal.iter().cloned());
-        for (_, message) in &fx.sends {
-            if let Message::Sequencing(Sequencing::Propose(proposal)) = message {
-                let positions = proposal.records.iter().map(|r| (r.key().seq, r.update.id));
-                let view = proposal.ballot.view;
-                self.proposed.extend(positions.map(|(position, id)| (position, id, view)));
-            }
-        }
-        let from = Sender::Replica(node.manager.id);
-        self.network.extend(fx.sends.into_iter().map(|(to, message)| (from, to, message)));
-        let surplus = self.network.len().saturating_sub(NETWORK_MAX);
-        self.network.drain(..surplus);
-        Ok(())
-    }
-
-    fn crash(&mut self, at: usize) -> Result<(), Mismatch> {
-        let node = &mut self.nodes[at];
-        for change in node.journal.drain(..) {
-            node.checkpoint.commit(node.manager.rules(), &change);
-        }
-        assert!(node.checkpoint == node.state.replica, "the journal restores the replica");
-        node.state = self.oracle.start_ordered(&node.manager, node.checkpoint.clone())?;
-        self.counts.compared += 1;
-        self.counts.crashes += 1;
-        Ok(())
+        Input::Message(Sender::FrontEnd(front_end), Message::Query { id, prev, query: () })
     }
 
     fn counts(&self) -> Counts {
@@ -276,22 +181,68 @@ impl<'a> Cluster<'a> {
             self.proposed.iter().map(|(position, id, _)| (position, id)).collect();
         let positions: BTreeSet<_> = updates.iter().map(|(position, _)| position).collect();
         Counts {
-            longest: self.forced()[0].len(),
             conflicts: updates.len() - positions.len(),
             completions: self.proposed.len() - updates.len(),
             ..self.counts
         }
     }
+}
 
-    /// The forced operations that each replica has applied, the longest first.
-    fn forced(&self) -> Vec<Vec<u64>> {
-        let forced = |op: &u64| Applied::order(op) == Order::Forced;
-        let of =
-            |node: &Node| node.state.replica.value().0.iter().copied().filter(forced).collect();
-        let mut all: Vec<Vec<u64>> = self.nodes.iter().map(of).collect();
-        all.sort_by_key(|ops| std::cmp::Reverse(ops.len()));
-        all
+fn start<'a>(oracle: &'a Oracle, replicas: u16, rules: &'static Rules) -> Cluster<'a> {
+    let membership = Membership::of(replicas);
+    let client = |number: usize| {
+        let id = RequestId { front_end: ClientId(number as u64), serial: Serial::default() };
+        let update = Update { id, acknowledged: id.serial, prev: membership.zero(), op: 0 };
+        Client { update, seen: membership.zero() }
+    };
+    let clients = (0..CLIENTS).map(client).collect();
+    let observer = Observer { oracle, clients, next_op: 0, proposed: BTreeSet::new(), counts: Counts::default() };
+    let mut cluster = Cluster::new(membership, rules, observer, |_| ());
+    cluster.network_max = NETWORK_MAX;
+    cluster
+}
+
+fn step(cluster: &mut Cluster<'_>, (kind, choice): (u8, usize)) {
+    let replicas = cluster.replicas.len();
+    let rm = |n: usize| ReplicaId((n % replicas) as u16);
+    let flying = cluster.network.len();
+    match kind {
+        0..=3 => {
+            let update = cluster.hook.update(choice % CLIENTS, kind < 3);
+            cluster.step_replica(rm(choice / CLIENTS), update);
+        }
+        4 => cluster.step_replica(rm(choice), Input::Timer(Timer::Order)),
+        5..=6 => cluster.tick(rm(choice), rm(choice / replicas)),
+        7 => cluster.recover(rm(choice)),
+        8 => {
+            let query = cluster.hook.query(choice % CLIENTS);
+            cluster.step_replica(rm(choice / CLIENTS), query);
+        }
+        // A replica hears of a view that it has led, but forgotten in a power loss. No replica forgets a view
+        // here, so the test invents one. This is safe, because no replica leads it.
+        9 => {
+            let leader = rm(choice);
+            let view = View { round: cluster.replica(leader).votes().view.round + 1, leader };
+            let message = Message::Sequencing(Sequencing::NewView { view });
+            let from = Sender::Replica(rm(choice / replicas));
+            cluster.step_replica(leader, Input::Message(from, message));
+        }
+        _ if flying == 0 => {}
+        10 => drop(cluster.network.remove(choice % flying)),
+        11 => cluster.arrive(cluster.network[choice % flying].clone()),
+        12..=15 => cluster.deliver(choice % flying),
+        // Mostly, messages arrive in order.
+        _ => cluster.deliver(0),
     }
+}
+
+/// Returns the forced operations that each replica has applied, the longest first.
+fn forced(cluster: &Cluster<'_>) -> Vec<Vec<u64>> {
+    let is_forced = |op: &u64| Applied::order(op) == Order::Forced;
+    let values = cluster.replicas.iter().map(|replica| &replica.durable().value().0);
+    let mut all: Vec<Vec<u64>> = values.map(|ops| ops.iter().copied().filter(is_forced).collect()).collect();
+    all.sort_by_key(|ops| std::cmp::Reverse(ops.len()));
+    all
 }
 
 /// Plays random runs. Returns the numbers of their events, and the first difference.
@@ -303,13 +254,15 @@ fn play(oracle: &Oracle, rules: &'static Rules, cases: u32) -> (Counts, Option<S
         Config { cases, failure_persistence: None, max_shrink_iters: 0, ..Config::default() };
     let end =
         TestRunner::new_with_rng(config, rng).run(&(1..=5_u16, steps), |(replicas, steps)| {
-            let run = Cluster::new(oracle, replicas, rules).and_then(|mut cluster| {
-                steps.iter().try_for_each(|step| cluster.play(*step))?;
-                Ok(cluster)
-            });
-            let cluster = run.map_err(|mismatch| TestCaseError::fail(mismatch.to_string()))?;
-            counts.borrow_mut().add(cluster.counts());
-            let forced = cluster.forced();
+            let mut cluster = start(oracle, replicas, rules);
+            let check = |cluster: &Cluster<'_>| cluster.check().map_err(|why| TestCaseError::fail(why.to_string()));
+            check(&cluster)?;
+            for choice in steps {
+                step(&mut cluster, choice);
+                check(&cluster)?;
+            }
+            let forced = forced(&cluster);
+            counts.borrow_mut().add(Counts { longest: forced[0].len(), ..cluster.hook.counts() });
             for ops in &forced {
                 prop_assert!(forced[0].starts_with(ops), "two orders: {forced:?}");
             }

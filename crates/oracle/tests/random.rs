@@ -1,15 +1,16 @@
 //! Compares random steps of larger clusters with the proved ones. There are three strategies to choose the
 //! steps.
 
-use super::{changes, world};
+use super::{changes, comparison};
 use changes::{Change, changed};
 use chinwag::{
     AppliedUpdate, RequestId, Service, Timestamp,
-    protocol::{Rules, rules::STANDARD},
+    protocol::{Hashable, Rules, rules::STANDARD},
     services::Store,
 };
 
 use chinwag_models::mutants::rules_of;
+use chinwag_models::test_cluster::{Numbered, Setting, Step};
 use chinwag_oracle::{Mismatch, Oracle};
 use proptest::{
     prelude::*,
@@ -17,7 +18,6 @@ use proptest::{
 };
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
-use world::{Numbered, Setting, Step, World};
 
 /// Steps of one run.
 const STEPS_MAX: usize = 120;
@@ -89,7 +89,7 @@ fn clusters() -> BoxedStrategy<Setting> {
     let setting = (membership, ways, first_counts()).prop_map(|(membership, ways, first)| {
         let (writable, read_only, clients, copies) = membership;
         let (batch, pulls, ring, relays) = ways;
-        Setting { writable, read_only, clients, copies, batch, pulls, ring, relays, first }
+        Setting { writable, read_only, clients, copies, batch, pulls, ring, relays, first_count: first }
     });
     setting.boxed()
 }
@@ -104,7 +104,7 @@ fn three() -> BoxedStrategy<Setting> {
         let copies = 1;
         let ring = false;
         let relays = false;
-        Setting { writable, read_only, clients, copies, batch, pulls, ring, relays, first }
+        Setting { writable, read_only, clients, copies, batch, pulls, ring, relays, first_count: first }
     };
     (0..=3u32, any::<bool>(), first_counts()).prop_map(setting).boxed()
 }
@@ -125,14 +125,14 @@ fn by_kind() -> BoxedStrategy<Step> {
         1 => (n.clone(), n.clone()).prop_map(|(a, b)| Step::Tell(a, b)),
         3 => (n.clone(), m.clone()).prop_map(|(a, b)| Step::Turn(a, b)),
         1 => n.clone().prop_map(Step::Retry),
-        1 => n.clone().prop_map(Step::Restart),
-        1 => (m.clone(), any::<u64>()).prop_map(|(a, b)| Step::Lie(a, b)),
+        1 => n.clone().prop_map(Step::RestartClient),
+        1 => (m.clone(), any::<u64>()).prop_map(|(a, b)| Step::Forge(a, b)),
         16 => n.clone().prop_map(Step::Deliver),
-        1 => n.clone().prop_map(Step::Lose),
-        2 => n.clone().prop_map(Step::Repeat),
-        2 => n.clone().prop_map(Step::Cut),
+        1 => n.clone().prop_map(Step::Drop),
+        2 => n.clone().prop_map(Step::Duplicate),
+        2 => n.clone().prop_map(|n| Step::Fragment(n, 1)),
         8 => (m.clone(), m.clone()).prop_map(|(a, b)| Step::Tick(a, b)),
-        1 => m.prop_map(Step::Crash),
+        1 => m.prop_map(Step::Restart),
     ]
     .boxed()
 }
@@ -146,12 +146,12 @@ fn runs() -> BoxedStrategy<Step> {
     prop_oneof![
         8 => post,
         2 => (n.clone(), m.clone()).prop_map(|(a, b)| Step::Read(a, b)),
-        6 => (m.clone(), m.clone()).prop_map(|(a, b)| Step::Meet(a, b)),
-        3 => (m.clone(), m.clone()).prop_map(|(a, b)| Step::MeetBackwards(a, b)),
+        6 => (m.clone(), m.clone()).prop_map(|(a, b)| Step::Gossip(a, b)),
+        3 => (m.clone(), m.clone()).prop_map(|(a, b)| Step::GossipBackwards(a, b)),
         2 => (m.clone(), m.clone()).prop_map(|(a, b)| Step::Tick(a, b)),
         2 => m.clone().prop_map(Step::Flood),
         1 => n.prop_map(Step::Retry),
-        1 => m.prop_map(Step::Crash),
+        1 => m.prop_map(Step::Restart),
     ]
     .boxed()
 }
@@ -161,7 +161,7 @@ const HUNTING_CASES: u32 = 1_024;
 
 /// Plays random runs, the same ones each time. Returns the number of steps that were equal, and the first
 /// difference, if any.
-fn play<S: Numbered>(
+fn play<S: Numbered + Hashable>(
     oracle: &Oracle,
     settings: BoxedStrategy<Setting>,
     steps: BoxedStrategy<Step>,
@@ -174,14 +174,11 @@ fn play<S: Numbered>(
     let whole = (settings, proptest::collection::vec(steps, 0..STEPS_MAX));
     let config = Config { failure_persistence: None, ..config };
     let end = TestRunner::new_with_rng(config, rng).run(&whole, |(setting, steps)| {
-        let world = World::<S>::new(oracle, &setting, rules);
-        let end = world.and_then(|mut world| {
-            let end = steps.iter().try_for_each(|step| world.play(step));
-            if part.get().is_none() {
-                compared.set(compared.get() + world.compared);
-            }
-            end
-        });
+        let mut cluster = comparison::cluster::<S>(oracle, &setting, rules);
+        let end = cluster.check().and_then(|()| steps.iter().try_for_each(|step| cluster.play(step)));
+        if part.get().is_none() {
+            compared.set(compared.get() + cluster.hook.compared);
+        }
         end.map_err(|mismatch| {
             let Mismatch::Differs { part: what, .. } = mismatch else { panic!("{mismatch}") };
             part.set(Some(part.get().unwrap_or(what)));
@@ -200,7 +197,7 @@ fn play<S: Numbered>(
 
 /// Compares at least this many steps of the protocol. The runs are the same each time. To compare more steps,
 /// run `PROPTEST_CASES=20000 cargo test --release -p chinwag-oracle --test all random`.
-fn agrees<S: Numbered>(
+fn agrees<S: Numbered + Hashable>(
     times: u32,
     settings: BoxedStrategy<Setting>,
     steps: BoxedStrategy<Step>,

@@ -1,14 +1,15 @@
 //! The proved checker accepts a recorded run. It rejects the run if one event is missing, altered, or
 //! exchanged with the next one.
 
-use super::{alterations, world};
+use super::{alterations, comparison};
 use alterations::ALTERATIONS;
 use chinwag::{
     protocol::{Membership, ReplicaManager, rules::STANDARD},
     services::Store,
 };
 use chinwag_oracle::{Oracle, Refused, TraceEvent};
-use world::{Setting, Step, World, node};
+use chinwag_models::test_cluster::{Setting, Step};
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 
 type Trace = Vec<(ReplicaManager, Vec<TraceEvent<Store>>)>;
 
@@ -30,32 +31,29 @@ fn recorded(oracle: &Oracle) -> Trace {
         pulls: true,
         ring: false,
         relays: false,
-        first: 0,
+        first_count: 0,
     };
-    let mut world = World::<Store>::new(oracle, &setting, &STANDARD).expect("it starts");
-    world.tape = Some(GROUP.members().map(|_| Vec::new()).collect());
-    let mut chance = 7_usize;
+    let mut cluster = comparison::cluster::<Store>(oracle, &setting, &STANDARD);
+    cluster.hook.tape = Some(GROUP.members().map(|_| Vec::new()).collect());
+    let mut rng = Xoshiro256PlusPlus::seed_from_u64(7);
     for round in 0..6 {
         for _ in 0..6 {
-            chance = chance
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1_442_695_040_888_963_407);
-            world.play(&Step::Any(chance >> 33)).expect("the steps are the proved ones");
+            cluster.play(&Step::Any(rng.random_range(0..1 << 30))).expect("the steps are the proved ones");
         }
         let at = round as u16;
         let steps = [
             Step::Post(round, at),
-            Step::MeetBackwards(at % 3, (at + 1) % 3),
-            Step::Meet((at + 1) % 3, (at + 2) % 3),
-            Step::Meet((at + 2) % 3, at % 3),
+            Step::GossipBackwards(at % 3, (at + 1) % 3),
+            Step::Gossip((at + 1) % 3, (at + 2) % 3),
+            Step::Gossip((at + 2) % 3, at % 3),
             Step::Read(round + 1, at + 1),
-            Step::Crash(at),
-            Step::Meet(at % 3, 3),
+            Step::Restart(at),
+            Step::Gossip(at % 3, 3),
         ];
-        steps.iter().try_for_each(|step| world.play(step)).expect("the steps are the proved ones");
+        steps.iter().try_for_each(|step| cluster.play(step)).expect("the steps are the proved ones");
     }
-    let tape = world.tape.take().expect("it was put in");
-    GROUP.members().map(|id| node(id, GROUP, &setting)).zip(tape).collect()
+    let tape = cluster.hook.tape.take().expect("it was put in");
+    cluster.replicas.into_iter().map(|replica| replica.node).zip(tape).collect()
 }
 
 /// Returns the places of some events that wrote to the journal. The last event of a replica is never among

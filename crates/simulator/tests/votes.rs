@@ -9,6 +9,8 @@ use chinwag::{
     },
 };
 use chinwag_models::mutants;
+use chinwag_models::test_cluster::{Hook, TestCluster, TestReplica};
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -87,22 +89,6 @@ impl Service for Cinema {
     }
 }
 
-/// A random number generator with repeatable choices.
-struct Choices(u64);
-
-impl Choices {
-    fn below(&mut self, n: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0.wrapping_mul(0x2545_F491_4F6C_DD1D) >> 33) as usize % n
-    }
-
-    fn one_in(&mut self, n: usize) -> bool {
-        self.below(n) == 0
-    }
-}
-
 /// Whether a replica is replaced during a run, and whose promises the new one takes over.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Replaces {
@@ -111,196 +97,120 @@ enum Replaces {
     WithVotesOfOne,
 }
 
-struct Cluster {
-    nodes: Vec<ReplicaManager>,
-    /// `None` while a replica is down.
-    states: Vec<Option<ManagerState<Cinema>>>,
-    disks: Vec<Replica<Cinema>>,
-    timers: Vec<BTreeSet<Timer>>,
-    clients: Vec<(FrontEnd, FrontEndState<Cinema>)>,
-    network: Vec<(Sender, Destination, Message<Cinema>)>,
-    /// The outcomes that the clients received.
-    outcomes: BTreeMap<RequestId, Ticket>,
-    /// A client was told of a count that a replica did not have.
-    is_early: bool,
+type Cluster = TestCluster<Cinema, Outcomes>;
+
+/// The outcomes that the clients received.
+#[derive(Default)]
+struct Outcomes(BTreeMap<RequestId, Ticket>);
+
+impl Hook<Cinema> for Outcomes {
+    type Failure = &'static str;
+
+    fn before_crash(&mut self, replica: &TestReplica<Cinema>, recovered: &Replica<Cinema>) -> Result<(), &'static str> {
+        if recovered == replica.durable() { Ok(()) } else { Err("the journal restores the replica") }
+    }
+
+    fn after_client_step(&mut self, _: usize, _: &Timestamp, _: &FrontEndState<Cinema>, fx: &Effects<Cinema>) {
+        for event in &fx.events {
+            if let Event::Acknowledged { id, decided: Some(decided), .. } = event {
+                self.0.insert(*id, decided.clone());
+            }
+        }
+    }
 }
 
-impl Cluster {
-    fn new(replicas: u16, clients: u64, rules: &'static Rules) -> Self {
-        let membership = Membership::of(replicas);
-        let node = |id| ReplicaManager::new(id, membership).with_rules(rules);
-        let client = |id| {
-            let front_end = FrontEnd::new(ClientId(id), 0, membership, Routing::Any);
-            let state = front_end.start(membership.zero());
-            (front_end, state)
-        };
-        let mut cluster = Self {
-            nodes: membership.members().map(node).collect(),
-            states: membership.members().map(|_| None).collect(),
-            disks: membership.members().map(|_| Replica::empty(replicas.into())).collect(),
-            timers: membership.members().map(|_| BTreeSet::new()).collect(),
-            clients: (0..clients).map(client).collect(),
-            network: Vec::new(),
-            outcomes: BTreeMap::new(),
-            is_early: false,
-        };
-        for id in 0..cluster.nodes.len() {
-            cluster.start(id);
-        }
-        cluster
+/// Replaces a replica. All others record this at once, and its clients begin new sessions.
+fn replace(cluster: &mut Cluster, old: ReplicaId, source: usize, replaces: Replaces) {
+    let membership = cluster.membership.replacing(old).unwrap();
+    let rules = cluster.replicas[0].node.rules();
+    let wide = |replica: &TestReplica<Cinema>| replica.durable().widened(membership.writable.into());
+    let mut disks: Vec<_> = cluster.replicas.iter().map(wide).collect();
+    let mut copy = disks[source].clone();
+    if replaces == Replaces::WithVotesOfAll {
+        let others = disks.iter().enumerate().filter(|(id, _)| *id != old.index());
+        copy.add_votes(others.map(|(_, disk)| disk.votes()));
     }
-
-    fn start(&mut self, id: usize) {
-        let mut fx = Effects::default();
-        self.states[id] = Some(self.nodes[id].start(self.disks[id].clone(), &mut fx));
-        self.timers[id].clear();
-        self.carry_out(id, fx);
+    disks.push(copy);
+    let replica = |(id, disk)| TestReplica::new(ReplicaManager::new(id, membership).with_rules(rules), disk);
+    cluster.replicas = membership.places().zip(disks).map(replica).collect();
+    cluster.membership = membership;
+    cluster.network.clear();
+    for client in 0..cluster.clients.len() {
+        cluster.restart_client(client);
     }
+    cluster.recover_all();
+}
 
-    /// Replaces a replica. All others record this at once, and its clients begin new sessions.
-    fn replace(&mut self, old: usize, source: usize, replaces: Replaces) {
-        let membership = self.nodes[old].membership.replacing(ReplicaId(old as u16)).unwrap();
-        let rules = self.nodes[old].rules();
-        let wide = |disk: &Replica<Cinema>| disk.widened(membership.writable.into());
-        self.disks = self.disks.iter().map(wide).collect();
-        let mut copy = self.disks[source].clone();
-        if replaces == Replaces::WithVotesOfAll {
-            let others = self.disks.iter().enumerate().filter(|(id, _)| *id != old);
-            copy.add_votes(others.map(|(_, disk)| disk.votes()));
+fn step(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus, faults: bool) {
+    let replicas = cluster.replicas.len();
+    let id = ReplicaId(rng.random_range(0..replicas as u16));
+    let replica = &cluster.replicas[id.index()];
+    let client = rng.random_range(0..cluster.clients.len());
+    match rng.random_range(0..100) {
+        0..6 if faults => {
+            let seat = rng.random_range(0..4);
+            let op = match rng.random_range(0..8) {
+                0..3 => Ticket::Add(seat),
+                3 => Ticket::Count,
+                _ => Ticket::Buy(seat),
+            };
+            cluster.update(client, op);
         }
-        self.disks.push(copy);
-        let node = |id| ReplicaManager::new(id, membership).with_rules(rules);
-        self.nodes = membership.places().map(node).collect();
-        self.states = membership.places().map(|_| None).collect();
-        self.timers = membership.places().map(|_| BTreeSet::new()).collect();
-        self.network.clear();
-        for (id, (front_end, state)) in (0..).zip(&mut self.clients) {
-            *front_end = FrontEnd::new(ClientId(id), 1, membership, Routing::Any);
-            *state = front_end.start(membership.zero());
-        }
-        for id in membership.members() {
-            self.start(id.index());
-        }
-    }
-
-    fn carry_out(&mut self, id: usize, fx: Effects<Cinema>) {
-        let rules = self.nodes[id].rules();
-        for change in &fx.journal {
-            self.disks[id].commit(rules, change);
-        }
-        self.timers[id].extend(fx.start_timers);
-        let me = Sender::Replica(ReplicaId(id as u16));
-        self.network.extend(fx.sends.into_iter().map(|(to, message)| (me, to, message)));
-    }
-
-    fn replica(&mut self, id: usize, input: Input<Cinema>) {
-        let Some(state) = &mut self.states[id] else { return };
-        let mut fx = Effects::default();
-        self.nodes[id].handle(state, input, &mut fx);
-        self.carry_out(id, fx);
-    }
-
-    fn client(&mut self, id: usize, input: Input<Cinema>) {
-        let mut fx = Effects::default();
-        let (front_end, state) = &mut self.clients[id];
-        front_end.handle(state, input, &mut fx);
-        for event in fx.events {
-            if let Event::Acknowledged { id, decided: Some(decided), .. } = event {
-                let membership = self.nodes[0].membership;
-                let has =
-                    |disk: &Replica<Cinema>| disk.value().counts.iter().any(|(at, _)| *at == id);
-                let has_count = |member: ReplicaId| has(&self.disks[member.index()]);
-                self.is_early |= decided == Ticket::Count && !membership.members().all(has_count);
-                self.outcomes.insert(id, decided);
+        6..13 => cluster.retry(client),
+        13..25 => {
+            let due = replica.timers.iter().copied().nth(rng.random_range(0..replicas));
+            if let Some(timer) = due.filter(|timer| *timer != Timer::Order || rng.random_ratio(1, 3)) {
+                cluster.step_replica(id, Input::Timer(timer));
             }
         }
-        let me = Sender::FrontEnd(ClientId(id as u64));
-        self.network.extend(fx.sends.into_iter().map(|(to, message)| (me, to, message)));
-    }
-
-    fn step(&mut self, choices: &mut Choices, faults: bool) {
-        let replica = choices.below(self.nodes.len());
-        let client = choices.below(self.clients.len());
-        match choices.below(100) {
-            0..6 if faults => {
-                let process = choices.below(4) as u8;
-                let op = match choices.below(8) {
-                    0..3 => Ticket::Add(process),
-                    3 => Ticket::Count,
-                    _ => Ticket::Buy(process),
-                };
-                self.client(client, Input::Request(Request::Update(op)));
+        25 if faults => cluster.crash(id),
+        26..29 if replica.state.is_none() => {
+            if cluster.membership.is_member(id) {
+                cluster.recover(id);
             }
-            6..13 => {
-                let open = self.clients[client].1.in_flight.keys().next().copied();
-                let retry = |number| Input::Timer(Timer::Retry { number });
-                if let Some(number) = open {
-                    self.client(client, retry(number));
-                }
+        }
+        _ if cluster.network.is_empty() => {}
+        _ => {
+            let index = rng.random_range(0..cluster.network.len());
+            let repeats = faults && rng.random_ratio(1, 12) || cluster.network.len() > 1_000;
+            let mut packet = if repeats { cluster.network[index].clone() } else { cluster.network.swap_remove(index) };
+            if let Sender::FrontEnd(_) = packet.from {
+                packet.to = Sender::Replica(id);
             }
-            13..25 => {
-                let due = self.timers[replica].iter().copied().nth(choices.below(self.nodes.len()));
-                if let Some(timer) = due.filter(|timer| *timer != Timer::Order || choices.one_in(3))
-                {
-                    self.timers[replica].remove(&timer);
-                    self.replica(replica, Input::Timer(timer));
-                }
-            }
-            25 if faults => self.states[replica] = None,
-            26..29 if self.states[replica].is_none() => {
-                if self.nodes[replica].membership.is_member(ReplicaId(replica as u16)) {
-                    self.start(replica);
-                }
-            }
-            _ if self.network.is_empty() => {}
-            _ => {
-                let place = choices.below(self.network.len());
-                let repeats = faults && choices.one_in(12) || self.network.len() > 1_000;
-                let (from, to, message) = if repeats {
-                    self.network[place].clone()
-                } else {
-                    self.network.swap_remove(place)
-                };
-                match to {
-                    _ if faults && choices.one_in(8) => {}
-                    Destination::FrontEnd(to) => {
-                        self.client(to.0 as usize, Input::Message(from, message));
-                    }
-                    Destination::Replica(to) => {
-                        self.replica(to.index(), Input::Message(from, message));
-                    }
-                    _ => self.replica(replica, Input::Message(from, message)),
-                }
+            if !(faults && rng.random_ratio(1, 8)) {
+                cluster.arrive(packet);
             }
         }
     }
+}
 
-    fn violation(&self) -> Option<&'static str> {
-        let sales = || self.disks.iter().map(|disk| &disk.value().sales);
-        let counts = || self.disks.iter().map(|disk| &disk.value().counts);
-        let same = |a: &Vec<_>, b: &Vec<_>| a.iter().zip(b).all(|(a, b)| a == b);
-        let agree = |a: &Vec<_>, b: &Vec<_>| a.iter().zip(b).all(|(a, b)| a == b);
-        let told = |(id, ticket): &(RequestId, Ticket)| {
-            self.outcomes.get(id).is_none_or(|outcome| outcome == ticket)
-        };
-        match () {
-            () if !sales().all(|a| sales().all(|b| agree(a, b))) => Some("one order"),
-            () if self.disks.iter().any(|disk| disk.value().is_wrong) => Some("sold once"),
-            () if !counts().all(|a| counts().all(|b| same(a, b))) => Some("one place"),
-            () if self.is_early => Some("everywhere before the reply"),
-            () if !sales().flatten().all(told) => Some("one outcome"),
-            () if !self.disks.iter().all(|disk| disk.is_sound(self.nodes.len())) => Some("passed"),
-            () => None,
+/// Returns the first violated property.
+fn check(cluster: &Cluster) -> Result<(), &'static str> {
+    cluster.check()?;
+    let outcomes = &cluster.hook.0;
+    let disks = || cluster.replicas.iter().map(TestReplica::durable);
+    let sales = || disks().map(|disk| &disk.value().sales);
+    let counts = || disks().map(|disk| &disk.value().counts);
+    let require = |holds: bool, property| if holds { Ok(()) } else { Err(property) };
+    require(sales().all(|a| sales().all(|b| a.iter().zip(b).all(|(a, b)| a == b))), "one order")?;
+    require(disks().all(|disk| !disk.value().is_wrong), "sold once")?;
+    require(counts().all(|a| counts().all(|b| a.iter().zip(b).all(|(a, b)| a == b))), "one place")?;
+    for (id, _) in outcomes.iter().filter(|(_, outcome)| **outcome == Ticket::Count) {
+        for member in cluster.membership.members() {
+            let counts = &cluster.replicas[member.index()].durable().value().counts;
+            require(counts.iter().any(|(at, _)| at == id), "everywhere before the reply")?;
         }
     }
+    let was_told = |(id, ticket): &(RequestId, Ticket)| outcomes.get(id).is_none_or(|outcome| outcome == ticket);
+    require(sales().flatten().all(was_told), "one outcome")?;
+    require(disks().all(|disk| disk.is_sound(cluster.replicas.len())), "sound")
+}
 
-    fn is_idle(&self) -> bool {
-        let first = self.disks[0].value_ts();
-        self.clients
-            .iter()
-            .all(|(_, client)| client.in_flight.is_empty() && client.outbox.is_empty())
-            && self.disks.iter().all(|disk| disk.value_ts() == first && disk.log().len() == 0)
-    }
+fn is_idle(cluster: &Cluster) -> bool {
+    let mut disks = cluster.replicas.iter().map(TestReplica::durable);
+    let first = cluster.replicas[0].durable().value_ts();
+    cluster.clients.iter().all(|client| client.is_idle())
+        && disks.all(|disk| disk.value_ts() == first && disk.log().len() == 0)
 }
 
 /// Runs one schedule with faults, and then without faults until all updates are complete. Returns the
@@ -315,26 +225,29 @@ fn run_replacing(
     rules: &'static Rules,
     replaces: Replaces,
 ) -> Result<usize, &'static str> {
-    let mut choices = Choices(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
-    let mut cluster = Cluster::new(replicas, 3, rules);
-    for step in 0..500 {
-        if step == 250 && replaces != Replaces::NoWorkload {
-            let old = choices.below(replicas.into());
-            let next = choices.below(usize::from(replicas) - 1);
-            cluster.replace(old, (old + 1 + next) % usize::from(replicas), replaces);
-        }
-        cluster.step(&mut choices, true);
-        cluster.violation().map_or(Ok(()), Err)?;
+    let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
+    let mut cluster = Cluster::new(Membership::of(replicas), rules, Outcomes::default(), |_| ());
+    for _ in 0..3 {
+        cluster.client_with(Routing::Any, |_| ());
     }
-    if replaces != Replaces::NoWorkload {
+    for number in 0..500 {
+        if number == 250 && replaces != Replaces::Nobody {
+            let old = rng.random_range(0..replicas);
+            let source = (old + rng.random_range(1..replicas)) % replicas;
+            replace(&mut cluster, ReplicaId(old), source.into(), replaces);
+        }
+        step(&mut cluster, &mut rng, true);
+        check(&cluster)?;
+    }
+    if replaces != Replaces::Nobody {
         // Updates that depend on lost ones of the old replica wait forever, so the cluster never becomes
         // idle.
-        return Ok(cluster.outcomes.len());
+        return Ok(cluster.hook.0.len());
     }
     for _ in 0..50_000 {
-        cluster.step(&mut choices, false);
-        if cluster.is_idle() {
-            return cluster.violation().map_or(Ok(cluster.outcomes.len()), Err);
+        step(&mut cluster, &mut rng, false);
+        if is_idle(&cluster) {
+            return check(&cluster).map(|()| cluster.hook.0.len());
         }
     }
     Err("every request gets its reply, and the replicas become idle")
