@@ -1,5 +1,7 @@
 //! The corner cases of gossip (`docs/corner-cases.md`), and the required behaviour in each of them.
 //!
+//! A case that a scenario of `models/scenarios` shows has no test here.
+//!
 //! Other tests cover the order of execution (`tests/statements/vectors.rs`), the order of timestamps
 //! (`tests/timestamps.rs`) and ordered updates (`crates/simulator/tests/votes.rs`). Races within a replica and
 //! updates that read cannot occur, because a handler is one step and an update returns nothing.

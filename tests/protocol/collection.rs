@@ -82,47 +82,6 @@ fn lost_replies_leave_nothing_behind() {
     assert_eq!(cluster.replica(rm(0)).executed().len(), 1);
 }
 
-/// An unreachable replica makes all others keep their logs, and receives all records when it returns.
-/// See `docs/corner-cases.md#c13-a-log-record-is-discarded-last`.
-#[test]
-fn record_is_kept_for_an_unreachable_replica() {
-    let mut cluster = Cluster::of(3);
-    let ann = cluster.client(rm(0));
-    cluster.crash(rm(2));
-    for n in 0..5 {
-        cluster.post(ann, &format!("a{n}"));
-        cluster.gossip(rm(0), rm(1));
-        cluster.gossip(rm(1), rm(0));
-    }
-    assert_eq!(cluster.replica(rm(0)).log().len(), 5);
-    assert_eq!(cluster.replica(rm(1)).log().len(), 5);
-
-    cluster.recover(rm(2));
-    cluster.settle();
-
-    cluster.assert_converged();
-}
-
-/// A blocked record stays in the log while the only replica with its dependency is down.
-#[test]
-fn blocked_record_stays_in_the_log() {
-    let mut cluster = Cluster::build(Membership::of(3), |manager| manager.pulls = false);
-    let ann = cluster.client(rm(0));
-    cluster.post(ann, "a");
-    cluster.turn_to(ann, rm(1));
-    cluster.post(ann, "b");
-    cluster.gossip(rm(1), rm(2));
-    cluster.gossip(rm(2), rm(1));
-    cluster.gossip(rm(1), rm(0));
-    cluster.crash(rm(0)); // Before rm0 can send the record of a.
-
-    assert_eq!(cluster.replica(rm(2)).log().len(), 1);
-    assert_eq!(cluster.ran(rm(2)), [""; 0]);
-    cluster.recover(rm(0));
-    cluster.settle();
-    cluster.assert_converged();
-}
-
 /// After the last update, every replica learns that all replicas hold it.
 /// See `docs/corner-cases.md#c14-logs-must-become-empty`.
 #[test]
@@ -184,22 +143,6 @@ fn logs_do_not_drain_on_a_ring_without_relays() {
     }
 }
 
-/// When every replica knows that all have the records, no timer causes a message.
-#[test]
-fn gossip_stops_when_peers_are_up_to_date() {
-    let mut cluster = Cluster::of(3);
-    let ann = cluster.client(rm(0));
-    cluster.post(ann, "a");
-    cluster.settle();
-    let before = cluster.messages();
-
-    for (from, to) in pairs(cluster.membership) {
-        cluster.tick(from, to);
-    }
-
-    assert_eq!(cluster.messages(), before);
-}
-
 /// All logs would grow without limit if read-only replicas sent no acknowledgements.
 #[test]
 fn logs_drain_with_read_only_replicas_too() {
@@ -213,26 +156,6 @@ fn logs_drain_with_read_only_replicas_too() {
         cluster.assert_converged();
         assert_eq!(cluster.timestamps(rm(2)), (ts([1, 0]), ts([1, 0])));
     }
-}
-
-/// A record stays in the log until the read-only replica has it.
-/// See `docs/corner-cases.md#c23-read-only-replicas`.
-#[test]
-fn a_record_is_kept_for_a_read_only_replica() {
-    let mut cluster = Cluster::build(Membership::of(2).and_read_only(1), |_| ());
-    let ann = cluster.client(rm(0));
-    cluster.isolated.insert(rm(2));
-    cluster.post(ann, "a");
-    for _ in 0..3 {
-        cluster.gossip(rm(0), rm(1));
-        cluster.gossip(rm(1), rm(0));
-    }
-    assert_eq!(cluster.replica(rm(0)).log().len(), 1);
-
-    cluster.isolated.clear();
-    cluster.settle();
-
-    cluster.assert_converged();
 }
 
 /// A read-only replica discards without asking the others of its kind. After a crash, it must not treat this

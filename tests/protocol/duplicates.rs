@@ -67,40 +67,6 @@ fn reply_to_a_copy_covers_all_records() {
     assert_eq!(cluster.events.len(), last);
 }
 
-/// Without a reply to the copy, the client would be blocked forever.
-/// See `docs/corner-cases.md#c12-duplicates-get-a-reply`.
-#[test]
-fn repeated_request_gets_a_new_reply() {
-    let mut cluster = Cluster::of(1);
-    let ann = cluster.client(rm(0));
-    let id = cluster.update(ann, "a");
-    cluster.deliver_where(|p| p.is("update"));
-    cluster.take_where(|p| p.is("update reply"));
-
-    cluster.retry(ann);
-    cluster.deliver_all();
-
-    assert_eq!(cluster.stamp(id), Some(ts([1])));
-}
-
-/// Every gossip message contains the blocked record again, but the log contains it once.
-/// See `docs/corner-cases.md#c16-blocked-records-arrive-again`.
-#[test]
-fn repeated_blocked_record_is_stored_once() {
-    let mut cluster = Cluster::build(Membership::of(3), |manager| manager.pulls = false);
-    let ann = cluster.client(rm(0));
-    cluster.post(ann, "a");
-    cluster.turn_to(ann, rm(1));
-    cluster.post(ann, "b");
-
-    for _ in 0..5 {
-        cluster.gossip(rm(1), rm(2));
-    }
-
-    assert_eq!(cluster.replica(rm(2)).log().len(), 1);
-    assert_eq!(cluster.replicas[2].journal.len(), 1);
-}
-
 /// Creates rm0 with an empty state, although it has made updates. This is not possible in a `Cluster`, whose
 /// observer would detect the lost state.
 fn amnesiac() -> (ReplicaManager, ManagerState<Transcript>, Effects<Transcript>) {
@@ -167,22 +133,6 @@ fn replica_detects_its_lost_state_from_gossip() {
     assert!(fx.journal.is_empty() && fx.sends.is_empty());
 }
 
-/// Without waiting, the query would carry an old timestamp, even to the same replica.
-/// See `docs/corner-cases.md#c20-what-a-client-has-seen`.
-#[test]
-fn a_query_waits_behind_the_updates_of_its_session() {
-    let mut cluster = Cluster::of(2);
-    let ann = cluster.client(rm(0));
-    cluster.update(ann, "a");
-
-    cluster.request(ann, chinwag::protocol::Request::Query(()));
-    cluster.turn_to(ann, rm(1));
-    assert_eq!(cluster.network.len(), 1, "only the update");
-    cluster.settle();
-
-    assert_eq!(cluster.clients[ann].answers, [["a"]]);
-}
-
 /// A client does not wait for outstanding requests if its update does not depend on them.
 #[test]
 fn an_independent_update_waits_for_nothing() {
@@ -203,23 +153,6 @@ fn an_independent_update_waits_for_nothing() {
     cluster.assert_converged();
 }
 
-/// A client that has lost its state must not use its earlier request numbers again.
-#[test]
-fn restarted_client_has_a_new_identity() {
-    let mut cluster = Cluster::of(2);
-    let ann = cluster.client(rm(0));
-    cluster.post(ann, "a");
-    cluster.settle();
-
-    cluster.restart_client(ann);
-    let id = cluster.update(ann, "b");
-    cluster.settle();
-
-    assert_eq!(id.serial, Serial { incarnation: 1, number: 0 });
-    assert_eq!(cluster.ran(rm(1)), ["a", "b"]);
-    cluster.assert_converged();
-}
-
 /// A restarted client ignores a reply to its previous incarnation, although the request numbers are equal.
 #[test]
 fn restarted_client_ignores_earlier_replies() {
@@ -236,60 +169,6 @@ fn restarted_client_ignores_earlier_replies() {
     assert_eq!(cluster.clients[ann].state.in_flight.len(), 1);
     cluster.settle();
     assert_eq!(cluster.ran(rm(1)), ["a", "b"]);
-}
-
-/// A repeated request is equal to the first one in every respect.
-/// See `docs/corner-cases.md#c21-repeating-a-request`.
-#[test]
-fn a_repeated_update_keeps_its_dependencies() {
-    let mut cluster = Cluster::of(2);
-    let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
-    cluster.post(bob, "b");
-    cluster.update(ann, "a");
-    let first = cluster.network[0].message.clone();
-    cluster.tell(bob, ann, "b is out");
-    cluster.deliver_where(|p| p.is("tell"));
-
-    cluster.retry(ann);
-
-    assert_eq!(cluster.clients[ann].state.ts, ts([0, 1]));
-    assert_eq!(cluster.network.iter().filter(|p| p.message == first).count(), 2);
-}
-
-/// An answer must contain the updates that its client knew when it sent the query, and not those that it
-/// learned later.
-#[test]
-fn outstanding_query_gets_no_new_dependencies() {
-    let mut cluster = Cluster::of(2);
-    let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
-    cluster.post(bob, "b");
-    let id = cluster.request(ann, chinwag::protocol::Request::Query(()));
-    cluster.tell(bob, ann, "b is out");
-    cluster.deliver_where(|p| p.is("tell"));
-
-    cluster.exchange(id);
-
-    assert_eq!(cluster.clients[ann].answers, [[""; 0]]);
-    assert_eq!(cluster.clients[ann].state.ts, ts([0, 1]), "and it forgets nothing");
-}
-
-/// Equal queries of two clients with equal dependencies are two queries.
-/// See `docs/corner-cases.md#c24-blocked-queries`.
-#[test]
-fn equal_queries_of_two_clients_are_both_answered() {
-    let mut cluster = Cluster::of(2);
-    let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(0))];
-    cluster.post(ann, "a");
-    cluster.ask(bob);
-    for client in [ann, bob] {
-        cluster.turn_to(client, rm(1));
-        assert_eq!(cluster.ask(client), None);
-    }
-
-    cluster.settle();
-
-    assert_eq!(cluster.clients[ann].answers, [["a"]]);
-    assert_eq!(cluster.clients[bob].answers, [["a"], ["a"]]);
 }
 
 /// The client repeats a query that was waiting at a replica when it crashed.

@@ -23,20 +23,6 @@ fn a_client_never_learns_of_an_update_that_waits() {
     assert_eq!(cluster.clients[bob].state.ts, ts([0, 0]), "not [0,1]");
 }
 
-/// If the timestamp of a reply covered all records of the replica, the client would wait for updates that it
-/// has never seen.
-/// See `docs/corner-cases.md#c4-received-is-not-applied`.
-#[test]
-fn update_depends_only_on_seen_updates() {
-    let mut cluster = Cluster::of(3);
-    let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
-    cluster.post(ann, "a");
-    cluster.gossip(rm(0), rm(1));
-
-    assert_eq!(cluster.post(bob, "b"), ts([0, 1, 0]), "not [1,1,0]");
-    assert_eq!(cluster.clients[bob].state.ts, ts([0, 1, 0]));
-}
-
 /// In a lexicographic order, [0,1] would come before [1,0].
 #[test]
 fn a_query_waits_for_a_concurrent_update_too() {
@@ -50,22 +36,6 @@ fn a_query_waits_for_a_concurrent_update_too() {
 
     cluster.settle();
     assert_eq!(cluster.clients[bob].answers, [["a", "b"]]);
-}
-
-/// The replica accepts new records that are concurrent with all its own. They arrive before the timestamp
-/// that counts them.
-#[test]
-fn concurrent_records_are_taken() {
-    let mut cluster = Cluster::of(3);
-    let clients = [0, 1, 2].map(|n| cluster.client(rm(n)));
-    for (n, client) in clients.into_iter().enumerate() {
-        cluster.post(client, &format!("from {n}"));
-    }
-
-    cluster.gossip(rm(0), rm(2));
-    cluster.gossip(rm(1), rm(2));
-
-    assert_eq!(cluster.ran(rm(2)), ["from 2", "from 0", "from 1"]);
 }
 
 /// Gossip in flight contains the records and the timestamp of the moment at which it was sent.
@@ -83,22 +53,6 @@ fn gossip_in_flight_does_not_change() {
     assert_eq!(*cluster.replica(rm(1)).replica_ts(), ts([1, 0]));
     assert_eq!(cluster.ran(rm(1)), ["a"]);
     assert!(cluster.has_reason(rm(0), rm(1)), "b is still news");
-}
-
-/// A replica repeats a record until the peer acknowledges it, because messages can be lost.
-/// See `docs/corner-cases.md#c7-sent-is-not-received`.
-#[test]
-fn lost_gossip_is_repeated_with_all_its_records() {
-    let mut cluster = Cluster::of(2);
-    let ann = cluster.client(rm(0));
-    cluster.post(ann, "a");
-    cluster.tick(rm(0), rm(1));
-    cluster.take_where(|p| p.is("gossip"));
-    cluster.post(ann, "b");
-
-    cluster.gossip(rm(0), rm(1));
-
-    assert_eq!(cluster.ran(rm(1)), ["a", "b"]);
 }
 
 /// The size of a message is limited, so a peer that was away for long gets the log in several messages. This
@@ -246,26 +200,6 @@ fn fragments_in_order_have_the_effect_of_the_message() {
     assert_eq!(cluster.state(rm(2)).known_by_peer[0], ts([2, 2, 0]));
 }
 
-/// Old gossip that arrives after newer gossip changes nothing, especially not the timestamp table.
-/// See `docs/corner-cases.md#c15-old-gossip-arrives-late`.
-#[test]
-fn late_gossip_takes_nothing_back() {
-    let mut cluster = Cluster::of(2);
-    let ann = cluster.client(rm(0));
-    cluster.post(ann, "a");
-    cluster.tick(rm(0), rm(1));
-    let old = cluster.take_where(|p| p.is("gossip"));
-    cluster.post(ann, "b");
-    cluster.gossip(rm(0), rm(1));
-    let before = cluster.state(rm(1)).clone();
-
-    for packet in old {
-        cluster.arrive(packet);
-    }
-
-    assert_eq!(*cluster.state(rm(1)), before);
-}
-
 /// A replica asks the origin of the missing update, once for each request that needs it.
 #[test]
 fn pull_goes_to_the_origin_of_the_update() {
@@ -336,31 +270,6 @@ fn a_late_pull_does_no_harm() {
     }
     cluster.settle();
 
-    cluster.assert_converged();
-}
-
-/// An update that was lost with its replica blocks only the clients that have seen it, and no replica claims
-/// to have it.
-/// See `docs/corner-cases.md#c19-a-dependency-that-nobody-has`.
-#[test]
-fn lost_update_blocks_only_sessions_that_saw_it() {
-    let mut cluster = Cluster::build(Membership::of(3), |manager| manager.batch = 1);
-    let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
-    cluster.isolated.insert(rm(0));
-    cluster.post(ann, "a");
-    cluster.crash(rm(0));
-    cluster.turn_to(ann, rm(1));
-
-    cluster.post(ann, "after a");
-    assert_eq!(cluster.ask(ann), None);
-    cluster.post(bob, "b");
-    assert_eq!(cluster.ask(bob), Some(vec!["b".into()]));
-    cluster.deliver_all();
-
-    assert_eq!(cluster.ran(rm(2)), ["b"]);
-    cluster.isolated.clear();
-    cluster.recover(rm(0)); // The disk of rm0 was intact, so its update returns.
-    cluster.settle();
     cluster.assert_converged();
 }
 
