@@ -1,5 +1,6 @@
 //! Paths of models as texts of scenarios: played again, they pass the same states and come to the same end.
 
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use chinwag::protocol::rules::STANDARD;
 use chinwag_models::{
     catalogue::{self, CATALOGUE},
@@ -151,7 +152,7 @@ fn walk(tables: &Arc<Tables<System>>, seed: u64, steps: usize) -> Trace<System> 
     let model = Interned::over(Arc::clone(tables));
     let system = tables.system();
     let mut state = model.init_states().swap_remove(0);
-    let mut random = seed * 2 + 1;
+    let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
     let mut actions = Vec::new();
     let mut chosen = 0;
     while chosen < steps {
@@ -160,9 +161,7 @@ fn walk(tables: &Arc<Tables<System>>, seed: u64, steps: usize) -> Trace<System> 
         if moves.is_empty() {
             break;
         }
-        random =
-            random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        let step = moves[(random >> 33) as usize % moves.len()].clone();
+        let step = moves[rng.random_range(0..moves.len())].clone();
         let action = step.action();
         let is_eager = matches!(&action, Action::Deliver { envelope, node } if system.model.eager
             && system.is_eager(*node, &state.snapshot().locals[*node], envelope.src, &envelope.message));

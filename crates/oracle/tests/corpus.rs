@@ -1,15 +1,12 @@
 //! For each negative control of the proofs, a state and an input for which the broken rule differs from the
 //! proved one while the Rust handler agrees with the proof. If there is no such case, the reason.
 
-use super::changes;
+use super::support::{cases, changes};
 use chinwag::{
     ReplicaId, Timestamp,
     protocol::{Gossip, Input, Membership, ReplicaManager, Rules, Timer, rules::STANDARD},
     services::Transcript,
 };
-
-#[path = "support/cases.rs"]
-mod cases;
 
 use cases::*;
 use changes::{Change, changed};

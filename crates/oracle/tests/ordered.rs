@@ -1,10 +1,10 @@
 //! Compares random steps of clusters that order updates with the proved functions.
 
-use super::{changes::{self, changed}, comparison::NETWORK_MAX};
+use super::support::{changes::{self, changed}, comparison::NETWORK_MAX};
 use chinwag::{
     AppliedUpdate, Order, ReplicaId, RequestId, Service, Timestamp,
     protocol::{
-        Ballot, Change, ClientId, Destination, Input, LogRecord, ManagerState, Membership, Message,
+        Ballot, ClientId, Input, LogRecord, ManagerState, Membership, Message,
         Phase, Proposal, Replica, ReplicaManager, Rules, Sender, Sequencing, Serial, Timer, Update,
         View, rules::STANDARD,
     },

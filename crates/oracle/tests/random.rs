@@ -1,7 +1,7 @@
 //! Compares random steps of larger clusters with the proved ones. There are three strategies to choose the
 //! steps.
 
-use super::{changes, comparison};
+use super::support::{changes, comparison};
 use changes::{Change, changed};
 use chinwag::{
     AppliedUpdate, RequestId, Service, Timestamp,

@@ -1,7 +1,7 @@
 //! The proved checker accepts a recorded run. It rejects the run if one event is missing, altered, or
 //! exchanged with the next one.
 
-use super::{alterations, comparison};
+use super::support::{alterations, comparison};
 use alterations::ALTERATIONS;
 use chinwag::{
     protocol::{Membership, ReplicaManager, rules::STANDARD},

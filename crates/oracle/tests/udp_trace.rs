@@ -1,7 +1,7 @@
 //! Recordings of replicas that served clients over UDP are runs of the proved system, and altered recordings
 //! are not.
 
-use super::alterations;
+use super::support::alterations;
 use alterations::ALTERATIONS;
 use chinwag::{
     Client, Config, ReplicaId, Route,

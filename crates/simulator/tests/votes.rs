@@ -3,8 +3,8 @@
 use chinwag::{
     AppliedUpdate, Order, ReplicaId, RequestId, Service, Timestamp,
     protocol::{
-        Ballot, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input, LogRecord,
-        ManagerState, Membership, Message, Proposal, Replica, ReplicaManager, Request, Routing,
+        Ballot, ClientId, Destination, Effects, Event, FrontEndState, Input, LogRecord,
+        Membership, Message, Proposal, Replica, ReplicaManager, Routing,
         Rules, Sender, Sequencing, Timer, Update, View, rules::STANDARD,
     },
 };
@@ -92,7 +92,7 @@ impl Service for Cinema {
 /// Whether a replica is replaced during a run, and whose promises the new one takes over.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Replaces {
-    NoWorkload,
+    Nobody,
     WithVotesOfAll,
     WithVotesOfOne,
 }
@@ -216,7 +216,7 @@ fn is_idle(cluster: &Cluster) -> bool {
 /// Runs one schedule with faults, and then without faults until all updates are complete. Returns the
 /// violated property, if any.
 fn run(seed: u64, replicas: u16, rules: &'static Rules) -> Result<usize, &'static str> {
-    run_replacing(seed, replicas, rules, Replaces::NoWorkload)
+    run_replacing(seed, replicas, rules, Replaces::Nobody)
 }
 
 fn run_replacing(

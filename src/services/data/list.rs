@@ -190,6 +190,7 @@ impl<'de> Deserialize<'de> for Place {
 
 #[cfg(test)]
 mod tests {
+    use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
     use super::*;
     use crate::protocol::{ClientId, Serial, Timestamp};
 
@@ -200,15 +201,14 @@ mod tests {
     #[test]
     fn there_is_a_place_between_any_two() {
         let mut places = Vec::<Place>::new();
-        let mut random = 1_u64;
+        let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
         for number in 0..3_000 {
-            random = random.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
             // At the beginning, at the end, at one place again and again, and anywhere.
             let at = match number / 750 {
                 0 => 0,
                 1 => places.len(),
                 2 => 700,
-                _ => (random >> 33) as usize % (places.len() + 1),
+                _ => rng.random_range(0..=places.len()),
             };
             let before = at.checked_sub(1).and_then(|before| places.get(before));
             let new = Place::between(before, places.get(at), id(number));

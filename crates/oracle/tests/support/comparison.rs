@@ -5,7 +5,7 @@ use chinwag::{
     protocol::{Effects, Hashable, Input, ManagerState, Replica, ReplicaManager, Rules},
 };
 use chinwag_models::test_cluster::{Hook, Setting, TestCluster, TestReplica};
-use chinwag_oracle::{Happened, Mismatch, Oracle, TraceEvent};
+use chinwag_oracle::{TraceEventKind, Mismatch, Oracle, TraceEvent};
 
 /// Messages in flight. Above this limit, the network loses the oldest ones.
 pub const NETWORK_MAX: usize = 60;
@@ -35,7 +35,7 @@ impl<S: Hashable> Hook<S> for Comparison<'_, S> {
 
     fn replica_started(&mut self, replica: &TestReplica<S>) -> Result<(), Mismatch> {
         let after = self.oracle.start(&replica.node, replica.checkpoint.clone())?;
-        self.record(replica.node.id, Happened::Start, &after, Effects::default());
+        self.record(replica.node.id, TraceEventKind::Start, &after, Effects::default());
         Ok(())
     }
 
@@ -51,13 +51,13 @@ impl<S: Hashable> Hook<S> for Comparison<'_, S> {
         input: &Input<S>,
     ) -> Result<(), Mismatch> {
         let (after, fx) = self.oracle.step(node, state, input)?;
-        self.record(node.id, Happened::Input(input.clone()), &after, fx);
+        self.record(node.id, TraceEventKind::Input(input.clone()), &after, fx);
         Ok(())
     }
 }
 
 impl<S: Hashable> Comparison<'_, S> {
-    fn record(&mut self, id: ReplicaId, happened: Happened<S>, state: &ManagerState<S>, fx: Effects<S>) {
+    fn record(&mut self, id: ReplicaId, happened: TraceEventKind<S>, state: &ManagerState<S>, fx: Effects<S>) {
         self.compared += 1;
         let Some(tape) = &mut self.tape else { return };
         let Effects { journal, sends, events, .. } = fx;

@@ -1,5 +1,10 @@
 //! Compares every local step of a model's replicas with the proved functions.
 
+pub mod alterations;
+pub mod cases;
+pub mod changes;
+pub mod comparison;
+
 use chinwag::{
     ReplicaId,
     protocol::{Effects, Input, ManagerState, Message, Replica, ReplicaManager, Rules, Sender},

@@ -7,11 +7,12 @@ use crate::{
     mutants::MUTANTS,
     trace::{instrumented::Instrumented, shadow::Shadow},
 };
+use crate::test_cluster::{Hook, TestCluster, TestReplica, pairs};
 use chinwag::{
-    RequestId, Timestamp,
+    RequestId,
     protocol::{
-        ClientId, Destination, Effects, Input, Membership, Message, Replica, ReplicaManager, Rules,
-        Sender, Serial, Timer, Update,
+        ClientId, Effects, Input, ManagerState, Membership, ReplicaManager, Routing, Rules, Sender,
+        Serial, rules::STANDARD,
     },
     services::Counter,
     telemetry::TraceInput,
@@ -26,166 +27,119 @@ const CLIENTS: usize = 3;
 const RUNS: u64 = 150;
 const STEPS: usize = 400;
 
-/// A cluster in memory whose network loses, repeats and reorders, and whose clients go anywhere.
-struct Run {
+/// Shows each step to the checker or to the shadow.
+struct Observer {
     replayers: Vec<Replayer<Counter>>,
     checker: Checker<Counter>,
     /// If present, the shadow checks the run instead of the checker.
     shadow: Option<Shadow>,
-    flying: Vec<(Sender, ReplicaId, Message<S>)>,
-    clients: [Timestamp; CLIENTS],
-    outstanding: [Option<Update<S>>; CLIENTS],
-    asked: [u64; CLIENTS],
+}
+
+impl Hook<S> for Observer {
+    type Failure = String;
+
+    fn replica_started(&mut self, replica: &TestReplica<S>) -> Result<(), String> {
+        let codec = Codec::new(ClusterId(1), replica.node.membership);
+        let mut player = Player::new(replica.node.clone(), codec);
+        player.state = replica.state.clone();
+        self.players.push(player);
+        Ok(())
+    }
+
+    fn before_replica_step(&mut self, node: &ReplicaManager, _: &ManagerState<S>, input: &Input<S>) -> Result<(), String> {
+        let Some(shadow) = &mut self.shadow else { return Ok(()) };
+        let traced = match input.clone() {
+            Input::Message(from, message) => TraceInput::Message { from, message },
+            Input::Timer(timer) => TraceInput::Timer(timer),
+            Input::Request(_) => unreachable!("clients are not replicas"),
+        };
+        shadow.step(node.id.index(), &traced);
+        shadow.judge().map_err(|(promise, why)| [vec![promise], why].concat().join("\n"))
+    }
+
+    fn after_replica_step(&mut self, node: &ReplicaManager, state: &ManagerState<S>, fx: &Effects<S>) -> Result<(), String> {
+        if self.shadow.is_some() {
+            return Ok(());
+        }
+        self.players[node.id.index()].state = Some(state.clone());
+        self.judge.step(&self.players, node.id.index(), &fx.journal)
+    }
+}
+
+/// A cluster whose network loses, repeats and reorders, and whose clients go anywhere.
+struct Run {
+    cluster: TestCluster<S, Observer>,
     /// Maximum number of requests of each client.
-    asks_max: u64,
-    random: Xoshiro256PlusPlus,
+    requests_max: u64,
+    rng: Xoshiro256PlusPlus,
 }
 
 impl Run {
     fn new(rules: &'static Rules, seed: u64) -> Self {
         let membership = Membership::of(REPLICAS);
-        let codec = Codec::new(ClusterId::of("judge", "counter", membership), membership);
-        let replayer = |id| {
-            let node = ReplicaManager::new(id, membership).with_rules(rules);
-            let mut replayer = Replayer::new(node, codec);
-            let replica = Replica::empty(REPLICAS.into());
-            replayer.state = Some(replayer.node.start(replica, &mut Effects::default()));
-            replayer
-        };
-        Self {
-            replayers: membership.members().map(replayer).collect(),
-            checker: Checker::new(membership),
-            shadow: None,
-            flying: Vec::new(),
-            clients: [(); CLIENTS].map(|()| membership.zero()),
-            outstanding: [(); CLIENTS].map(|()| None),
-            asked: [0; CLIENTS],
-            asks_max: u64::MAX,
-            random: Xoshiro256PlusPlus::seed_from_u64(seed),
+        let observer = Observer { replayers: Vec::new(), checker: Checker::new(membership), shadow: None };
+        let mut cluster = TestCluster::new(membership, rules, observer, |_| ());
+        for _ in 0..CLIENTS {
+            cluster.client_with(Routing::Any, |node| *node = node.clone().with_rules(&STANDARD));
         }
+        Self { cluster, requests_max: u64::MAX, rng: Xoshiro256PlusPlus::seed_from_u64(seed) }
     }
 
     /// Checked by every property.
     fn with_shadow(rules: &'static Rules, seed: u64) -> Self {
         let mut run = Self::new(rules, seed);
         let each = (TAGS_MAX / CLIENTS) as u64;
-        let ids = (0..CLIENTS as u64).flat_map(|client| (1..=each).map(move |n| id(client, n)));
-        let nodes = run.replayers.iter().map(|replayer| replayer.node.clone());
-        run.shadow = Some(Shadow::of(Membership::of(REPLICAS), ids.zip(0..).collect(), nodes));
-        run.asks_max = each;
+        let id = |client, number| RequestId { front_end: ClientId(client), serial: Serial { incarnation: 0, number } };
+        let ids = (0..CLIENTS as u64).flat_map(|client| (0..each).map(move |n| id(client, n)));
+        let nodes = run.cluster.replicas.iter().map(|replica| replica.node.clone());
+        run.cluster.hook.shadow = Some(Shadow::of(Membership::of(REPLICAS), ids.zip(0..).collect(), nodes));
+        run.requests_max = each;
         run
     }
 
-    fn below(&mut self, end: usize) -> usize {
-        self.random.random_range(0..end)
-    }
-
-    fn ask(&mut self) {
-        let client = self.below(CLIENTS);
-        if self.outstanding[client].is_none() && self.asked[client] < self.asks_max {
-            self.asked[client] += 1;
-            let id = id(client as u64, self.asked[client]);
-            let prev = self.clients[client].clone();
-            let acknowledged = id.serial;
-            self.outstanding[client] = Some(Update { id, acknowledged, prev, op: 1 });
-        }
-        let to = ReplicaId(self.below(REPLICAS.into()) as u16);
-        let Some(update) = self.outstanding[client].clone() else { return };
-        let from = Sender::FrontEnd(update.id.front_end);
-        self.flying.push((from, to, Message::Update(update)));
-    }
-
     fn step(&mut self) -> Result<(), String> {
-        match self.below(8) {
-            0 => self.ask(),
-            1 | 2 => {
-                let at = self.below(REPLICAS.into());
-                let to = self.below(REPLICAS.into());
-                if at != to {
-                    let to = ReplicaId(to as u16);
-                    return self.handle(at, Input::Timer(Timer::Gossip { to }));
+        let Self { cluster, rng, .. } = self;
+        let [a, b] = [(); 2].map(|()| ReplicaId(rng.random_range(0..REPLICAS)));
+        let client = rng.random_range(0..CLIENTS);
+        let index = rng.random_range(0..cluster.network.len().max(1));
+        match rng.random_range(0..8) {
+            0 => {
+                cluster.turn_to(client, a);
+                cluster.retry(client);
+                let sender = &cluster.clients[client];
+                if sender.is_idle() && sender.state.next < self.requests_max {
+                    cluster.update(client, 1);
                 }
             }
-            _ if self.flying.is_empty() => {}
-            3 => {
-                let lost = self.below(self.flying.len());
-                self.flying.swap_remove(lost);
-            }
-            kind => {
-                let at = self.below(self.flying.len());
-                let (from, to, message) = match kind {
-                    4 => self.flying[at].clone(),
-                    _ => self.flying.swap_remove(at),
-                };
-                return self.handle(to.index(), Input::Message(from, message));
-            }
+            1 | 2 => cluster.tick(a, b),
+            _ if cluster.network.is_empty() => {}
+            3 => drop(cluster.network.remove(index)),
+            4 => cluster.arrive(cluster.network[index].clone()),
+            _ => cluster.deliver(index),
         }
-        Ok(())
-    }
-
-    fn handle(&mut self, node: usize, input: Input<S>) -> Result<(), String> {
-        let traced = match &input {
-            Input::Message(from, message) => {
-                TraceInput::Message { from: *from, message: message.clone() }
-            }
-            Input::Timer(timer) => TraceInput::Timer(*timer),
-            Input::Request(_) | Input::Cancel(_) => unreachable!("clients are not replicas"),
-        };
-        let mut fx = Effects::default();
-        let replayer = &mut self.replayers[node];
-        let state = replayer.state.as_mut().expect("all have started");
-        replayer.node.handle(state, input, &mut fx);
-        for (to, message) in fx.sends.drain(..) {
-            match (to, message) {
-                (Destination::Replica(peer), message) => {
-                    self.flying.push((Sender::Replica(ReplicaId(node as u16)), peer, message));
-                }
-                (Destination::FrontEnd(front_end), Message::UpdateReply { id, ts, .. }) => {
-                    let client = front_end.0 as usize;
-                    if self.outstanding[client].as_ref().is_some_and(|update| update.id == id) {
-                        self.outstanding[client] = None;
-                        self.clients[client].merge(&ts);
-                    }
-                }
-                _ => {}
-            }
-        }
-        match &mut self.shadow {
-            Some(shadow) => {
-                shadow.step(node, &traced);
-                let told = |(invariant, why)| [vec![invariant], why].concat().join("\n");
-                shadow.check().map_err(told)
-            }
-            None => self.checker.step(&self.replayers, node, &fx.journal),
-        }
+        cluster.deliver_where(|packet| matches!(packet.to, Sender::FrontEnd(_)));
+        cluster.check()
     }
 
     /// Repeats all messages until the cluster is idle, and then checks the final state.
     fn settle(&mut self) -> Result<bool, String> {
+        let cluster = &mut self.cluster;
         for _ in 0..20 {
-            for (from, to, message) in std::mem::take(&mut self.flying) {
-                self.handle(to.index(), Input::Message(from, message))?;
-            }
-            for (at, to) in (0..9).map(|i| (i / 3, ReplicaId(i as u16 % 3))) {
-                if at != to.index() {
-                    self.handle(at, Input::Timer(Timer::Gossip { to }))?;
-                }
+            cluster.deliver_where(|_| true);
+            for (from, to) in pairs(cluster.membership) {
+                cluster.tick(from, to);
             }
         }
-        match &self.shadow {
+        cluster.check()?;
+        match &cluster.hook.shadow {
             Some(_) => Ok(true),
-            None => self.checker.end(&self.replayers),
+            None => cluster.hook.checker.end(&cluster.hook.replayers),
         }
     }
 }
 
-fn id(client: u64, number: u64) -> RequestId {
-    let serial = Serial { incarnation: 0, number };
-    RequestId { front_end: ClientId(client), serial }
-}
-
 /// Returns the first complaint of the checker about many runs with these rules.
-fn mismatch(
+fn objection(
     rules: &'static Rules,
     runs: u64,
     begin: fn(&'static Rules, u64) -> Run,
@@ -199,8 +153,8 @@ fn mismatch(
 
 #[test]
 fn the_judge_accepts_the_protocol_and_sees_quiet_ends() {
-    assert_eq!(mismatch(&chinwag::protocol::rules::STANDARD, RUNS, Run::new), None);
-    let mut run = Run::new(&chinwag::protocol::rules::STANDARD, 0);
+    assert_eq!(objection(&STANDARD, RUNS, Run::new), None);
+    let mut run = Run::new(&STANDARD, 0);
     (0..STEPS).try_for_each(|_| run.step()).unwrap();
     assert_eq!(run.settle(), Ok(true));
 }
@@ -228,7 +182,7 @@ fn each_property_of_the_judge_detects_wrong_rules() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_shadow_accepts_the_protocol() {
-    assert_eq!(mismatch(&chinwag::protocol::rules::STANDARD, SHADOWED, Run::with_shadow), None);
+    assert_eq!(objection(&STANDARD, SHADOWED, Run::with_shadow), None);
 }
 
 /// These runs have no client observations, read-only replicas, crashes or final state. The models and the
