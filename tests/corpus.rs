@@ -1,21 +1,15 @@
-//! Decodes the corpus of the fuzzer. Each outcome has an input, and no input needs too much memory.
+//! Runs the checks of the fuzzer on their seeds, and on damaged copies of them.
 
+use crate::fuzz::{
+    TARGETS,
+    datagrams::{codec, named},
+};
 use chinwag::{Service, services::Store, wire::DecodeError};
-use std::{collections::BTreeMap, fs, path::Path};
-
-#[path = "common/mutate.rs"]
-mod mutate;
-use mutate::{Chance, codec, mutate as damage, seeds};
-
-/// Bytes that reading a datagram may allocate at once for each of its own bytes. An empty string takes one
-/// byte on the wire and 24 in memory, and a vector of them grows by doubling.
-const ALLOCATED_PER_BYTE: u64 = 80;
-
-/// Bytes that decoding may allocate in addition, for any datagram.
-const ALLOCATED_ALWAYS: u64 = 256;
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus, seq::IndexedRandom};
+use std::{collections::BTreeMap, fs, panic::catch_unwind, path::Path};
 
 fn corpus() -> BTreeMap<String, Vec<u8>> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus/datagram");
     let files = fs::read_dir(directory).unwrap().map(Result::unwrap);
     let read = |file: fs::DirEntry| {
         (file.file_name().into_string().unwrap(), fs::read(file.path()).unwrap())
@@ -45,35 +39,73 @@ fn corpus_inputs_decode_as_recorded() {
 }
 
 #[test]
+fn each_decoder_accepts_a_seed_and_withstands_damage() {
+    for target in TARGETS {
+        let check = |bytes: &Vec<u8>| {
+            catch_unwind(|| (target.check)(bytes))
+                .unwrap_or_else(|_| panic!("{} fails for {}", target.name, bytes.escape_ascii()))
+        };
+        let seeds = (target.seeds)();
+        assert!(seeds.iter().filter(|seed| check(seed)).count() > 0, "{} accepts no seed", target.name);
+
+        let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
+        for _ in 0..if target.name == "datagram" { 20_000 } else { 100 } {
+            check(&damaged(&seeds, &mut rng));
+        }
+    }
+}
+
+#[test]
+fn each_decoder_has_a_fuzz_target() {
+    let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/fuzz");
+    let manifest: toml::Table = fs::read_to_string(package.join("Cargo.toml")).unwrap().parse().unwrap();
+    let programs = manifest["bin"].as_array().unwrap();
+
+    let names: Vec<_> = programs.iter().map(|program| program["name"].as_str().unwrap()).collect();
+
+    assert_eq!(names, TARGETS.iter().map(|target| target.name).collect::<Vec<_>>());
+    for program in programs {
+        assert!(package.join(program["path"].as_str().unwrap()).exists(), "{program}");
+    }
+}
+
+#[test]
 fn reading_a_datagram_allocates_in_proportion_to_it() {
-    let mut inputs: Vec<Vec<u8>> = corpus().into_values().collect();
-    inputs.extend(seeds().into_iter().map(|(_, bytes)| bytes));
-    inputs.push(many_strings());
-    let mut chance = Chance(1);
-    let kept = inputs.clone();
-    for _ in 0..100_000 {
-        let mut bytes = kept[chance.below(kept.len())].clone();
-        damage(&mut bytes, &kept[chance.below(kept.len())], &mut chance);
-        inputs.push(bytes);
+    let bytes = many_strings();
+
+    let allocated = allocation_counter::measure(|| drop(codec().decode::<Store>(&bytes))).bytes_max;
+
+    assert!(allocated > 10_000, "nothing was counted: {allocated}");
+    let datagram = TARGETS.iter().find(|target| target.name == "datagram").unwrap();
+    assert!((datagram.check)(&bytes));
+}
+
+/// Returns one of the seeds with damage in one to four places.
+fn damaged(seeds: &[Vec<u8>], rng: &mut impl RngExt) -> Vec<u8> {
+    let mut bytes = seeds.choose(rng).unwrap().clone();
+    for _ in 0..rng.random_range(1..=4) {
+        let at = rng.random_range(0..=bytes.len());
+        let end = bytes.len().min(at + rng.random_range(0..2));
+        let new = match rng.random_range(0..6) {
+            0 => Vec::new(),
+            1 | 2 => vec![rng.random()],
+            3 => vec![*[0, 1, 0x7f, 0x80, 0xff].choose(rng).unwrap()],
+            // Long numbers, including one that is longer than any valid one.
+            4 => vec![0xff; rng.random_range(1..=11)],
+            _ => {
+                let other = seeds.choose(rng).unwrap();
+                bytes.truncate(end);
+                other[rng.random_range(0..=other.len())..].to_vec()
+            }
+        };
+        bytes.splice(at..end, new);
     }
-    let mut most = 0;
-    for bytes in &inputs {
-        let info = allocation_counter::measure(|| drop(codec().decode::<Store>(bytes)));
-        let allowed = ALLOCATED_ALWAYS + ALLOCATED_PER_BYTE * bytes.len() as u64;
-        assert!(
-            info.bytes_max <= allowed,
-            "{} for {} bytes: {bytes:02x?}",
-            info.bytes_max,
-            bytes.len()
-        );
-        most = most.max(info.bytes_max);
-    }
-    assert!(most > 10_000, "nothing was counted: {most}");
+    bytes
 }
 
 /// An answer of empty texts, which take many times as much in memory as on the wire.
 fn many_strings() -> Vec<u8> {
-    let (_, answer) = seeds().into_iter().find(|(name, _)| name == "answer").unwrap();
+    let answer = named("answer");
     let strings = [&answer[..answer.len() - 13], &[0xfa, 0x03], &[0; 1_012][..]].concat();
     assert_eq!(outcome::<Store>(&strings), "read", "{answer:02x?}");
     strings

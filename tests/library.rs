@@ -1,6 +1,7 @@
 //! Tests of the library in one process. They start no other processes and take hardly any real time.
 
 mod common;
+mod fuzz;
 
 mod async_client;
 mod byzantine;

@@ -111,7 +111,8 @@ impl Tokens {
         token.is_some_and(|token| check(&token.read, prefix, "read").is_ok())
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    /// Parses the text of a file of tokens.
+    pub fn parse(text: &str) -> Result<Self, String> {
         let file: TokenFile = from_secret_toml(text)?;
         let mut tokens = BTreeMap::new();
         for (number, token) in (1..).zip(file.tokens) {

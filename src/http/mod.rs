@@ -22,7 +22,9 @@ mod socket;
 mod strict;
 mod watch;
 
+pub use access::Tokens;
 pub use api::Api;
+pub use json::{parse as parse_json, write as write_json};
 pub use credentials::Settings;
 pub use listener::Listening;
 

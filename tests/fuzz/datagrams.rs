@@ -1,5 +1,4 @@
-//! Datagrams of every kind, and small changes that damage them. The fuzzer and the tests pass them to the
-//! decoder.
+//! Valid datagrams of every kind.
 
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
@@ -25,23 +24,9 @@ pub fn codec() -> Codec {
     Codec::new(ClusterId::of("test", "kv", GROUP), GROUP)
 }
 
-/// A random number generator with the same numbers on every machine (SplitMix64).
-pub struct Chance(pub u64);
-
-impl Chance {
-    /// Returns the next number.
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    /// Returns a number below the limit.
-    pub fn below(&mut self, limit: usize) -> usize {
-        (self.next() % limit.max(1) as u64) as usize
-    }
+/// Returns the datagram with this name.
+pub fn named(name: &str) -> Vec<u8> {
+    seeds().into_iter().find(|(found, _)| found == name).expect("it is listed").1
 }
 
 /// Returns at least one datagram of each kind, with its name.
@@ -120,7 +105,7 @@ fn update(number: u64) -> Update<Store> {
     Update { id, acknowledged: serial, prev: Timestamp::from_iter([0, 600, 1]), op }
 }
 
-fn gossip(records: u64, with_table: bool) -> Gossip<Store> {
+pub fn gossip(records: u64, with_table: bool) -> Gossip<Store> {
     let ts = Timestamp::from_iter([records, 700, 2]);
     let record = |seq| {
         let update = update(seq);
@@ -164,45 +149,6 @@ fn status(ts: &Timestamp) -> Status {
         service_version: 2,
         lost: vec![LostPeer { peer: ReplicaId(2), seconds: 300, link_error: LinkError::Silent }],
         conflicts: vec![(ReplicaId(2), Conflict::SecondProcess)],
-    }
-}
-
-/// Damages a datagram in one to four places. These are mostly after the first 12 bytes, because the decoder
-/// rejects any damage before them at once.
-pub fn mutate(bytes: &mut Vec<u8>, other: &[u8], chance: &mut Chance) {
-    for _ in 0..=chance.below(4) {
-        let from = if bytes.len() > 12 && chance.below(16) != 0 { 12 } else { 0 };
-        let at = from + chance.below(bytes.len().saturating_sub(from));
-        if at >= bytes.len() {
-            bytes.push(chance.next() as u8);
-            continue;
-        }
-        match chance.below(9) {
-            0 => bytes[at] ^= 1 << chance.below(8),
-            1 => bytes[at] = chance.next() as u8,
-            2 => bytes[at] = [0, 1, 0x7f, 0x80, 0xff][chance.below(5)],
-            3 => drop(bytes.remove(at)),
-            4 => bytes.insert(at, chance.next() as u8),
-            5 => bytes.truncate(at),
-            // Long numbers, including one that is longer than any valid one.
-            6 => drop(bytes.splice(at..at, std::iter::repeat_n(0xff, 1 + chance.below(11)))),
-            7 => {
-                let end = (at + 1 + chance.below(40)).min(bytes.len());
-                bytes.extend_from_within(at..end);
-            }
-            _ => {
-                bytes.truncate(at);
-                bytes.extend_from_slice(&other[chance.below(other.len())..]);
-            }
-        }
-    }
-    // Sometimes, the kind of the message changes.
-    if chance.below(8) == 0 && bytes.len() > 3 {
-        bytes[3] = chance.below(32) as u8;
-    }
-    // Sometimes, the version of the format changes.
-    if chance.below(8) == 0 && bytes.len() > 3 {
-        bytes[2] = [0x01, 0x02, 0x31, 0x32, 0x33, 0x43, 0x23, 0xff][chance.below(8)];
     }
 }
 

@@ -1,0 +1,96 @@
+//! Text files that operators and the users of the tools supply.
+
+use super::bounded;
+use chinwag::{
+    Config,
+    http::Tokens,
+    net::{KeyRing, KeyUse},
+    services::Counter,
+};
+use chinwag_history::formats::{self, Format};
+use chinwag_models::{
+    scenario::{Command, Script},
+    trace::{Boot, Instrumented, Trace},
+};
+use chinwag_simulator::{Plan, generate};
+use std::{fs, path::Path};
+use tempfile::NamedTempFile;
+
+pub fn config(bytes: &[u8]) -> bool {
+    let parse = |text: &str| Config::parse(Path::new("rm0.toml"), text).map_err(|e| e.to_string());
+    let Some(config) = decode(bytes, |text| parse(text).ok()) else { return false };
+    assert_eq!(config.codec().membership, config.membership());
+    assert_eq!(parse(&toml::to_string(&config).unwrap()), Ok(config));
+    true
+}
+
+pub fn config_seeds() -> Vec<Vec<u8>> {
+    let text = "cluster = 'c'\nservice = 'kv'\nreplicas = ['127.0.0.1:1', '[::1]:2', 'rm2:3']\n\
+        writable_replicas = 3\nreplaced = [1]\nvalue_bytes_max = 20000\nkey_file = 'ring'\n\
+        [replica]\nid = 0\ndata_dir = 'rm0'\nhttp_listen = '9100'\ngossip_interval_ms = 100\n\
+        durability = { level = 'fsync', ack_replicas = 1 }\n\
+        [client]\nretry_after_ms = 200\nhedge = 'queries'\nquery_copies = 1\n";
+    vec![text.into()]
+}
+
+pub fn key_ring(bytes: &[u8]) -> bool {
+    let file = NamedTempFile::new().unwrap();
+    fs::write(&file, bytes).unwrap();
+    let Ok(ring) = bounded(bytes, || KeyRing::read(file.path())) else { return false };
+    ring.write(file.path()).unwrap();
+    assert_eq!(KeyRing::read(file.path()).unwrap(), ring);
+    true
+}
+
+pub fn key_ring_seeds() -> Vec<Vec<u8>> {
+    let mut ring = KeyRing::default();
+    ring.add(KeyUse::Peer).and_then(|_| ring.add(KeyUse::Client)).unwrap();
+    let named = ring.issue("ann").unwrap();
+    let file = NamedTempFile::new().unwrap();
+    let written = |ring: KeyRing| ring.write(file.path()).map(|()| fs::read(&file).unwrap());
+    [ring, named].map(|ring| written(ring).unwrap()).into()
+}
+
+pub fn api_tokens(bytes: &[u8]) -> bool {
+    decode(bytes, |text| Tokens::parse(text).ok()).is_some()
+}
+
+pub fn api_token_seeds() -> Vec<Vec<u8>> {
+    vec!["[[tokens]]\nname = 'ann'\ntoken = 'not-a-secret-at-all'\nread = ['']\nwrite = ['a/']\n".into()]
+}
+
+pub fn trace(bytes: &[u8]) -> bool {
+    let parse = |text: &str| Boot::<Instrumented<Counter>>::parse("trace", text).ok();
+    decode(bytes, parse).is_some_and(|boot| Trace { boots: vec![boot] }.validate().is_ok())
+}
+
+/// Reads the input in every format.
+pub fn history(bytes: &[u8]) -> bool {
+    decode(bytes, Format::guess);
+    let read = |format| decode(bytes, |text| formats::read(text, format, None).ok()).is_some();
+    Format::ALL.map(|(_, format)| read(format)).contains(&true)
+}
+
+pub fn scenario(bytes: &[u8]) -> bool {
+    let Some(script) = decode(bytes, |text| Script::read(text).ok()) else { return false };
+    let written = script.write();
+    assert_eq!(Script::read(&written).map(|script| script.write()), Ok(written));
+    for (_, line) in script.blocks.iter().flat_map(|block| &block.lines) {
+        decode(line.as_bytes(), |line| Command::read(line).ok());
+    }
+    true
+}
+
+pub fn plan(bytes: &[u8]) -> bool {
+    let Some(plan) = decode(bytes, |text| Plan::parse(text).ok()) else { return false };
+    assert_eq!(Plan::parse(&plan.to_string()), Ok(plan));
+    true
+}
+
+pub fn plan_seeds() -> Vec<Vec<u8>> {
+    (0..8).map(|seed| generate::plan(seed, false).to_string().into_bytes()).collect()
+}
+
+fn decode<T>(bytes: &[u8], parse: impl FnOnce(&str) -> Option<T>) -> Option<T> {
+    bounded(bytes, || parse(str::from_utf8(bytes).ok()?))
+}
