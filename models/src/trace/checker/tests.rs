@@ -40,9 +40,9 @@ impl Hook<S> for Observer {
 
     fn replica_started(&mut self, replica: &TestReplica<S>) -> Result<(), String> {
         let codec = Codec::new(ClusterId(1), replica.node.membership);
-        let mut player = Player::new(replica.node.clone(), codec);
-        player.state = replica.state.clone();
-        self.players.push(player);
+        let mut replayer = Replayer::new(replica.node.clone(), codec);
+        replayer.state = replica.state.clone();
+        self.replayers.push(replayer);
         Ok(())
     }
 
@@ -54,15 +54,15 @@ impl Hook<S> for Observer {
             Input::Request(_) => unreachable!("clients are not replicas"),
         };
         shadow.step(node.id.index(), &traced);
-        shadow.judge().map_err(|(promise, why)| [vec![promise], why].concat().join("\n"))
+        shadow.check().map_err(|(promise, why)| [vec![promise], why].concat().join("\n"))
     }
 
     fn after_replica_step(&mut self, node: &ReplicaManager, state: &ManagerState<S>, fx: &Effects<S>) -> Result<(), String> {
         if self.shadow.is_some() {
             return Ok(());
         }
-        self.players[node.id.index()].state = Some(state.clone());
-        self.judge.step(&self.players, node.id.index(), &fx.journal)
+        self.replayers[node.id.index()].state = Some(state.clone());
+        self.checker.step(&self.replayers, node.id.index(), &fx.journal)
     }
 }
 
@@ -139,7 +139,7 @@ impl Run {
 }
 
 /// Returns the first complaint of the checker about many runs with these rules.
-fn objection(
+fn mismatch(
     rules: &'static Rules,
     runs: u64,
     begin: fn(&'static Rules, u64) -> Run,
@@ -152,8 +152,8 @@ fn objection(
 }
 
 #[test]
-fn the_judge_accepts_the_protocol_and_sees_quiet_ends() {
-    assert_eq!(objection(&STANDARD, RUNS, Run::new), None);
+fn the_checker_accepts_the_protocol_and_sees_quiet_ends() {
+    assert_eq!(mismatch(&STANDARD, RUNS, Run::new), None);
     let mut run = Run::new(&STANDARD, 0);
     (0..STEPS).try_for_each(|_| run.step()).unwrap();
     assert_eq!(run.settle(), Ok(true));
@@ -161,7 +161,7 @@ fn the_judge_accepts_the_protocol_and_sees_quiet_ends() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn each_property_of_the_judge_detects_wrong_rules() {
+fn each_property_of_the_checker_detects_wrong_rules() {
     let found = MUTANTS.iter().filter_map(|m| Some((m.name, mismatch(m.rules, RUNS, Run::new)?)));
     let found: Vec<_> = found.collect();
     let by = |invariant: &str| found.iter().filter(|(_, why)| why.contains(invariant)).count();
@@ -182,7 +182,7 @@ fn each_property_of_the_judge_detects_wrong_rules() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_shadow_accepts_the_protocol() {
-    assert_eq!(objection(&STANDARD, SHADOWED, Run::with_shadow), None);
+    assert_eq!(mismatch(&STANDARD, SHADOWED, Run::with_shadow), None);
 }
 
 /// These runs have no client observations, read-only replicas, crashes or final state. The models and the
