@@ -46,7 +46,11 @@ fn each_decoder_accepts_a_seed_and_withstands_damage() {
                 .unwrap_or_else(|_| panic!("{} fails for {}", target.name, bytes.escape_ascii()))
         };
         let seeds = (target.seeds)();
-        assert!(seeds.iter().filter(|seed| check(seed)).count() > 0, "{} accepts no seed", target.name);
+        assert!(
+            seeds.iter().filter(|seed| check(seed)).count() > 0,
+            "{} accepts no seed",
+            target.name
+        );
 
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
         for _ in 0..if target.name == "datagram" { 20_000 } else { 100 } {
@@ -58,7 +62,8 @@ fn each_decoder_accepts_a_seed_and_withstands_damage() {
 #[test]
 fn each_decoder_has_a_fuzz_target() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/fuzz");
-    let manifest: toml::Table = fs::read_to_string(package.join("Cargo.toml")).unwrap().parse().unwrap();
+    let manifest: toml::Table =
+        fs::read_to_string(package.join("Cargo.toml")).unwrap().parse().unwrap();
     let programs = manifest["bin"].as_array().unwrap();
 
     let names: Vec<_> = programs.iter().map(|program| program["name"].as_str().unwrap()).collect();

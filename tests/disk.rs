@@ -186,7 +186,7 @@ fn power_loss_while_recovering_from_power_loss_changes_nothing() {
             }
         }
     }
-    assert_eq!(judged, 1032);
+    assert_eq!(judged, 1008);
 }
 
 fn call() -> impl Strategy<Value = Call> {

@@ -3,9 +3,9 @@
 //! A case that a scenario of `models/scenarios` shows has no test here.
 //!
 //! Other tests cover the order of execution (`tests/statements/vectors.rs`), the order of timestamps
-//! (`tests/timestamps.rs`) and ordered updates (`crates/simulator/tests/votes.rs`). Races within a replica and
-//! updates that read cannot occur, because a handler is one step and an update returns nothing.
-//! `Cluster::assert_converged` checks that idle replicas are equal.
+//! (`tests/timestamps.rs`) and ordered updates (`crates/simulator/tests/votes.rs`). Races within a replica
+//! and updates that read cannot occur, because a handler is one step and an update returns nothing.
+//! `assert_converged` checks that idle replicas are equal.
 
 mod collection;
 mod duplicates;

@@ -256,7 +256,8 @@ impl Setting {
         if self.ring && membership.is_writable(id) {
             let read_only = membership.members().filter(|peer| !membership.is_writable(*peer));
             let next = ReplicaId((id.0 + 1) % membership.writable);
-            node.partners = [next].into_iter().filter(|peer| *peer != id).chain(read_only).collect();
+            node.partners =
+                [next].into_iter().filter(|peer| *peer != id).chain(read_only).collect();
         }
     }
 }

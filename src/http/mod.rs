@@ -24,8 +24,8 @@ mod watch;
 
 pub use access::Tokens;
 pub use api::Api;
-pub use json::{parse as parse_json, write as write_json};
 pub use credentials::Settings;
+pub use json::{parse as parse_json, write as write_json};
 pub use listener::Listening;
 
 #[cfg(test)]

@@ -5,13 +5,14 @@ use super::{Packet, Texts, Transcript, entries};
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
     protocol::{
-        Change, Input, Sender, Effects, Event, FrontEndState, LogRecord, ManagerState, Membership,
-        Message, RecordKey, Replica, ReplicaManager, Request,
+        Change, Effects, Event, FrontEndState, Input, LogRecord, ManagerState, Membership, Message,
+        RecordKey, Replica, ReplicaManager, Request, Sender,
     },
 };
 use chinwag_models::test_cluster::{Hook, TestReplica};
-use std::{convert::Infallible, 
+use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    convert::Infallible,
     sync::Arc,
 };
 
@@ -46,7 +47,7 @@ pub struct Ghost {
 }
 
 impl Hook<Transcript> for Ghost {
-type Failure = Infallible;
+    type Failure = Infallible;
 
     // ---- clients ----
 
@@ -166,7 +167,7 @@ type Failure = Infallible;
         let had: BTreeSet<RequestId> = ids(before);
         let has: BTreeSet<RequestId> = ids(after);
         self.forgotten[me.index()].extend(had.difference(&has));
-Ok(())
+        Ok(())
     }
 }
 
@@ -184,8 +185,8 @@ impl Ghost {
             seen: Vec::new(),
             session: Vec::new(),
             words: Vec::new(),
-spoken: BTreeMap::new(),
-before: None,
+            spoken: BTreeMap::new(),
+            before: None,
             past: BTreeMap::new(),
         }
     }

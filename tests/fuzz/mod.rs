@@ -38,7 +38,11 @@ pub const TARGETS: &[Target] = &[
     Target { name: "key_ring", check: text::key_ring, seeds: text::key_ring_seeds },
     Target { name: "api_tokens", check: text::api_tokens, seeds: text::api_token_seeds },
     Target { name: "trace", check: text::trace, seeds: || files("tests/corpus/trace") },
-    Target { name: "history", check: text::history, seeds: || files("crates/history/tests/histories") },
+    Target {
+        name: "history",
+        check: text::history,
+        seeds: || files("crates/history/tests/histories"),
+    },
     Target { name: "scenario", check: text::scenario, seeds: || files("models/scenarios") },
     Target { name: "plan", check: text::plan, seeds: text::plan_seeds },
 ];
@@ -64,7 +68,10 @@ fn bounded<T>(input: &[u8], decode: impl FnOnce() -> T) -> T {
 fn within<T>(bytes_max: u64, decode: impl FnOnce() -> T) -> T {
     let mut result = None;
     let allocated = allocation_counter::measure(|| result = Some(decode())).bytes_max;
-    assert!(allocated <= bytes_max, "{allocated} bytes were allocated, and {bytes_max} are allowed");
+    assert!(
+        allocated <= bytes_max,
+        "{allocated} bytes were allocated, and {bytes_max} are allowed"
+    );
     result.expect("the decoder has run")
 }
 

@@ -6,15 +6,18 @@ use super::{
     files, within,
 };
 use chinwag::{
-    Position, ReplicaId, RequestId, Service, SessionToken,
+    ReplicaId, RequestId, Service, SessionToken,
     data::Place,
     host::{Counters, Host, HostConfig, HostError, Input},
     net::{KeyRing, KeyUse, Opened, Role, SecureChannel},
     protocol::{ClientId, Message, ReplicaManager, Sender, Serial, Update},
-    services::{BankAccount, BulletinBoard, Counter, OrSet, Store, StoreOp},
+    services::{BankAccount, BulletinBoard, Counter, OrSet, Store, StoreOp, StoreQuery},
     session::{ClientSetup, Session},
     storage::MemoryStorage,
-    wire::{CHUNK_BYTES, Chunk, DATAGRAM_BYTES_MAX, Direction, Packet, Topic, Transfer, TransferOffer},
+    subscription::{Position, Since},
+    wire::{
+        CHUNK_BYTES, Chunk, DATAGRAM_BYTES_MAX, Direction, Packet, Topic, Transfer, TransferOffer,
+    },
 };
 use sha2::{Digest, Sha256};
 use std::{
@@ -69,7 +72,8 @@ fn message<S: Service>(bytes: &[u8]) -> bool {
     };
     // No program writes a packet of another version, so the check cannot write it again.
     if !matches!(packet, Packet::OtherVersion { .. }) {
-        let written = codec().encode_long(sender, &packet).expect("a decoded packet can be encoded");
+        let written =
+            codec().encode_long(sender, &packet).expect("a decoded packet can be encoded");
         assert_eq!(codec().decode_long::<S>(&written), Ok((sender, packet)));
     }
     true
@@ -155,7 +159,10 @@ pub fn sealed(input: &[u8]) -> bool {
         *byte ^= change;
     }
     for forged in [input, &changed].into_iter().filter(|bytes| **bytes != valid) {
-        assert!(bounded(input, || replica.open(of_client, forged)).is_err(), "a forgery is accepted");
+        assert!(
+            bounded(input, || replica.open(of_client, forged)).is_err(),
+            "a forgery is accepted"
+        );
     }
 
     // Encryption leaves out the header, except for the kind.
@@ -181,7 +188,10 @@ pub fn token(bytes: &[u8]) -> bool {
         assert!(self::session().merge_token(&session.token()).is_ok(), "its own token is rejected");
         is_merged
     });
-    let subscribed = parse::<Position>(text).is_some();
+    let subscribed = parse::<Position>(text).is_some_and(|position| {
+        let query = StoreQuery::Get("door".into());
+        bounded(bytes, || session.subscribe(&query, Since::Position(position))).is_ok()
+    });
     merged | subscribed | parse::<RequestId>(text).is_some() | parse::<Place>(text).is_some()
 }
 
@@ -189,7 +199,8 @@ pub fn token_seeds() -> Vec<Vec<u8>> {
     let token = session().token();
     let id = RequestId { front_end: ClientId(7), serial: Serial { incarnation: 1, number: 3 } };
     let place = Place::between(None, None, id);
-    let texts = [token.to_string(), format!("{token}-{:048}", 0), id.to_string(), place.to_string()];
+    let texts =
+        [token.to_string(), format!("{token}-{:048}", 0), id.to_string(), place.to_string()];
     texts.map(String::into_bytes).into()
 }
 

@@ -84,7 +84,9 @@ pub fn journal_seeds() -> Vec<Vec<u8>> {
 }
 
 pub fn batch(bytes: &[u8]) -> bool {
-    let Ok(changes) = bounded(bytes, || decode_changes::<Store>(GROUP, bytes)) else { return false };
+    let Ok(changes) = bounded(bytes, || decode_changes::<Store>(GROUP, bytes)) else {
+        return false;
+    };
     let written = encode_changes(&changes).expect("decoded changes can be encoded");
     assert_eq!(decode_changes(GROUP, &written), Ok(changes));
     true

@@ -56,7 +56,10 @@ pub fn api_tokens(bytes: &[u8]) -> bool {
 }
 
 pub fn api_token_seeds() -> Vec<Vec<u8>> {
-    vec!["[[tokens]]\nname = 'ann'\ntoken = 'not-a-secret-at-all'\nread = ['']\nwrite = ['a/']\n".into()]
+    vec![
+        "[[tokens]]\nname = 'ann'\ntoken = 'not-a-secret-at-all'\nread = ['']\nwrite = ['a/']\n"
+            .into(),
+    ]
 }
 
 pub fn trace(bytes: &[u8]) -> bool {

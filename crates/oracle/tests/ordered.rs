@@ -1,12 +1,15 @@
 //! Compares random steps of clusters that order updates with the proved functions.
 
-use super::support::{changes::{self, changed}, comparison::NETWORK_MAX};
+use super::support::{
+    changes::{self, changed},
+    comparison::NETWORK_MAX,
+};
 use chinwag::{
     AppliedUpdate, Order, ReplicaId, RequestId, Service, Timestamp,
     protocol::{
-        Ballot, ClientId, Input, LogRecord, ManagerState, Membership, Message,
-        Phase, Proposal, Replica, ReplicaManager, Rules, Sender, Sequencing, Serial, Timer, Update,
-        View, rules::STANDARD,
+        Ballot, ClientId, Input, LogRecord, ManagerState, Membership, Message, Phase, Proposal,
+        Replica, ReplicaManager, Rules, Sender, Sequencing, Serial, Timer, Update, View,
+        rules::STANDARD,
     },
 };
 use chinwag_models::mutants;
@@ -106,7 +109,11 @@ impl Hook<Applied> for Observer<'_> {
         self.oracle.start_ordered(&replica.node, replica.checkpoint.clone()).map(drop)
     }
 
-    fn before_crash(&mut self, replica: &TestReplica<Applied>, recovered: &Replica<Applied>) -> Result<(), Mismatch> {
+    fn before_crash(
+        &mut self,
+        replica: &TestReplica<Applied>,
+        recovered: &Replica<Applied>,
+    ) -> Result<(), Mismatch> {
         assert!(recovered == replica.durable(), "the journal restores the replica");
         self.counts.crashes += 1;
         Ok(())
@@ -140,7 +147,9 @@ impl Hook<Applied> for Observer<'_> {
     }
 
     fn arrives(&mut self, packet: &Packet<Applied>) {
-        if let (Sender::FrontEnd(to), Message::UpdateReply { id, ts, .. }) = (packet.to, &packet.message) {
+        if let (Sender::FrontEnd(to), Message::UpdateReply { id, ts, .. }) =
+            (packet.to, &packet.message)
+        {
             let client = &mut self.clients[to.0 as usize];
             client.seen.merge(ts);
             if *id == client.update.id {
@@ -196,7 +205,13 @@ fn start<'a>(oracle: &'a Oracle, replicas: u16, rules: &'static Rules) -> Cluste
         Client { update, seen: membership.zero() }
     };
     let clients = (0..CLIENTS).map(client).collect();
-    let observer = Observer { oracle, clients, next_op: 0, proposed: BTreeSet::new(), counts: Counts::default() };
+    let observer = Observer {
+        oracle,
+        clients,
+        next_op: 0,
+        proposed: BTreeSet::new(),
+        counts: Counts::default(),
+    };
     let mut cluster = Cluster::new(membership, rules, observer, |_| ());
     cluster.network_max = NETWORK_MAX;
     cluster
@@ -240,7 +255,8 @@ fn step(cluster: &mut Cluster<'_>, (kind, choice): (u8, usize)) {
 fn forced(cluster: &Cluster<'_>) -> Vec<Vec<u64>> {
     let is_forced = |op: &u64| Applied::order(op) == Order::Forced;
     let values = cluster.replicas.iter().map(|replica| &replica.durable().value().0);
-    let mut all: Vec<Vec<u64>> = values.map(|ops| ops.iter().copied().filter(is_forced).collect()).collect();
+    let mut all: Vec<Vec<u64>> =
+        values.map(|ops| ops.iter().copied().filter(is_forced).collect()).collect();
     all.sort_by_key(|ops| std::cmp::Reverse(ops.len()));
     all
 }
@@ -255,7 +271,9 @@ fn play(oracle: &Oracle, rules: &'static Rules, cases: u32) -> (Counts, Option<S
     let end =
         TestRunner::new_with_rng(config, rng).run(&(1..=5_u16, steps), |(replicas, steps)| {
             let mut cluster = start(oracle, replicas, rules);
-            let check = |cluster: &Cluster<'_>| cluster.check().map_err(|why| TestCaseError::fail(why.to_string()));
+            let check = |cluster: &Cluster<'_>| {
+                cluster.check().map_err(|why| TestCaseError::fail(why.to_string()))
+            };
             check(&cluster)?;
             for choice in steps {
                 step(&mut cluster, choice);

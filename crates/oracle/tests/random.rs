@@ -89,7 +89,17 @@ fn clusters() -> BoxedStrategy<Setting> {
     let setting = (membership, ways, first_counts()).prop_map(|(membership, ways, first)| {
         let (writable, read_only, clients, copies) = membership;
         let (batch, pulls, ring, relays) = ways;
-        Setting { writable, read_only, clients, copies, batch, pulls, ring, relays, first_count: first }
+        Setting {
+            writable,
+            read_only,
+            clients,
+            copies,
+            batch,
+            pulls,
+            ring,
+            relays,
+            first_count: first,
+        }
     });
     setting.boxed()
 }
@@ -104,7 +114,17 @@ fn three() -> BoxedStrategy<Setting> {
         let copies = 1;
         let ring = false;
         let relays = false;
-        Setting { writable, read_only, clients, copies, batch, pulls, ring, relays, first_count: first }
+        Setting {
+            writable,
+            read_only,
+            clients,
+            copies,
+            batch,
+            pulls,
+            ring,
+            relays,
+            first_count: first,
+        }
     };
     (0..=3u32, any::<bool>(), first_counts()).prop_map(setting).boxed()
 }
@@ -175,7 +195,8 @@ fn play<S: Numbered + Hashable>(
     let config = Config { failure_persistence: None, ..config };
     let end = TestRunner::new_with_rng(config, rng).run(&whole, |(setting, steps)| {
         let mut cluster = comparison::cluster::<S>(oracle, &setting, rules);
-        let end = cluster.check().and_then(|()| steps.iter().try_for_each(|step| cluster.play(step)));
+        let end =
+            cluster.check().and_then(|()| steps.iter().try_for_each(|step| cluster.play(step)));
         if part.get().is_none() {
             compared.set(compared.get() + cluster.hook.compared);
         }

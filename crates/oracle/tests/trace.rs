@@ -7,8 +7,8 @@ use chinwag::{
     protocol::{Membership, ReplicaManager, rules::STANDARD},
     services::Store,
 };
-use chinwag_oracle::{Oracle, Refused, TraceEvent};
 use chinwag_models::test_cluster::{Setting, Step};
+use chinwag_oracle::{Oracle, Refused, TraceEvent};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 
 type Trace = Vec<(ReplicaManager, Vec<TraceEvent<Store>>)>;
@@ -38,7 +38,9 @@ fn recorded(oracle: &Oracle) -> Trace {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(7);
     for round in 0..6 {
         for _ in 0..6 {
-            cluster.play(&Step::Any(rng.random_range(0..1 << 30))).expect("the steps are the proved ones");
+            cluster
+                .play(&Step::Any(rng.random_range(0..1 << 30)))
+                .expect("the steps are the proved ones");
         }
         let at = round as u16;
         let steps = [
@@ -50,7 +52,10 @@ fn recorded(oracle: &Oracle) -> Trace {
             Step::Restart(at),
             Step::Gossip(at % 3, 3),
         ];
-        steps.iter().try_for_each(|step| cluster.play(step)).expect("the steps are the proved ones");
+        steps
+            .iter()
+            .try_for_each(|step| cluster.play(step))
+            .expect("the steps are the proved ones");
     }
     let tape = cluster.hook.tape.take().expect("it was put in");
     cluster.replicas.into_iter().map(|replica| replica.node).zip(tape).collect()

@@ -3,9 +3,9 @@
 use chinwag::{
     AppliedUpdate, Order, ReplicaId, RequestId, Service, Timestamp,
     protocol::{
-        Ballot, ClientId, Destination, Effects, Event, FrontEndState, Input, LogRecord,
-        Membership, Message, Proposal, Replica, ReplicaManager, Routing,
-        Rules, Sender, Sequencing, Timer, Update, View, rules::STANDARD,
+        Ballot, ClientId, Destination, Effects, Event, FrontEndState, Input, LogRecord, Membership,
+        Message, Proposal, Replica, ReplicaManager, Routing, Rules, Sender, Sequencing, Timer,
+        Update, View, rules::STANDARD,
     },
 };
 use chinwag_models::mutants;
@@ -106,11 +106,25 @@ struct Outcomes(BTreeMap<RequestId, Ticket>);
 impl Hook<Cinema> for Outcomes {
     type Failure = &'static str;
 
-    fn before_crash(&mut self, replica: &TestReplica<Cinema>, recovered: &Replica<Cinema>) -> Result<(), &'static str> {
-        if recovered == replica.durable() { Ok(()) } else { Err("the journal restores the replica") }
+    fn before_crash(
+        &mut self,
+        replica: &TestReplica<Cinema>,
+        recovered: &Replica<Cinema>,
+    ) -> Result<(), &'static str> {
+        if recovered == replica.durable() {
+            Ok(())
+        } else {
+            Err("the journal restores the replica")
+        }
     }
 
-    fn after_client_step(&mut self, _: usize, _: &Timestamp, _: &FrontEndState<Cinema>, fx: &Effects<Cinema>) {
+    fn after_client_step(
+        &mut self,
+        _: usize,
+        _: &Timestamp,
+        _: &FrontEndState<Cinema>,
+        fx: &Effects<Cinema>,
+    ) {
         for event in &fx.events {
             if let Event::Acknowledged { id, decided: Some(decided), .. } = event {
                 self.0.insert(*id, decided.clone());
@@ -123,7 +137,8 @@ impl Hook<Cinema> for Outcomes {
 fn replace(cluster: &mut Cluster, old: ReplicaId, source: usize, replaces: Replaces) {
     let membership = cluster.membership.replacing(old).unwrap();
     let rules = cluster.replicas[0].node.rules();
-    let wide = |replica: &TestReplica<Cinema>| replica.durable().widened(membership.writable.into());
+    let wide =
+        |replica: &TestReplica<Cinema>| replica.durable().widened(membership.writable.into());
     let mut disks: Vec<_> = cluster.replicas.iter().map(wide).collect();
     let mut copy = disks[source].clone();
     if replaces == Replaces::WithVotesOfAll {
@@ -131,7 +146,8 @@ fn replace(cluster: &mut Cluster, old: ReplicaId, source: usize, replaces: Repla
         copy.add_votes(others.map(|(_, disk)| disk.votes()));
     }
     disks.push(copy);
-    let replica = |(id, disk)| TestReplica::new(ReplicaManager::new(id, membership).with_rules(rules), disk);
+    let replica =
+        |(id, disk)| TestReplica::new(ReplicaManager::new(id, membership).with_rules(rules), disk);
     cluster.replicas = membership.places().zip(disks).map(replica).collect();
     cluster.membership = membership;
     cluster.network.clear();
@@ -159,7 +175,9 @@ fn step(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus, faults: bool) {
         6..13 => cluster.retry(client),
         13..25 => {
             let due = replica.timers.iter().copied().nth(rng.random_range(0..replicas));
-            if let Some(timer) = due.filter(|timer| *timer != Timer::Order || rng.random_ratio(1, 3)) {
+            if let Some(timer) =
+                due.filter(|timer| *timer != Timer::Order || rng.random_ratio(1, 3))
+            {
                 cluster.step_replica(id, Input::Timer(timer));
             }
         }
@@ -173,7 +191,11 @@ fn step(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus, faults: bool) {
         _ => {
             let index = rng.random_range(0..cluster.network.len());
             let repeats = faults && rng.random_ratio(1, 12) || cluster.network.len() > 1_000;
-            let mut packet = if repeats { cluster.network[index].clone() } else { cluster.network.swap_remove(index) };
+            let mut packet = if repeats {
+                cluster.network[index].clone()
+            } else {
+                cluster.network.swap_remove(index)
+            };
             if let Sender::FrontEnd(_) = packet.from {
                 packet.to = Sender::Replica(id);
             }
@@ -201,7 +223,9 @@ fn check(cluster: &Cluster) -> Result<(), &'static str> {
             require(counts.iter().any(|(at, _)| at == id), "everywhere before the reply")?;
         }
     }
-    let was_told = |(id, ticket): &(RequestId, Ticket)| outcomes.get(id).is_none_or(|outcome| outcome == ticket);
+    let was_told = |(id, ticket): &(RequestId, Ticket)| {
+        outcomes.get(id).is_none_or(|outcome| outcome == ticket)
+    };
     require(sales().flatten().all(was_told), "one outcome")?;
     require(disks().all(|disk| disk.is_sound(cluster.replicas.len())), "sound")
 }

@@ -44,6 +44,7 @@ fn bit(number: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
     use std::collections::BTreeSet;
 
     /// Compares the window with a set of all received numbers.
@@ -51,15 +52,14 @@ mod tests {
     fn replay_window_accepts_recent_numbers_once() {
         let mut window = Window::default();
         let mut record_arrival = BTreeSet::new();
-        let mut state = 7u64;
+        let mut rng = Xoshiro256PlusPlus::seed_from_u64(7);
         let mut refused = 0;
         for _ in 0..100_000 {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let highest = record_arrival.last().copied();
-            let jump = if state >> 54 == 0 { 5_000 } else { 3 };
-            let back = if state >> 62 == 0 { 1_500 } else { 20 };
-            let number = highest.unwrap_or(0) + (state >> 33) % jump;
-            let number = number.saturating_sub((state >> 40) % back);
+            let jump = if rng.random_ratio(1, 1_000) { 5_000 } else { 3 };
+            let back = if rng.random_ratio(1, 4) { 1_500 } else { 20 };
+            let number: u64 = highest.unwrap_or(0) + rng.random_range(0..jump);
+            let number = number.saturating_sub(rng.random_range(0..back));
             let near = highest.is_none_or(|highest| number + REPLAY_WINDOW > highest);
             let expected = near && !record_arrival.contains(&number);
             assert_eq!(window.is_new(number), expected, "{number} at {highest:?}");

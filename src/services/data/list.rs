@@ -190,9 +190,9 @@ impl<'de> Deserialize<'de> for Place {
 
 #[cfg(test)]
 mod tests {
-    use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
     use super::*;
     use crate::protocol::{ClientId, Serial, Timestamp};
+    use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 
     fn id(number: u64) -> RequestId {
         RequestId { front_end: ClientId(number % 7), serial: Serial { incarnation: 0, number } }

@@ -5,7 +5,7 @@ use chinwag::{
     protocol::{Effects, Hashable, Input, ManagerState, Replica, ReplicaManager, Rules},
 };
 use chinwag_models::test_cluster::{Hook, Setting, TestCluster, TestReplica};
-use chinwag_oracle::{TraceEventKind, Mismatch, Oracle, TraceEvent};
+use chinwag_oracle::{Mismatch, Oracle, TraceEvent, TraceEventKind};
 
 /// Messages in flight. Above this limit, the network loses the oldest ones.
 pub const NETWORK_MAX: usize = 60;
@@ -57,7 +57,13 @@ impl<S: Hashable> Hook<S> for Comparison<'_, S> {
 }
 
 impl<S: Hashable> Comparison<'_, S> {
-    fn record(&mut self, id: ReplicaId, happened: TraceEventKind<S>, state: &ManagerState<S>, fx: Effects<S>) {
+    fn record(
+        &mut self,
+        id: ReplicaId,
+        happened: TraceEventKind<S>,
+        state: &ManagerState<S>,
+        fx: Effects<S>,
+    ) {
         self.compared += 1;
         let Some(tape) = &mut self.tape else { return };
         let Effects { journal, sends, events, .. } = fx;

@@ -2,12 +2,12 @@
 //! so only these two can detect the bug.
 
 use super::{Checker, Replayer, ReplicaId};
+use crate::test_cluster::{Hook, TestCluster, TestReplica, pairs};
 use crate::{
     application::TAGS_MAX,
     mutants::MUTANTS,
     trace::{instrumented::Instrumented, shadow::Shadow},
 };
-use crate::test_cluster::{Hook, TestCluster, TestReplica, pairs};
 use chinwag::{
     RequestId,
     protocol::{
@@ -46,18 +46,28 @@ impl Hook<S> for Observer {
         Ok(())
     }
 
-    fn before_replica_step(&mut self, node: &ReplicaManager, _: &ManagerState<S>, input: &Input<S>) -> Result<(), String> {
+    fn before_replica_step(
+        &mut self,
+        node: &ReplicaManager,
+        _: &ManagerState<S>,
+        input: &Input<S>,
+    ) -> Result<(), String> {
         let Some(shadow) = &mut self.shadow else { return Ok(()) };
         let traced = match input.clone() {
             Input::Message(from, message) => TraceInput::Message { from, message },
             Input::Timer(timer) => TraceInput::Timer(timer),
-            Input::Request(_) => unreachable!("clients are not replicas"),
+            Input::Request(_) | Input::Cancel(_) => unreachable!("clients are not replicas"),
         };
         shadow.step(node.id.index(), &traced);
         shadow.check().map_err(|(promise, why)| [vec![promise], why].concat().join("\n"))
     }
 
-    fn after_replica_step(&mut self, node: &ReplicaManager, state: &ManagerState<S>, fx: &Effects<S>) -> Result<(), String> {
+    fn after_replica_step(
+        &mut self,
+        node: &ReplicaManager,
+        state: &ManagerState<S>,
+        fx: &Effects<S>,
+    ) -> Result<(), String> {
         if self.shadow.is_some() {
             return Ok(());
         }
@@ -77,7 +87,8 @@ struct Run {
 impl Run {
     fn new(rules: &'static Rules, seed: u64) -> Self {
         let membership = Membership::of(REPLICAS);
-        let observer = Observer { replayers: Vec::new(), checker: Checker::new(membership), shadow: None };
+        let observer =
+            Observer { replayers: Vec::new(), checker: Checker::new(membership), shadow: None };
         let mut cluster = TestCluster::new(membership, rules, observer, |_| ());
         for _ in 0..CLIENTS {
             cluster.client_with(Routing::Any, |node| *node = node.clone().with_rules(&STANDARD));
@@ -89,10 +100,14 @@ impl Run {
     fn with_shadow(rules: &'static Rules, seed: u64) -> Self {
         let mut run = Self::new(rules, seed);
         let each = (TAGS_MAX / CLIENTS) as u64;
-        let id = |client, number| RequestId { front_end: ClientId(client), serial: Serial { incarnation: 0, number } };
+        let id = |client, number| RequestId {
+            front_end: ClientId(client),
+            serial: Serial { incarnation: 0, number },
+        };
         let ids = (0..CLIENTS as u64).flat_map(|client| (0..each).map(move |n| id(client, n)));
         let nodes = run.cluster.replicas.iter().map(|replica| replica.node.clone());
-        run.cluster.hook.shadow = Some(Shadow::of(Membership::of(REPLICAS), ids.zip(0..).collect(), nodes));
+        run.cluster.hook.shadow =
+            Some(Shadow::of(Membership::of(REPLICAS), ids.zip(0..).collect(), nodes));
         run.requests_max = each;
         run
     }
