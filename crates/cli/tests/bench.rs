@@ -65,3 +65,16 @@ fn unknown_case_is_rejected_with_the_known_ones() {
         assert!(matches!(output.status.code(), Some(1 | 2)), "{words:?}");
     }
 }
+
+#[test]
+fn gossip_benchmark_runs_its_own_cluster() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().to_str().unwrap();
+    let load = ["--updates", "100", "--gossip-interval-ms", "5"];
+
+    let output = bench(&[&["gossip", "--json", "--dir", path], &load[..]].concat());
+
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert!(report["messages_per_update"].as_f64().unwrap() > 2.0, "{report}");
+}

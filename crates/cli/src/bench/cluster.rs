@@ -11,7 +11,7 @@ use chinwag::{
     server,
     session::ClientSetup,
     storage::{FileStorage, Identity},
-    wire::{ClusterId, Codec},
+    wire::{ClusterId, Codec, Schema},
 };
 use std::{
     error::Error,
@@ -104,7 +104,7 @@ impl Cluster {
             cluster_id: cluster,
             membership,
             replica,
-            types: Default::default(),
+            types: Schema::of::<ErasedService>(),
         };
         let data = directory.join(format!("rm{}", replica.0));
         let storage = FileStorage::open(&data, &identity, true)?;

@@ -7,7 +7,7 @@ use super::{
 };
 use chinwag::encoding::erased::{ErasedOp, ErasedQuery, ErasedService};
 use chinwag::{
-    ReplicaId, Route, SessionToken, client,
+    ReplicaId, Route, client,
     net::{self, Transport},
     protocol::Request,
     services::{Store, StoreOp, StoreQuery},
@@ -140,30 +140,16 @@ fn converge(
     let mut client = cluster.client()?;
     client.set_route(Route::Only(ReplicaId(0)));
     client.update(put(0))?;
-    let everything = client.token();
     let start = Instant::now();
     cluster.connect();
-    let see = |replica| see_all(&cluster, replica, &everything).map_err(|e| e.to_string());
-    thread::scope(|scope| {
-        let others = cluster.codec.membership.members().skip(1);
-        let all: Vec<_> = others.map(|replica| scope.spawn(move || see(replica))).collect();
-        all.into_iter().try_for_each(|one| one.join().map_err(|_| "a client panicked")?)
-    })?;
+    // Each query waits for the update above, and so for all earlier ones of its replica.
+    for replica in cluster.codec.membership.members().skip(1) {
+        client.set_route(Route::Only(replica));
+        client.query(get())?;
+    }
     let elapsed = start.elapsed();
     cluster.stop()?;
     Ok(elapsed)
-}
-
-fn see_all(
-    cluster: &Cluster,
-    replica: ReplicaId,
-    everything: &SessionToken,
-) -> Result<(), Box<dyn Error>> {
-    let mut client = cluster.client()?;
-    client.merge_token(everything)?;
-    client.set_route(Route::Only(replica));
-    client.query(get())?;
-    Ok(())
 }
 
 /// Messages, bytes between replicas, and datagrams in a round without news.
