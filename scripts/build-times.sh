@@ -5,7 +5,7 @@
 #
 # `workspace` builds everything in an empty directory, with all dependencies. `edit` changes the to-do list of
 # examples/todo.rs in a package of its own, with Cargo's default profiles. `embedded` does the same for a
-# program that runs `Server::<Todo>` with the HTTP API. Times are user plus system, so other load matters little.
+# program that runs `Server::<Todo>` with the HTTP API. Times are user time plus system time.
 set -eu
 root=$(cd "$(dirname "$0")/.." && pwd)
 scratch=$(mktemp -d)

@@ -2,8 +2,8 @@
 //!
 //! The runtime, the HTTP API and the trace checker take minutes to compile for each [`Service`]. The programs
 //! therefore use them only with [`ErasedService`], whose data are trait objects and whose methods call those
-//! of a [`ServiceTable`]. The crate of a service compiles only this table. Migrations also use it, to replay
-//! the journal of an earlier version. The library's `Server<S>` and `Client<S>` do not.
+//! of a [`ServiceTable`]. The crate of a service compiles only this table. The library's `Server<S>` and
+//! `Client<S>` stay typed, and use erased data only to migrate those of an earlier version.
 //!
 //! # The current table
 //!

@@ -43,7 +43,7 @@ impl Service for Titles {
     }
 }
 
-/// The second version, with another encoding. It implements the methods that the ready-made services leave out.
+/// The second version, with another encoding. It has the methods that the ready-made services leave out.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Notes {
     notes: BTreeMap<String, Value>,
