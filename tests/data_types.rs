@@ -1,4 +1,5 @@
-//! The types of `chinwag::services::data` behave like the standard collections, also if one update makes many changes.
+//! The types of `chinwag::services::data` behave like the standard collections, also if one
+//! update makes many changes.
 
 use crate::common::hosts::request;
 use chinwag::{

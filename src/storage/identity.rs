@@ -3,7 +3,7 @@
 use crate::{
     protocol::{Membership, ReplicaId},
     storage::{FORMAT_VERSION, StorageError},
-    wire::{ClusterId, Schema},
+    wire::{COUNT_MAX, ClusterId, Schema},
 };
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -177,7 +177,8 @@ impl Header {
         let base = u64::from_le_bytes(*found[24..32].first_chunk().expect("eight bytes"));
         let expected = Self { base, ..*owner };
         if *found == expected.bytes() {
-            Ok(expected)
+            // The numbers of the following frames must not overflow.
+            if base > COUNT_MAX { Err("the header's number is impossible") } else { Ok(expected) }
         } else if crc32fast::hash(&found[..32]).to_le_bytes() != found[32..] {
             Err("the header's checksum is wrong")
         } else {

@@ -1,7 +1,7 @@
 //! Runs the tests with a seeded bug, to see them fail.
 //!
-//! `CHINWAG_BUG="deduplicates only by the log" cargo test --test library protocol` uses the rules of this seeded
-//! bug in every cluster of the tests. `check --list` lists the bugs.
+//! `CHINWAG_BUG="deduplicates only by the log" cargo test --test library protocol` uses the rules of this
+//! seeded bug in every cluster of the tests. `check --list` lists the bugs.
 
 use chinwag::protocol::{Rules, rules::STANDARD};
 use chinwag_models::mutants;

@@ -80,7 +80,11 @@ pub fn journal_seeds() -> Vec<Vec<u8>> {
     for batch in ["first", "second", "third"] {
         storage.append(batch.as_bytes()).and_then(|()| storage.sync()).unwrap();
     }
-    vec![storage.disk().read("journal").unwrap().unwrap()]
+    let valid = storage.disk().read("journal").unwrap().unwrap();
+    // The number before the first frame is the highest possible one.
+    let mut overflowing = valid.clone();
+    overflowing[24..32].fill(0xff);
+    vec![valid, overflowing]
 }
 
 pub fn batch(bytes: &[u8]) -> bool {

@@ -1,7 +1,6 @@
 //! The program `check` as its users meet it: exit codes, output, files.
 
-#[path = "support/check_history.rs"]
-mod check_history;
+mod history;
 
 use serde_json::Value;
 use std::{
