@@ -100,10 +100,14 @@ fn session_sleeps_after_no_replica_had_room() {
     let id = sent_updates(&mut session)[0].id;
 
     reply(&mut session, Message::Refused { id, reason: Refusal::LogFull });
-    session.handle_timeout(session.next_deadline().unwrap());
+    // This copy makes the outcome unknown, so the update stays in progress.
+    session.handle_lookup(START, ReplicaId(0), "rm0:7400".into(), Some(address(2)));
 
-    assert!(matches!(error(&mut session), ClientError::Refused(Refusal::LogFull)));
-    assert_eq!(session.next_deadline(), None);
+    for _ in 0..10 {
+        let now = session.next_deadline().unwrap();
+        session.handle_timeout(now);
+        assert!(session.next_deadline().unwrap() > now, "{now:?}");
+    }
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! The messages of a subscription over the network. `host/subscriptions/polls.rs` and `client/subscriber.rs`
-//! exchange them.
+//! The messages of a subscription over the network. `host/subscriptions/polls.rs` and
+//! `session/subscription.rs` exchange them.
 //!
 //! A *poll* asks for the next notification after a position. Only the subscriber stores its position, so lost
 //! datagrams, repeated datagrams and crashes of replicas cannot lose or repeat an update.

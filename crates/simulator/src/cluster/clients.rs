@@ -11,6 +11,14 @@ use chinwag::{
 /// How long a client waits for an answer before it asks another replica.
 pub const RETRY_AFTER: Duration = Duration::from_millis(200);
 
+/// When clients give up a request, in turn. The short times let ordinary faults cause timeouts.
+const TIMEOUTS: [Duration; 4] = [
+    Duration::from_secs(1),
+    Duration::from_millis(300),
+    Duration::from_secs(10),
+    Duration::from_secs(3),
+];
+
 /// The address and the configuration of a client.
 #[derive(Debug)]
 pub struct ClientProcess {
@@ -59,7 +67,7 @@ impl ClientProcess {
             earlier: self.is_reconfigured.then(|| config.codec(false)).into_iter().collect(),
             replicas: membership.places().map(address).collect(),
             retry_after: RETRY_AFTER,
-            give_up_after: RETRY_AFTER * 50,
+            give_up_after: TIMEOUTS[usize::from(self.client) % TIMEOUTS.len()],
             sending: RequestPolicy {
                 update_copies: plan.settings.copies as u16,
                 hedge,
