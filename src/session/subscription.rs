@@ -96,8 +96,9 @@ impl<S: Service> Subscription<S> {
     }
 
     pub fn deadline(&self) -> Option<Duration> {
-        let (_, deadline) = self.state.as_ref()?.sent?;
-        (!self.waiting.is_empty()).then_some(deadline)
+        let state = self.state.as_ref().filter(|_| !self.waiting.is_empty())?;
+        // A subscription that replaces another one under a waiting operation has to send its first poll.
+        Some(state.sent.map_or(Duration::ZERO, |(_, deadline)| deadline))
     }
 
     /// Restarts the timeout for the replica, because a long reply is arriving.

@@ -180,3 +180,16 @@ fn full_queue_refuses_operations_until_one_ends() {
     session.cancel(START, accepted[0]);
     assert!(session.submit(START, Operation::Query(())).is_ok());
 }
+
+#[test]
+fn new_subscription_serves_the_waiting_operation() {
+    let mut session = session(Some(1));
+    session.subscribe(&(), Since::Now).unwrap();
+    session.submit(START, Operation::AwaitNotification).unwrap();
+    transmits(&mut session);
+
+    session.subscribe(&(), Since::Now).unwrap();
+    session.handle_timeout(session.next_deadline().unwrap());
+
+    assert_eq!(transmits(&mut session).len(), 1);
+}
