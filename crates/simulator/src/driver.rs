@@ -31,6 +31,10 @@ const CANCEL_AFTER_MICROS: [u64; 3] = [2_000, 30_000, 500_000];
 /// How long the program waits after an error, so that refused requests do not circulate without a pause.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// The timeout doubles after each error in a row, at most this often, so that a slow network still serves the
+/// program.
+const DOUBLINGS_MAX: u32 = 6;
+
 /// A session and its program.
 ///
 /// The program waits for its results before it sends its timestamp to another client. The deployed session
@@ -44,6 +48,10 @@ pub struct Driver<S: Service> {
     open: BTreeMap<OperationId, (Request<S>, Option<Duration>)>,
     /// The end of the pause after an error.
     resume_at: Option<Duration>,
+    /// The timeout of the session after a success.
+    timeout: Duration,
+    /// The number of errors since the last success.
+    errors: u32,
     events: Vec<Event<S>>,
     told: Vec<(ClientId, Message<S>)>,
     /// Whether another client has sent a bare timestamp, which the session may be unable to sign.
@@ -58,6 +66,8 @@ impl<S: Service> Driver<S> {
         Self {
             codec: setup.codec.of_service::<S>(),
             random: Random::of(&[setup.front_end.0, 0xca9ce1]),
+            timeout: setup.give_up_after,
+            errors: 0,
             session: open(setup, zero, config),
             waiting: VecDeque::new(),
             open: BTreeMap::new(),
@@ -187,6 +197,7 @@ impl<S: Service> Driver<S> {
                 let limit = self.random.pick(&CANCEL_AFTER_MICROS);
                 now + Duration::from_micros(self.random.below(limit))
             });
+            self.session.set_timeout(self.timeout * (1 << self.errors.min(DOUBLINGS_MAX)));
             let first_new = self.state().next;
             let id =
                 self.session.submit(now, operation).expect("every request of a run can be sent");
@@ -206,6 +217,9 @@ impl<S: Service> Driver<S> {
         let mut failed = BTreeMap::new();
         while let Some(Completion { id, result, .. }) = self.session.poll_completion() {
             let (request, _) = self.open.remove(&id).expect("an operation ends once");
+            if result.is_ok() {
+                self.errors = 0;
+            }
             match result {
                 Ok(Output::Acknowledged(done)) => {
                     self.events.push(Event::Acknowledged {
@@ -231,6 +245,7 @@ impl<S: Service> Driver<S> {
         for request in failed.into_values().rev() {
             self.waiting.push_front(request);
         }
+        self.errors += 1;
         self.resume_at = Some(now + PAUSE);
     }
 
