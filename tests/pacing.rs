@@ -5,7 +5,7 @@ use crate::common::hosts::{
 };
 use chinwag::{
     ReplicaId,
-    host::{Input, Output, PULL_INTERVAL, PULLS_MAX, SILENT_RECORDS_MAX, TELL_SILENT_INTERVAL},
+    host::{Input, Output, PULL_INTERVAL, PULLS_MAX, SILENT_GOSSIP_INTERVAL, SILENT_RECORDS_MAX},
     protocol::{Membership, Message, Sender},
     services::Counter,
     storage::MemoryStorage,
@@ -121,7 +121,7 @@ fn silent_peer_gets_few_records_until_it_asks() {
 
     let at_first: Datagrams = ticks.by_ref().take(100).flatten().collect();
     let later: Datagrams = ticks.flatten().filter(|(_, bytes)| !is_heartbeat(bytes)).collect();
-    let now = GOSSIP_INTERVAL * 200 + TELL_SILENT_INTERVAL;
+    let now = GOSSIP_INTERVAL * 200 + SILENT_GOSSIP_INTERVAL;
     let told = tick(&mut rm0, now);
     let asked = deliver(&mut rm1, now, 0, &told);
     let answer = deliver(&mut rm0, now, 1, &asked);

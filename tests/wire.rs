@@ -241,7 +241,7 @@ fn client_cannot_send_gossip_inside_a_transfer() {
             Transfer::Offer(TransferOffer { digest, total, topic: Topic::Other, is_eager: false }),
         );
         for (offset, bytes) in [0, 1_000].into_iter().zip(whole.chunks(1_000).map(Vec::from)) {
-            upload(&mut host, Transfer::Piece(Chunk { digest, total, offset, bytes }));
+            upload(&mut host, Transfer::Chunk(Chunk { digest, total, offset, bytes }));
         }
         host.status().log
     };

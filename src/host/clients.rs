@@ -10,7 +10,7 @@ use crate::{
         ClientId, Destination, ManagerState, Message, ReplicaId, RequestId, Sender, Service,
         Timestamp,
     },
-    wire::{VERSION_AT, versions::service_version},
+    wire::{VERSION_AT, codec::service_version},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -40,10 +40,10 @@ pub use error::HostError;
 pub use journal::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, SPACE_RETRY_INTERVAL};
 pub use observer::{Counters, DropReason, Observer, Step, StepInput};
 pub use peers::{
-    HEARTBEAT_INTERVAL, LOST_AFTER, PULL_INTERVAL, PULLS_MAX, SILENT_AFTER, SILENT_RECORDS_MAX,
-    TELL_SILENT_INTERVAL,
+    HEARTBEAT_INTERVAL, LOST_AFTER, PULL_INTERVAL, PULLS_MAX, SILENT_AFTER, SILENT_GOSSIP_INTERVAL,
+    SILENT_RECORDS_MAX,
 };
-pub use status::kept_for;
+pub use status::lagging_replicas;
 pub(crate) use status::{lags, recorded_by};
 pub use subscriptions::{MAILBOX_MAX, POLLS_MAX, Subscription, Subscriptions};
 pub use timers::{LEADER_STAGGER, LEADER_TIMEOUT, VOTE_RETRY_INTERVAL};
@@ -404,7 +404,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn on_packet(&mut self, envelope: Envelope<'_>, packet: Packet<S>) -> Handled {
         let Envelope { now, sender, from, bytes } = envelope;
         if sender == Sender::Replica(self.machine.node().id) {
-            return Ok(Some(DropReason::Mine));
+            return Ok(Some(DropReason::OwnDatagram));
         }
         if bytes.len() <= DATAGRAM_BYTES_MAX {
             self.observer.datagram_received(payload::name(&packet), bytes.len());
@@ -445,7 +445,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             (Sender::Replica(peer), Packet::SnapshotRequest(request)) => {
                 if !self.machine.node().membership.is_newcomer(peer) || self.lifecycle.awaits_data()
                 {
-                    return Ok(Some(DropReason::Useless));
+                    return Ok(Some(DropReason::Unexpected));
                 }
                 let encode = || self.journal.encode_for_transfer(now, self.machine.replica());
                 return Ok(self.snapshots.on_peer_request(
@@ -515,7 +515,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 | Packet::Status(..)
                 | Packet::ValueReport(..)
                 | Packet::PollReply { .. },
-            ) => return Ok(Some(DropReason::Useless)),
+            ) => return Ok(Some(DropReason::Unexpected)),
         }
         Ok(None)
     }

@@ -223,9 +223,9 @@ pub enum DropReason {
     /// The datagram could not be decoded.
     Undecodable(DecodeError),
     /// The datagram names this replica as its sender.
-    Mine,
+    OwnDatagram,
     /// The datagram contains a message that replicas do not handle.
-    Useless,
+    Unexpected,
     /// The receiver's address is not known: a peer's name was not resolved yet, or a client has sent nothing
     /// recently.
     NoAddress,
@@ -234,7 +234,7 @@ pub enum DropReason {
     /// An update arrived before the peers had time to report that this replica lost data.
     Starting,
     /// A client asked for a backup while the backup of another client is in progress.
-    Busy,
+    BackupInProgress,
     /// A request would exceed the share of its address, or its client must pause after a panic of the
     /// service.
     Overloaded,
@@ -267,13 +267,13 @@ impl DropReason {
     pub fn reason(self) -> &'static str {
         match self {
             Self::Impossible => "implausible timestamp",
-            Self::Busy => "backup in progress",
+            Self::BackupInProgress => "backup in progress",
             Self::Overloaded => "overloaded",
             Self::Refused => "refused_request",
             Self::MissingDependency => "missing dependencies",
             Self::Undecodable(error) => error.reason(),
-            Self::Mine => "from itself",
-            Self::Useless => "unexpected message",
+            Self::OwnDatagram => "from itself",
+            Self::Unexpected => "unexpected message",
             Self::NoAddress => "unknown address",
             Self::Unencodable => "cannot be encoded",
             Self::Starting => "recovering",

@@ -173,9 +173,10 @@ impl<S: Service> Outbox<S> {
             (Route::Peer { id, .. }, _) => {
                 (Destination::Replica(id), self.codec.datagrams(me, message))
             }
-            (Route::Client { id, version, .. }, _) => {
-                (Destination::FrontEnd(id), self.codec.towards(version).datagrams(me, message))
-            }
+            (Route::Client { id, version, .. }, _) => (
+                Destination::FrontEnd(id),
+                self.codec.for_service_version(version).datagrams(me, message),
+            ),
         };
         let Ok(encoded) = encoded else { return observer.dropped(DropReason::Unencodable) };
         observer.sent(to, message, encoded.len());

@@ -53,7 +53,7 @@ impl Snapshots {
             self.backup = encode().map(|snapshot| (client, OutgoingTransfer::new(snapshot, now)));
         }
         let Some((_, transfer)) = self.backup.as_mut().filter(|(owner, _)| *owner == client) else {
-            return Some(DropReason::Busy);
+            return Some(DropReason::BackupInProgress);
         };
         let chunks = transfer.answer(now, request);
         if chunks.is_empty() {
@@ -98,7 +98,7 @@ mod tests {
         };
 
         assert_eq!(ask(MS, 1), (None, 1));
-        assert_eq!(ask(MS, 2), (Some(DropReason::Busy), 0));
+        assert_eq!(ask(MS, 2), (Some(DropReason::BackupInProgress), 0));
         assert_eq!(ask(2 * MS + TRANSFER_IDLE_TIMEOUT, 2), (None, 1));
     }
 }

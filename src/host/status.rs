@@ -125,7 +125,7 @@ pub(crate) fn recorded_by<S: Service>(me: ReplicaId, changes: &[Change<S>]) -> u
 
 /// Returns the replicas that keep the log long. These are the ones that lack at least half as many updates
 /// as the replica that lacks most.
-pub fn kept_for(lags: &[u64]) -> Vec<ReplicaId> {
+pub fn lagging_replicas(lags: &[u64]) -> Vec<ReplicaId> {
     let most = lags.iter().copied().max().unwrap_or_default();
     let lacks = |(lag, replica): (&u64, u16)| (*lag > most / 2).then_some(ReplicaId(replica));
     lags.iter().zip(0..).filter_map(lacks).collect()

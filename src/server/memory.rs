@@ -5,7 +5,7 @@
 
 use crate::{
     protocol::{Replica, Service},
-    wire::codec::record_bytes,
+    wire::fields::record_bytes,
 };
 use std::{fs, path::Path, time::Duration};
 

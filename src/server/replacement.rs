@@ -56,7 +56,7 @@ pub fn record_in<S: Service, D: Disk>(
     let held = recover_from::<S>(storage.types(), node, saved.snapshot.as_deref(), &saved.batches)?;
     let wide = held.widened(next.membership.writable.into());
     let snapshot = snapshot::encode(&wide)?;
-    Ok(storage.become_of(next, &snapshot)?)
+    Ok(storage.change_identity(next, &snapshot)?)
 }
 
 impl Identity {

@@ -6,7 +6,7 @@ use crate::{
     protocol::{Refusal, ReplicaId, RequestId, Service},
     session::{ClientError, Completion, Context, OperationId, Output, Route},
     wire::{
-        Notification, NotificationKind, POLL_HELD_FOR, PROGRESS_EVERY_MIN, Poll, PollError,
+        Notification, NotificationKind, POLL_HELD_FOR, PROGRESS_INTERVAL_MIN, Poll, PollError,
         PollResult, SessionError, SessionToken,
     },
 };
@@ -180,7 +180,7 @@ impl<S: Service> Subscription<S> {
         state.failures = 0;
         state.refusal = None;
         let updates = state.poll.ts.weight();
-        let is_near = updates < state.reported + u128::from(PROGRESS_EVERY_MIN);
+        let is_near = updates < state.reported + u128::from(PROGRESS_INTERVAL_MIN);
         if notification.kind == NotificationKind::Progress && is_near {
             return Ok(None);
         }

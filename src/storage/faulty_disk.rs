@@ -85,7 +85,7 @@ impl FaultyDisk {
     }
 
     /// Returns the result of a step to the caller.
-    fn told(&self) -> io::Result<()> {
+    fn outcome(&self) -> io::Result<()> {
         match self.fails_at {
             Some(at) if self.steps >= at => Err(io::Error::other("the power is off")),
             _ => Ok(()),
@@ -107,7 +107,7 @@ impl FaultyDisk {
             change_names(&mut self.names, &changes);
             self.renamed.push(changes);
         }
-        self.told()
+        self.outcome()
     }
 
     fn used(&self) -> usize {
@@ -143,7 +143,7 @@ impl Disk for FaultyDisk {
                 return Err(io::ErrorKind::StorageFull.into());
             }
         }
-        self.told()
+        self.outcome()
     }
 
     fn sync(&mut self, name: &str) -> io::Result<()> {
@@ -159,7 +159,7 @@ impl Disk for FaultyDisk {
                 put(&mut inode.durable, offset, &bytes);
             }
         }
-        self.told()
+        self.outcome()
     }
 
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
@@ -176,7 +176,7 @@ impl Disk for FaultyDisk {
             self.durable_names = self.names.clone();
             self.renamed.clear();
         }
-        self.told()
+        self.outcome()
     }
 
     fn path(&self, name: &str) -> PathBuf {

@@ -6,7 +6,7 @@
 //! | `lock` | nothing; locked while a process serves | once |
 //! | `journal` | the last checkpoint, the batches since, zeros | written on; replaced by a checkpoint |
 //! | `image` | a second copy of the journal's header and checkpoint | after a checkpoint, if there is room |
-//! | `reserve` | zeros; see `reserve.rs` | before an update, if it is missing |
+//! | `reserve` | zeros; see [`RESERVE`] | before an update, if it is missing |
 //!
 //! `journal` alone contains the complete replica. It is only appended to, or replaced as a whole. So a copy
 //! of a live directory is valid in whichever order its files are copied, and ends with the last complete
@@ -20,8 +20,8 @@
 use crate::{
     protocol::ReplicaId,
     storage::{
-        Chain, DirectoryDisk, Disk, FRAME_OVERHEAD, Frames, HEADER_BYTES, Header, Identity,
-        Numbers, Saved, Storage, StorageError,
+        Chain, DirectoryDisk, DirectoryIds, Disk, FRAME_OVERHEAD, Frames, HEADER_BYTES, Header,
+        Identity, Saved, Storage, StorageError,
         disk::io_error,
         frames::frame_length,
         journal_file::{beginning, corrupt, read_journal, repair},
@@ -40,21 +40,21 @@ pub const JOURNAL_EXTENT: usize = 1 << 20;
 /// A replica in a directory.
 #[derive(Debug)]
 pub struct FileStorage<D = DirectoryDisk> {
-    pub(crate) disk: D,
+    disk: D,
     identity: Identity,
-    numbers: Numbers,
+    numbers: DirectoryIds,
     /// The header of the files. `base` belongs to the current journal.
     header: Header,
-    pub(crate) chain: Chain,
+    chain: Chain,
     /// The last frame that is known to be synced.
-    pub(crate) synced: u64,
+    synced: u64,
     /// Where the next frame goes.
-    pub(crate) end: usize,
+    end: usize,
     /// Up to where the journal is filled with zeros, durably.
-    pub(crate) capacity: usize,
-    pub(crate) extent: usize,
+    capacity: usize,
+    extent: usize,
     /// This process has written the reserve, and has not used it.
-    pub(crate) has_reserve: bool,
+    has_reserve: bool,
     /// A write or sync failed. The content of the disk is unknown, so this process must not write again.
     failed: bool,
 }
@@ -81,9 +81,9 @@ impl FileStorage {
         is_empty(directory)?;
         let number = getrandom::u64().map_err(std::io::Error::other);
         let number = number.map_err(io_error("choose its number", directory))?;
-        let numbers = Numbers { own: number, peers: Vec::new() };
+        let numbers = DirectoryIds { own: number, peers: Vec::new() };
         let storage = Self::new(DirectoryDisk::open(directory, true)?, identity, numbers);
-        storage.become_of(identity, snapshot).map(drop)
+        storage.change_identity(identity, snapshot).map(drop)
     }
 }
 
@@ -96,7 +96,7 @@ impl<D: Disk> FileStorage<D> {
         let Some(bytes) = found else {
             let directory = path.parent().unwrap_or(Path::new(".")).into();
             let first = first.ok_or(StorageError::Uninitialised { path: directory })?;
-            let numbers = Numbers { own: first, peers: Vec::new() };
+            let numbers = DirectoryIds { own: first, peers: Vec::new() };
             let mut storage = Self::new(disk, identity, numbers);
             storage.initialise(identity)?;
             return Ok(storage);
@@ -121,11 +121,11 @@ impl<D: Disk> FileStorage<D> {
             });
         }
         let mut storage = Self::new(disk, identity, numbers);
-        storage.finish_becoming()?;
+        storage.finish_identity_change()?;
         Ok(storage)
     }
 
-    fn new(disk: D, identity: &Identity, numbers: Numbers) -> Self {
+    fn new(disk: D, identity: &Identity, numbers: DirectoryIds) -> Self {
         let Identity { replica, cluster_id: cluster, .. } = *identity;
         let header = Header { replica, cluster, directory: numbers.own, base: 0 };
         let chain = Chain::new(header.seed(), 0);
@@ -181,7 +181,7 @@ impl<D: Disk> FileStorage<D> {
 
     /// Gives the directory another identity, with this snapshot and no batches. If it is interrupted before
     /// the new identity is in place, nothing changes; otherwise the next start completes it.
-    pub(crate) fn become_of(
+    pub(crate) fn change_identity(
         mut self,
         identity: &Identity,
         snapshot: &[u8],
@@ -194,18 +194,18 @@ impl<D: Disk> FileStorage<D> {
         self.replace(IDENTITY, &[text.as_bytes()])?;
         self.header = header;
         self.identity = identity.clone();
-        self.finish_becoming()?;
+        self.finish_identity_change()?;
         Ok(self.disk)
     }
 
-    fn finish_becoming(&mut self) -> Result<(), StorageError> {
+    fn finish_identity_change(&mut self) -> Result<(), StorageError> {
         let next = &next_journal(&self.identity);
         let path = self.disk.path(next);
         let found = self.disk.read(next).map_err(io_error("read it", &path))?;
         // A file that a failed attempt left behind was written for another identity.
         if found.is_some_and(|bytes| Header::read(&self.header, &bytes).is_ok()) {
-            self.certain("rename it", next, |disk| disk.rename(next, JOURNAL))?;
-            self.certain("sync its directory", JOURNAL, D::sync_directory)?;
+            self.poison_on_error("rename it", next, |disk| disk.rename(next, JOURNAL))?;
+            self.poison_on_error("sync its directory", JOURNAL, D::sync_directory)?;
         }
         Ok(())
     }
@@ -228,14 +228,14 @@ impl<D: Disk> FileStorage<D> {
             let _ = self.disk.remove(&temporary);
             return Err(io_error("write it", &path)(error));
         }
-        self.certain("sync it", &temporary, |disk| disk.sync(&temporary))?;
-        self.certain("rename it", &temporary, |disk| disk.rename(&temporary, name))?;
-        self.certain("sync its directory", name, D::sync_directory)
+        self.poison_on_error("sync it", &temporary, |disk| disk.sync(&temporary))?;
+        self.poison_on_error("rename it", &temporary, |disk| disk.rename(&temporary, name))?;
+        self.poison_on_error("sync its directory", name, D::sync_directory)
     }
 
     /// Runs a disk operation whose failure leaves the content of the disk unknown. A failure blocks all
     /// further writes.
-    pub(crate) fn certain(
+    fn poison_on_error(
         &mut self,
         doing: &'static str,
         name: &str,
@@ -254,7 +254,7 @@ impl<D: Disk> FileStorage<D> {
     /// that never reached the disk, for example after a failed sync. The incomplete end is erased.
     ///
     /// The first `synced` bytes are left as they are: the journal got its name only after they were synced.
-    fn go_on(
+    fn resume_journal(
         &mut self,
         bytes: &[u8],
         synced: usize,
@@ -266,16 +266,18 @@ impl<D: Disk> FileStorage<D> {
         let zeros = vec![0; self.capacity - self.end];
         let start = synced as u64;
         let end = self.end as u64;
-        self.certain("write it", JOURNAL, |disk| {
+        self.poison_on_error("write it", JOURNAL, |disk| {
             disk.write_at(JOURNAL, start, &bytes[synced..HEADER_BYTES + found.end])
         })?;
-        self.certain("erase its torn end", JOURNAL, |disk| disk.write_at(JOURNAL, end, &zeros))?;
+        self.poison_on_error("erase its torn end", JOURNAL, |disk| {
+            disk.write_at(JOURNAL, end, &zeros)
+        })?;
         self.sync()
     }
 
     /// Keeps a second copy of the journal's beginning. The copy is optional, so errors are ignored and an
     /// incomplete copy is removed.
-    fn keep_spare(&mut self, beginning: &[u8]) {
+    fn write_spare_snapshot(&mut self, beginning: &[u8]) {
         let next = format!("{SPARE_SNAPSHOT}.new");
         let mut write = || {
             self.disk.create(&next)?;
@@ -328,7 +330,7 @@ impl<D: Disk> Storage for FileStorage<D> {
         let batches = batches.iter().map(|(_, _, batch)| batch.to_vec()).collect();
         self.header.base = base;
         let synced = HEADER_BYTES + FRAME_OVERHEAD + snapshot.len();
-        self.go_on(&bytes, if repaired { 0 } else { synced }, &found)?;
+        self.resume_journal(&bytes, if repaired { 0 } else { synced }, &found)?;
         let torn_bytes = found.torn as u64;
         Ok(Saved {
             snapshot: Some(snapshot).filter(|snapshot| !snapshot.is_empty()),
@@ -338,11 +340,11 @@ impl<D: Disk> Storage for FileStorage<D> {
     }
 
     fn reserve(&mut self, bytes: usize) -> Result<(), StorageError> {
-        self.make_room(bytes)
+        self.allocate(bytes)
     }
 
     fn reserve_for_update(&mut self, bytes: usize) -> Result<(), StorageError> {
-        self.make_room_for_update(bytes)
+        self.allocate_for_update(bytes)
     }
 
     fn append(&mut self, batch: &[u8]) -> Result<(), StorageError> {
@@ -351,13 +353,13 @@ impl<D: Disk> Storage for FileStorage<D> {
         let unsynced = u32::try_from(self.chain.sequence - self.synced).unwrap_or(u32::MAX);
         let frame = self.chain.frame(unsynced, batch)?;
         let at = self.end as u64;
-        self.certain("append to it", JOURNAL, |disk| disk.write_at(JOURNAL, at, &frame))?;
+        self.poison_on_error("append to it", JOURNAL, |disk| disk.write_at(JOURNAL, at, &frame))?;
         self.end += frame.len();
         Ok(())
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
-        self.certain("sync it", JOURNAL, |disk| disk.sync(JOURNAL))?;
+        self.poison_on_error("sync it", JOURNAL, |disk| disk.sync(JOURNAL))?;
         self.synced = self.chain.sequence;
         Ok(())
     }
@@ -376,7 +378,7 @@ impl<D: Disk> Storage for FileStorage<D> {
         self.synced = chain.sequence;
         self.end = beginning.len();
         self.capacity = beginning.len() + extent;
-        self.keep_spare(&beginning);
+        self.write_spare_snapshot(&beginning);
         Ok(())
     }
 }
@@ -407,5 +409,98 @@ pub fn is_empty(directory: &Path) -> Result<(), StorageError> {
     match names.into_iter().find(|name| !leftover(name)) {
         Some(name) => Err(StorageError::NotEmpty { path: directory.join(name) }),
         None => Ok(()),
+    }
+}
+
+/// The file that keeps space on a disk that is nearly full. Its size is one extent of the journal.
+///
+/// Gossip and checkpoints free a disk that the log has filled, but both write first. So a file of zeros keeps
+/// some space that updates cannot use. It is removed when one of them finds no other space, and written again
+/// before the next update is taken.
+pub const RESERVE: &str = "reserve";
+
+/// If the journal cannot grow by a whole extent, it grows by an extent divided by this number.
+const SMALL_EXTENT_ONE_IN: usize = 16;
+
+impl<D: Disk> FileStorage<D> {
+    /// Makes room for an update. Fails if the reserve cannot be kept as well.
+    fn allocate_for_update(&mut self, bytes: usize) -> Result<(), StorageError> {
+        let attempt = |storage: &mut Self| {
+            storage.keep_reserve()?;
+            storage.lengthen(bytes)
+        };
+        match attempt(self) {
+            // The second copy of the checkpoint may take the last space. It is not needed.
+            Err(StorageError::NoSpace { .. }) if self.disk.remove(SPARE_SNAPSHOT).is_ok() => {
+                attempt(self)
+            }
+            done => done,
+        }
+    }
+
+    /// Makes room for other changes than updates, and uses the reserve if necessary.
+    fn allocate(&mut self, bytes: usize) -> Result<(), StorageError> {
+        self.or_without_reserve(|storage| storage.lengthen(bytes))
+    }
+
+    /// Runs an operation. If the disk is full, removes the reserve and runs the operation again.
+    fn or_without_reserve<T>(
+        &mut self,
+        mut attempt: impl FnMut(&mut Self) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        match attempt(self) {
+            Err(StorageError::NoSpace { .. }) => {
+                self.has_reserve = false;
+                // An error means that the reserve does not exist.
+                let _ = self.disk.remove(RESERVE);
+                let _ = self.disk.remove(SPARE_SNAPSHOT);
+                attempt(self)
+            }
+            done => done,
+        }
+    }
+
+    /// Runs an operation that extends the journal by an extent, or by a small one if there is no space.
+    fn by_extent<T>(
+        &mut self,
+        mut lengthen: impl FnMut(&mut Self, usize) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        match lengthen(self, self.extent) {
+            Err(StorageError::NoSpace { .. }) => lengthen(self, self.extent / SMALL_EXTENT_ONE_IN),
+            done => done,
+        }
+    }
+
+    fn keep_reserve(&mut self) -> Result<(), StorageError> {
+        if !self.has_reserve {
+            let zeros = vec![0; self.extent];
+            let written = self.disk.create(RESERVE);
+            let written = written.and_then(|()| self.disk.write_at(RESERVE, 0, &zeros));
+            if let Err(error) = written {
+                let _ = self.disk.remove(RESERVE);
+                return Err(io_error("write it", &self.disk.path(RESERVE))(error));
+            }
+            self.has_reserve = true;
+        }
+        Ok(())
+    }
+
+    fn lengthen(&mut self, bytes: usize) -> Result<(), StorageError> {
+        let needed = self.end + bytes + FRAME_OVERHEAD;
+        if needed <= self.capacity {
+            return Ok(());
+        }
+        let path = self.disk.path(JOURNAL);
+        let at = self.capacity as u64;
+        let length = self.by_extent(|storage, extent| {
+            let zeros = vec![0; extent.max(needed - storage.capacity)];
+            // This part of the file has no data yet, so a failed write loses nothing.
+            let written = storage.disk.write_at(JOURNAL, at, &zeros);
+            written.map(|()| zeros.len()).map_err(io_error("lengthen it", &path))
+        })?;
+        self.capacity += length;
+        self.poison_on_error("sync it", JOURNAL, |disk| disk.sync(JOURNAL))?;
+        self.synced = self.chain.sequence;
+        Ok(())
     }
 }

@@ -33,7 +33,7 @@ pub struct Identity {
 /// The content of the file `identity`.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
+struct IdentityFile {
     format: u16,
     cluster: String,
     service: String,
@@ -55,16 +55,16 @@ struct Written {
 
 /// A data directory's random number, and those of the peers that it has met.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Numbers {
+pub(crate) struct DirectoryIds {
     pub own: u64,
     pub peers: Vec<u32>,
 }
 
 impl Identity {
     /// The text of the file, for a directory of this number.
-    pub(crate) fn text(&self, numbers: &Numbers) -> String {
+    pub(crate) fn text(&self, numbers: &DirectoryIds) -> String {
         let Self { cluster, service, cluster_id, membership, replica, types } = self.clone();
-        let written = Written {
+        let written = IdentityFile {
             format: FORMAT_VERSION,
             cluster,
             service,
@@ -89,13 +89,13 @@ impl Identity {
     }
 
     /// Parses the file into the identity and the directory numbers.
-    pub(crate) fn read(path: &Path, bytes: &[u8]) -> Result<(Self, Numbers), StorageError> {
+    pub(crate) fn read(path: &Path, bytes: &[u8]) -> Result<(Self, DirectoryIds), StorageError> {
         let corrupt = |problem| StorageError::Corrupt { path: path.into(), offset: 0, problem };
         let text = String::from_utf8_lossy(bytes);
         if let Some(found) = other_version(&text) {
             return Err(StorageError::Version { path: path.into(), found });
         }
-        let written: Written = toml::from_str(&text)
+        let written: IdentityFile = toml::from_str(&text)
             .map_err(|_| corrupt("it does not name the replica of this directory"))?;
         let number = |text: &str| {
             let number = u64::from_str_radix(text, 16);
@@ -116,7 +116,7 @@ impl Identity {
             replica: ReplicaId(written.replica),
             types: Schema::new(written.service_version, &schema),
         };
-        Ok((identity, Numbers { own: directory, peers: written.peers }))
+        Ok((identity, DirectoryIds { own: directory, peers: written.peers }))
     }
 
     /// Returns a short description for messages.

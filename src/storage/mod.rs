@@ -2,14 +2,6 @@
 
 mod backup;
 pub(crate) mod digests;
-pub(crate) mod migration;
-pub(crate) mod recovery;
-pub(crate) mod snapshot;
-
-pub use backup::{Backup, BackupError, restore_start};
-pub(crate) use disk::Locked;
-pub(crate) use frames::{Chain, FRAME_OVERHEAD, Frames};
-
 pub(crate) mod disk;
 mod durability;
 mod faulty_disk;
@@ -20,17 +12,22 @@ mod inspect;
 mod interface;
 pub(crate) mod journal;
 pub(crate) mod journal_file;
-mod reserve;
+pub(crate) mod migration;
+pub(crate) mod recovery;
+pub(crate) mod snapshot;
 
+pub use backup::{Backup, BackupError, restore_start};
 pub use disk::{DirectoryDisk, Disk, create_private_directory, replace_file};
 pub use durability::{Durability, DurabilityConfig};
 pub use faulty_disk::FaultyDisk;
-pub use file_storage::{FileStorage, is_empty};
-pub(crate) use file_storage::{IDENTITY, JOURNAL, SPARE_SNAPSHOT};
+pub use file_storage::{FileStorage, RESERVE, is_empty};
 pub use frames::FRAME_BYTES_MAX;
 pub use identity::Identity;
-pub(crate) use identity::{HEADER_BYTES, Header, Numbers};
 pub use inspect::{Inspection, inspect};
 pub use interface::{FORMAT_VERSION, MemoryStorage, Saved, Storage, StorageError};
 pub use journal::{CHANGE_BYTES_EXTRA, decode_changes, encode_changes};
-pub use reserve::RESERVE;
+
+pub(crate) use disk::Locked;
+pub(crate) use file_storage::{IDENTITY, JOURNAL, SPARE_SNAPSHOT};
+pub(crate) use frames::{Chain, FRAME_OVERHEAD, Frames};
+pub(crate) use identity::{DirectoryIds, HEADER_BYTES, Header};

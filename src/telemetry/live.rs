@@ -28,7 +28,7 @@ pub const ROWS_MAX: usize = 40;
 pub const WANTED_FOR: Duration = Duration::from_secs(5);
 
 /// The minimum interval between snapshots.
-pub const SHOW_INTERVAL: Duration = Duration::from_millis(200);
+pub const PUBLISH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The style sheet that the live view, the data page and the explorer share.
 pub const STYLE: &str = include_str!("live/page.css");
@@ -46,7 +46,7 @@ pub(crate) struct Live {
 
 impl Live {
     /// Requests snapshots, and returns the latest one with its age, or `null` if there is none yet.
-    pub fn ask(&self, now: Duration) -> Value {
+    pub fn request(&self, now: Duration) -> Value {
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         if !self.is_wanted(now) {
             *latest = None; // The snapshot is out of date.
@@ -61,12 +61,12 @@ impl Live {
     }
 
     /// Publishes a new snapshot if a page has asked for one and the last one is old enough. Never blocks.
-    pub fn show(&self, now: Duration, make: impl FnOnce() -> Value) {
+    pub fn publish(&self, now: Duration, make: impl FnOnce() -> Value) {
         if !self.is_wanted(now) {
             return;
         }
         let Ok(mut latest) = self.latest.try_lock() else { return };
-        if latest.as_ref().is_none_or(|(at, _)| now.saturating_sub(*at) >= SHOW_INTERVAL) {
+        if latest.as_ref().is_none_or(|(at, _)| now.saturating_sub(*at) >= PUBLISH_INTERVAL) {
             *latest = Some((now, make()));
         }
     }
@@ -78,19 +78,19 @@ impl Live {
 
 /// The numbers of gossip messages exchanged with one peer.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Exchange {
+pub(crate) struct GossipCounts {
     pub sent: u64,
     pub received: u64,
     /// The arrival time of the last message.
     pub heard_at: Option<Duration>,
 }
 
-/// Describes a running replica: its [`portrait`], the age of its blocked queries, and its gossip with each
+/// Describes a running replica: its [`state_view`], the age of its blocked queries, and its gossip with each
 /// peer. `held` has the time at which each query was blocked.
-pub(crate) fn running<S: Service>(
+pub(crate) fn live_view<S: Service>(
     (me, membership): (ReplicaId, Membership),
     state: &ManagerState<S>,
-    gossip: &BTreeMap<ReplicaId, Exchange>,
+    gossip: &BTreeMap<ReplicaId, GossipCounts>,
     held: &BTreeMap<RequestId, Duration>,
     now: Duration,
 ) -> Value {
@@ -98,11 +98,11 @@ pub(crate) fn running<S: Service>(
     let peers = (0..).map(ReplicaId).zip(lags(me, membership, state));
     let peers = peers.filter(|(peer, _)| *peer != me && membership.is_member(*peer));
     let peers = peers.map(|(peer, lag)| {
-        let Exchange { sent, received, heard_at } = gossip.get(&peer).copied().unwrap_or_default();
+        let GossipCounts { sent, received, heard_at } = gossip.get(&peer).copied().unwrap_or_default();
         let heard = heard_at.as_ref().map(ago);
         json!({ "peer": shows(&peer), "lag": lag, "sent": sent, "received": received, "heard_ago_ms": heard })
     });
-    let mut shown = portrait(state, ROWS_MAX, |_| Value::Null);
+    let mut shown = state_view(state, ROWS_MAX, |_| Value::Null);
     let rows = shown["queries"].as_array_mut().into_iter().flatten();
     for (row, id) in rows.zip(state.waiting.keys()) {
         row["held_ms"] = json!(held.get(id).map(ago));
@@ -124,7 +124,7 @@ pub(crate) fn running<S: Service>(
 
 /// Describes a replica, with at most this number of rows for each list. Blocked log records come first.
 /// Rows have permanent identifiers. `op` describes an update.
-pub fn portrait<S: Service>(
+pub fn state_view<S: Service>(
     state: &ManagerState<S>,
     rows_max: usize,
     op: impl Fn(&LogRecord<S>) -> Value,

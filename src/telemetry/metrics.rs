@@ -29,7 +29,7 @@ pub const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; char
 
 /// A counter for each value of one label. The values are string constants, so there are few.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Counts {
+pub(crate) struct LabelledCounter {
     label: &'static str,
     family: Family<Label, Counter>,
     /// A cache of counters by the address of their text, which avoids a lock and a search in the family.
@@ -37,7 +37,7 @@ pub(crate) struct Counts {
     known: Vec<(&'static str, Counter)>,
 }
 
-impl Counts {
+impl LabelledCounter {
     pub fn add(&mut self, value: &'static str, by: u64) {
         let known = self.known.iter().find(|(text, _)| std::ptr::eq(*text, value));
         if let Some((_, counter)) = known {
@@ -58,7 +58,7 @@ fn word(text: &str) -> String {
 
 /// The durations of disk operations.
 #[derive(Clone, Debug)]
-pub(crate) struct Disk {
+pub(crate) struct DiskMetrics {
     pub sync: Histogram,
     pub checkpoint: Histogram,
 }
@@ -67,22 +67,22 @@ pub(crate) struct Disk {
 #[derive(Clone, Debug)]
 pub struct Metrics {
     registry: Arc<Registry>,
-    pub(crate) received: Counts,
-    pub(crate) received_bytes: Counts,
-    pub(crate) sent: Counts,
-    pub(crate) sent_bytes: Counts,
-    pub(crate) dropped: Counts,
+    pub(crate) received: LabelledCounter,
+    pub(crate) received_bytes: LabelledCounter,
+    pub(crate) sent: LabelledCounter,
+    pub(crate) sent_bytes: LabelledCounter,
+    pub(crate) dropped: LabelledCounter,
     pub(crate) updates: Counter,
     pub(crate) queries: Counter,
-    pub(crate) held_back: Counter,
-    pub(crate) held_for: Histogram,
+    pub(crate) blocked_queries: Counter,
+    pub(crate) blocked_for: Histogram,
     pub(crate) oldest: Real,
     pub(crate) batch_records: Histogram,
     pub(crate) batch_bytes: Histogram,
     pub(crate) checkpoint_bytes: Gauge,
     pub(crate) torn_bytes: Counter,
     pub(crate) panics: Counter,
-    pub(crate) disk: Disk,
+    pub(crate) disk: DiskMetrics,
     gauges: Gauges,
     system_drops: SystemDrops,
 }
@@ -117,11 +117,11 @@ impl Default for Metrics {
         let dropped = counts("dropped", "reason", "Datagrams dropped on arrival or before sending");
         let disk = disk(r);
         let gauges = gauges(r);
-        let (updates, queries, held_back) = requests(r);
+        let (updates, queries, blocked_queries) = requests(r);
         let (batch_records, batch_bytes) = batches(r);
-        let held_for = seconds();
+        let blocked_for = seconds();
         let help = "Time for which answered queries were blocked";
-        r.register_with_unit("query_held_back", help, Unit::Seconds, held_for.clone());
+        r.register_with_unit("query_held_back", help, Unit::Seconds, blocked_for.clone());
         let oldest = Real::default();
         let help = "Age of the oldest blocked query";
         r.register_with_unit("query_held_back_oldest", help, Unit::Seconds, oldest.clone());
@@ -144,8 +144,8 @@ impl Default for Metrics {
             dropped,
             updates,
             queries,
-            held_back,
-            held_for,
+            blocked_queries,
+            blocked_for,
             oldest,
             batch_records,
             batch_bytes,
@@ -159,8 +159,8 @@ impl Default for Metrics {
     }
 }
 
-fn counts(r: &mut Registry, name: &str, label: &'static str, help: &str) -> Counts {
-    let counts = Counts { label, ..Counts::default() };
+fn counts(r: &mut Registry, name: &str, label: &'static str, help: &str) -> LabelledCounter {
+    let counts = LabelledCounter { label, ..LabelledCounter::default() };
     r.register(name, help, counts.family.clone());
     counts
 }
@@ -184,8 +184,8 @@ fn batches(r: &mut Registry) -> (Histogram, Histogram) {
     (records, bytes)
 }
 
-fn disk(r: &mut Registry) -> Disk {
-    let disk = Disk { sync: seconds(), checkpoint: seconds() };
+fn disk(r: &mut Registry) -> DiskMetrics {
+    let disk = DiskMetrics { sync: seconds(), checkpoint: seconds() };
     r.register_with_unit("fsync", "How long a sync took", Unit::Seconds, disk.sync.clone());
     let help = "How long a checkpoint took";
     r.register_with_unit("checkpoint_time", help, Unit::Seconds, disk.checkpoint.clone());
@@ -242,7 +242,7 @@ impl Metrics {
     }
 
     /// Updates the metrics that follow from the state.
-    pub(crate) fn look<S: Service>(
+    pub(crate) fn sample<S: Service>(
         &self,
         (me, membership): (ReplicaId, Membership),
         state: &ManagerState<S>,

@@ -2,7 +2,7 @@
 
 mod timed_storage;
 
-pub use observer::{HEALTHY_WITHIN, Health, LOOK_INTERVAL, Telemetry};
+pub use observer::{HEALTHY_WITHIN, Health, SAMPLE_INTERVAL, Telemetry};
 pub use timed_storage::TimedStorage;
 
 pub mod live;
@@ -13,7 +13,7 @@ mod recorder;
 mod trace;
 mod warnings;
 
-pub(crate) use metrics::Disk;
+pub(crate) use metrics::DiskMetrics;
 pub use metrics::{Metrics, OPENMETRICS};
 
 pub use recorder::{Recorder, trace_file_name};

@@ -1,7 +1,7 @@
 //! Turns the events of a host into log lines and metrics. The log contains no keys and values.
 
 use crate::{
-    host::{DropReason, Observer, kept_for, lags, recorded_by},
+    host::{DropReason, Observer, lagging_replicas, lags, recorded_by},
     net::Clock,
     protocol::{
         Change, Destination, Event, ManagerState, Membership, Message, ReplicaId, RequestId,
@@ -10,7 +10,7 @@ use crate::{
     storage::Saved,
     telemetry::{
         Metrics, WARN_INTERVAL, Warnings,
-        live::{self, Exchange, Live},
+        live::{self, GossipCounts, Live},
     },
     wire::{Conflict, LinkError, LostPeer, Readiness},
 };
@@ -26,7 +26,7 @@ use std::{
 use tracing::{debug, error, info, warn};
 
 /// How often metrics are sampled from the state.
-pub const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+pub const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The time without a commit after which a replica counts as hanging. Even an idle replica commits every
 /// [`STOP_POLL`](crate::net::STOP_POLL).
@@ -35,7 +35,7 @@ pub const HEALTHY_WITHIN: Duration = Duration::from_secs(10);
 /// How often the log repeats that a peer has no contact.
 pub const REMIND_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The condition of a replica, for other threads, and a snapshot for the live view.
+/// The readiness of a replica, for other threads, and a snapshot for the live view.
 #[derive(Debug, Default)]
 pub struct Health {
     readiness: AtomicUsize,
@@ -46,7 +46,7 @@ pub struct Health {
 }
 
 impl Health {
-    /// Returns the condition of the replica at its last commit.
+    /// Returns the readiness of the replica at its last commit.
     pub fn readiness(&self) -> Readiness {
         Readiness::ALL[self.readiness.load(Relaxed)]
     }
@@ -88,14 +88,14 @@ pub struct Telemetry<C> {
     readiness: Option<Readiness>,
     /// The time at which each query was blocked. The host can drop a query without reporting it here.
     held: BTreeMap<RequestId, Duration>,
-    look_at: Duration,
-    gossip: BTreeMap<ReplicaId, Exchange>,
-    /// Gets the condition of the replica in words.
+    sample_at: Duration,
+    gossip: BTreeMap<ReplicaId, GossipCounts>,
+    /// Gets the readiness of the replica in words.
     tell: Option<fn(&str)>,
 }
 
 impl<C: Clock> Telemetry<C> {
-    /// Sets a function that gets the condition of the replica in words whenever it changes.
+    /// Sets a function that gets the readiness of the replica in words whenever it changes.
     pub fn tell(&mut self, tell: Option<fn(&str)>) {
         self.tell = tell;
     }
@@ -113,7 +113,7 @@ impl<C: Clock> Telemetry<C> {
             warnings: Warnings::default(),
             readiness: None,
             held: BTreeMap::new(),
-            look_at: Duration::ZERO,
+            sample_at: Duration::ZERO,
             gossip: BTreeMap::new(),
         }
     }
@@ -123,7 +123,8 @@ impl<C: Clock> Telemetry<C> {
         match readiness {
             Readiness::LogFull => {
                 let lags: Vec<_> = lags(me, self.membership, state).collect();
-                let absent: Vec<_> = kept_for(&lags).iter().map(|r| format!("{r:?}")).collect();
+                let absent: Vec<_> =
+                    lagging_replicas(&lags).iter().map(|r| format!("{r:?}")).collect();
                 let absent = absent.join(" and ");
                 let records = state.replica.log().len();
                 warn!(
@@ -141,16 +142,16 @@ impl<C: Clock> Telemetry<C> {
         }
     }
 
-    fn look<S: Service>(&mut self, now: Duration, state: &ManagerState<S>, readiness: Readiness) {
-        self.look_at = now + LOOK_INTERVAL;
+    fn sample<S: Service>(&mut self, now: Duration, state: &ManagerState<S>, readiness: Readiness) {
+        self.sample_at = now + SAMPLE_INTERVAL;
         self.held.retain(|id, _| state.waiting.contains_key(id));
         let oldest =
             self.held.values().min().map_or(Duration::ZERO, |since| now.saturating_sub(*since));
         self.metrics.oldest.set(oldest.as_secs_f64());
-        self.metrics.look((self.me, self.membership), state, readiness);
+        self.metrics.sample((self.me, self.membership), state, readiness);
         let live = &self.health.live;
-        live.show(now, || {
-            live::running((self.me, self.membership), state, &self.gossip, &self.held, now)
+        live.publish(now, || {
+            live::live_view((self.me, self.membership), state, &self.gossip, &self.held, now)
         });
     }
 }
@@ -262,7 +263,7 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
         let now = self.clock.now();
         // A repeated query keeps the arrival time of its first copy.
         self.held.entry(id).or_insert_with(|| {
-            self.metrics.held_back.inc();
+            self.metrics.blocked_queries.inc();
             now
         });
     }
@@ -275,7 +276,7 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
             self.metrics.queries.inc();
             if let Some(since) = self.held.remove(id) {
                 let held = self.clock.now().saturating_sub(since);
-                self.metrics.held_for.observe(held.as_secs_f64());
+                self.metrics.blocked_for.observe(held.as_secs_f64());
             }
         }
     }
@@ -287,8 +288,8 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
         if changed {
             self.changed(state, readiness);
         }
-        if changed || now >= self.look_at {
-            self.look(now, state, readiness);
+        if changed || now >= self.sample_at {
+            self.sample(now, state, readiness);
         }
     }
 

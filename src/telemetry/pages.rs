@@ -18,7 +18,7 @@ const PLAIN: &str = "text/plain; charset=utf-8";
 pub struct Pages {
     /// The metrics of the replica.
     pub metrics: Metrics,
-    /// The condition of the replica, and its snapshot for the live view.
+    /// The readiness of the replica, and its snapshot for the live view.
     pub health: Arc<Health>,
     /// The clock of the replica.
     pub clock: SystemClock,
@@ -52,7 +52,7 @@ impl Pages {
                 }
                 other => Response::text(503, &other.to_string()),
             },
-            "/state" => Response::ok(JSON, self.health.live.ask(self.clock.now()).to_string()),
+            "/state" => Response::ok(JSON, self.health.live.request(self.clock.now()).to_string()),
             _ => Response::text(404, "there are /metrics, /healthz, /readyz and /state"),
         }
     }

@@ -4,7 +4,7 @@ use crate::{
     net::Clock,
     protocol::ReplicaId,
     storage::{Saved, Storage, StorageError},
-    telemetry::Disk,
+    telemetry::DiskMetrics,
 };
 
 /// A storage wrapper that measures the duration of disk operations.
@@ -12,7 +12,7 @@ use crate::{
 pub struct TimedStorage<D, C> {
     storage: D,
     clock: C,
-    times: Disk,
+    times: DiskMetrics,
 }
 
 impl<D: Storage, C: Clock> TimedStorage<D, C> {

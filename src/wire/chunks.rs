@@ -179,7 +179,7 @@ impl IncomingTransfer {
     }
 
     /// Returns whether the sender has left too many requests unanswered.
-    pub fn is_hopeless(&self) -> bool {
+    pub fn has_timed_out(&self) -> bool {
         self.tries > CHUNK_ATTEMPTS_MAX
     }
 

@@ -1,6 +1,6 @@
 //! The packets with which a client gets the digests of values. `host/value_digests.rs` answers them.
 
-use super::codec::{DecodeError, Reader, Writer};
+use super::fields::{DecodeError, Reader, Writer};
 use crate::{
     encoding::ValueDigest,
     protocol::{ServiceTypes, Timestamp},

@@ -2,7 +2,7 @@
 //!
 //! `"CW" | version u8 | kind u8 | cluster u64 little-endian | sender | evidence | payload`.
 //! `evidence.rs` has the optional fields before the payload. Each piece of the payload
-//! is `postcard`; see `codec.rs`. Kinds are never renumbered. `versions.rs` explains the version. On the
+//! is `postcard`; see `fields.rs`. Kinds are never renumbered. `codec.rs` explains the version. On the
 //! network, datagrams are encrypted; see `net/seal/`. Datagrams to replicas end with the fingerprint of the
 //! sender's types, and those between replicas also with a [`InstanceId`](crate::wire::InstanceId).
 
@@ -16,10 +16,10 @@ use crate::{
         Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, EncodeError, Evidence,
         GOSSIP_FRAGMENTS_MAX, GOSSIP_RECORDS_MAX, HEADER_BYTES, INSTANCE_ID_BYTES, MAGIC,
         MESSAGE_BYTES_MAX, Packet, Reader, Writer,
-        codec::record_bytes,
+        codec::{service_version, version_byte},
+        fields::record_bytes,
         long::check_length,
         payload::{self, direction},
-        versions::{service_version, version_byte},
     },
 };
 use std::cell::Cell;

@@ -1,7 +1,7 @@
 //! The optional fields between the sender and the payload of a datagram. With them, the receiver checks that
 //! the timestamps in the payload count the same updates as its own. The protocol never sees these fields.
 
-use super::codec::{DecodeError, Reader, Writer};
+use super::fields::{DecodeError, Reader, Writer};
 use crate::protocol::ClusterSecret;
 
 const HAS_IDENTITY: u8 = 0x20;

@@ -4,7 +4,7 @@ use crate::{
     protocol::{Gossip, LogRecord, Service, Update},
     wire::{
         Codec, EncodeError,
-        codec::{record_bytes, update_bytes},
+        fields::{record_bytes, update_bytes},
     },
 };
 use std::{ops::RangeInclusive, sync::Arc};

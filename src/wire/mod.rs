@@ -1,74 +1,69 @@
-//! Encoding of datagrams. Data that does not fit into one is sent in pieces.
-
-mod cluster_id;
-mod conflict;
-mod instance;
-mod link_error;
-mod notification;
-mod poll;
-pub(crate) mod position;
-mod readiness;
-pub(crate) mod signature;
-mod token;
-
-pub(crate) use chunks::{IncomingTransfer, OutgoingTransfer, TransferId};
-pub use cluster_id::{ClusterId, WRITABLE_MAX};
-pub(crate) use codec::{Reader, Writer};
-pub use conflict::{Conflict, Rejection};
-pub(crate) use evidence::Evidence;
-pub use instance::{INSTANCE_ID_BYTES, InstanceId};
-pub use link_error::{LOST_PEERS_MAX, LinkError, LostPeer};
-pub(crate) use notification::PROGRESS_EVERY_MIN;
-pub use notification::{
-    Notification, NotificationKind, SUBSCRIBERS_MAX, SeenUpdate, Since, SubscribeError,
-};
-pub(crate) use poll::{Cursor, PollError, PollResult};
-pub use poll::{POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, Poll};
-pub use position::Position;
-pub(crate) use position::{Place, digest};
-pub use readiness::Readiness;
-pub(crate) use signature::Signature;
-pub(crate) use token::Claim;
-pub use token::{SessionError, SessionToken};
-pub(crate) use transfers::{Progress, Transfers};
+//! Encoding of datagrams. Data that does not fit into one is sent in chunks.
 
 pub(crate) mod chunks;
+mod cluster_id;
 pub(crate) mod codec;
 pub(crate) mod compact;
 pub(crate) mod comparison;
+mod conflict;
 mod datagram;
 pub(crate) mod error;
 mod evidence;
+pub(crate) mod fields;
+mod instance;
+mod link_error;
 pub(crate) mod long;
+mod notification;
 mod packet;
 pub(crate) mod payload;
+mod poll;
+pub(crate) mod position;
 mod schema;
 pub(crate) mod sequencing;
-mod settings;
+pub(crate) mod signature;
 mod status;
 pub(crate) mod status_payload;
 #[cfg(test)]
 mod tests;
+mod token;
 pub(crate) mod transfers;
-pub(crate) mod versions;
 
 pub use crate::protocol::ServiceTypes;
 pub use chunks::{
     CHUNK_ATTEMPTS_MAX, CHUNK_BYTES, CHUNK_RETRY_INTERVAL, CHUNK_RETRY_INTERVAL_MAX, Chunk,
     ChunkRequest, SNAPSHOT_BYTES_MAX, TRANSFER_ID_BYTES, TRANSFER_IDLE_TIMEOUT,
 };
-pub use codec::COUNT_MAX;
+pub use cluster_id::{ClusterId, WRITABLE_MAX};
+pub use codec::{Codec, DATAGRAM_BYTES_MAX, SERVICE_VERSIONS_APART_MAX, WIRE_VERSION};
 pub use comparison::{NoDigest, ValueReport};
-pub(crate) use datagram::Unreadable;
+pub use conflict::{Conflict, Rejection};
 pub use error::{DecodeError, EncodeError, StateError};
+pub use fields::COUNT_MAX;
+pub use instance::{INSTANCE_ID_BYTES, InstanceId};
+pub use link_error::{LOST_PEERS_MAX, LinkError, LostPeer};
 pub use long::{MESSAGE_BYTES_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE};
+pub use notification::{
+    Notification, NotificationKind, SUBSCRIBERS_MAX, SeenUpdate, Since, SubscribeError,
+};
 pub use packet::{
     Direction, GOSSIP_FRAGMENTS_MAX, GOSSIP_RECORDS_MAX, LAGS_MAX, Packet, PeerReport, Promises,
     RestoreOffer,
 };
-pub(crate) use packet::{HEADER_BYTES, KIND_AT, MAGIC, VERSION_AT};
+pub use poll::{POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, Poll};
+pub use position::Position;
 pub use schema::Schema;
-pub use settings::{Codec, DATAGRAM_BYTES_MAX};
-pub use status::{DATA_PROBLEM_BYTES_MAX, DurabilityLevel, PanicReport, Status};
+pub use status::{DATA_PROBLEM_BYTES_MAX, DurabilityLevel, PanicReport, Readiness, Status};
+pub use token::{SessionError, SessionToken};
 pub use transfers::{TRANSFERS_BYTES_MAX, TRANSFERS_MAX, Topic, Transfer, TransferOffer};
-pub use versions::{SERVICE_VERSIONS_APART_MAX, WIRE_VERSION};
+
+pub(crate) use chunks::{IncomingTransfer, OutgoingTransfer, TransferId};
+pub(crate) use datagram::Unreadable;
+pub(crate) use evidence::Evidence;
+pub(crate) use fields::{Reader, Writer};
+pub(crate) use notification::PROGRESS_INTERVAL_MIN;
+pub(crate) use packet::{HEADER_BYTES, KIND_AT, MAGIC, VERSION_AT};
+pub(crate) use poll::{Cursor, PollError, PollResult};
+pub(crate) use position::{ResumePoint, digest};
+pub(crate) use signature::Signature;
+pub(crate) use token::Claim;
+pub(crate) use transfers::{Progress, Transfers};

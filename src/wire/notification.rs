@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// A subscriber is told its new position after at least this number of updates that do not concern it.
-pub(crate) const PROGRESS_EVERY_MIN: u64 = 1_000;
+pub(crate) const PROGRESS_INTERVAL_MIN: u64 = 1_000;
 
 /// Where a subscription begins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -372,7 +372,7 @@ fn write_transfer<'a>(out: &'a mut Writer, transfer: &Transfer) -> &'a mut Write
     match transfer {
         Transfer::Offer(offer) => out.put(&0u8).put(offer),
         Transfer::Request(wanted) => out.put(&1u8).put(wanted),
-        Transfer::Piece(piece) => write_chunk(out.put(&2u8), piece),
+        Transfer::Chunk(piece) => write_chunk(out.put(&2u8), piece),
         Transfer::End(digest) => out.put(&3u8).raw(digest),
     }
 }
@@ -389,7 +389,7 @@ fn read_transfer(reader: &mut Reader<'_>) -> Result<Transfer, DecodeError> {
                 .ok_or(DecodeError::Count)
         }
         1 => reader.take().map(Transfer::Request),
-        2 => read_chunk(reader).map(Transfer::Piece),
+        2 => read_chunk(reader).map(Transfer::Chunk),
         3 => reader.array().map(Transfer::End),
         _ => Err(DecodeError::Malformed),
     }

@@ -6,7 +6,7 @@
 
 use crate::{
     protocol::{ClientId, ClusterSecret, Refusal, RequestId, ServiceTypes, Timestamp},
-    wire::{DecodeError, Place, Reader, Writer},
+    wire::{DecodeError, Reader, ResumePoint, Writer},
 };
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub(crate) enum Cursor {
     /// The subscriber gets an answer that reflects these updates.
     Session(Timestamp),
     /// The subscriber has received all updates up to this place.
-    Place(Place),
+    ResumePoint(ResumePoint),
 }
 
 /// A request for the next notification.
@@ -60,7 +60,7 @@ impl Poll {
     pub(crate) fn is_issued_with(&self, secret: Option<ClusterSecret>) -> bool {
         match self.start() {
             Cursor::Session(_) => true,
-            Cursor::Place(place) => place.is_issued_with(secret, self.proof),
+            Cursor::ResumePoint(place) => place.is_issued_with(secret, self.proof),
         }
     }
 
@@ -68,7 +68,7 @@ impl Poll {
         let ts = self.ts.clone();
         match self.answer {
             None => Cursor::Session(ts),
-            Some(answer) => Cursor::Place(Place { ts, answer }),
+            Some(answer) => Cursor::ResumePoint(ResumePoint { ts, answer }),
         }
     }
 

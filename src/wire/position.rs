@@ -27,23 +27,26 @@ impl Position {
         &self.seen
     }
 
-    pub(crate) fn new(codec: Codec, place: &Place) -> Self {
+    pub(crate) fn new(codec: Codec, place: &ResumePoint) -> Self {
         let seen = SessionToken::of(codec.cluster, &[Claim::new(codec.secret, &place.ts)]);
         Self { seen, answer: place.answer, signature: place.sign(codec.secret) }
     }
 
-    /// Returns the unverified place, and the proof for [`Place::is_issued_with`].
+    /// Returns the unverified place, and the proof for [`ResumePoint::is_issued_with`].
     pub(crate) fn open(
         &self,
         codec: Codec,
         earlier: &[Codec],
-    ) -> Result<(Place, u128), SessionError> {
+    ) -> Result<(ResumePoint, u128), SessionError> {
         let mut claims = self.seen.claims(codec, earlier)?;
         let claim = claims.pop().unwrap_or_else(|| Claim::new(None, &codec.membership.zero()));
         if !claims.is_empty() {
             return Err(SessionError::NotAPosition);
         }
-        Ok((Place { ts: claim.ts().clone(), answer: self.answer }, proof(&claim, self.signature)))
+        Ok((
+            ResumePoint { ts: claim.ts().clone(), answer: self.answer },
+            proof(&claim, self.signature),
+        ))
     }
 }
 
@@ -60,14 +63,14 @@ fn proof(claim: &Claim, signature: Signature) -> u128 {
 
 /// The content of a position.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Place {
+pub(crate) struct ResumePoint {
     /// The value timestamp of the replica that sent the last notification.
     pub ts: Timestamp,
     /// The digest of the answer in it.
     pub answer: u64,
 }
 
-impl Place {
+impl ResumePoint {
     /// Returns whether the cluster with this secret has issued a position with this place and this proof.
     ///
     /// The place before all updates needs no signature, because a new cluster has no secret at first.

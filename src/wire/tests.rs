@@ -2,7 +2,7 @@
 
 use super::{
     chunks::{IncomingTransfer, OutgoingTransfer},
-    codec::{Writer, record_bytes, update_bytes},
+    fields::{Writer, record_bytes, update_bytes},
     transfers::{Progress, Transfers},
     *,
 };
@@ -29,7 +29,7 @@ fn fetch(length: usize, arrivals: fn(usize) -> usize) -> (Duration, usize) {
     let mut now = START;
     let mut sent = 0;
     loop {
-        assert!(sent < 100_000 && !pieces.is_hopeless(), "the transfer makes no progress");
+        assert!(sent < 100_000 && !pieces.has_timed_out(), "the transfer makes no progress");
         while let Some(wanted) = pieces.ask(now) {
             for part in given.answer(now, wanted) {
                 flying.extend(vec![(now + TRIP, part); arrivals(sent)]);

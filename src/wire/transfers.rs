@@ -41,7 +41,7 @@ pub enum Transfer {
     /// The receiver requests pieces.
     Request(ChunkRequest),
     /// A piece of the message.
-    Piece(Chunk),
+    Chunk(Chunk),
     /// One side has completed or abandoned the message with this digest, so the other side can free it.
     End([u8; TRANSFER_ID_BYTES]),
 }
@@ -151,7 +151,7 @@ impl Transfers {
         self.outbox.push((to, Transfer::Offer(TransferOffer { is_eager, ..offer })));
         if is_eager && let Some(first) = IncomingTransfer::of(digest, total).ask(now) {
             let pieces = content.answer(now, first).into_iter();
-            self.outbox.extend(pieces.map(|piece| (to, Transfer::Piece(piece))));
+            self.outbox.extend(pieces.map(|piece| (to, Transfer::Chunk(piece))));
         }
         let entry = Entry { offer, content, address, active_at: now, is_accepted: false };
         self.outgoing.insert((to, digest), entry);
@@ -172,7 +172,7 @@ impl Transfers {
         match transfer {
             Transfer::Offer(offer) => self.on_offer(now, remote, offer),
             Transfer::Request(wanted) => self.on_request(now, from, wanted),
-            Transfer::Piece(piece) => self.on_piece(now, from, &piece),
+            Transfer::Chunk(piece) => self.on_chunk(now, from, &piece),
             Transfer::End(digest) => {
                 self.outgoing.remove(&(from, digest));
                 self.incoming.remove(&(from, digest));
@@ -241,11 +241,11 @@ impl Transfers {
         entry.active_at = now;
         entry.is_accepted = true;
         let pieces = entry.content.answer(now, wanted).into_iter();
-        self.outbox.extend(pieces.map(|piece| (from, Transfer::Piece(piece))));
+        self.outbox.extend(pieces.map(|piece| (from, Transfer::Chunk(piece))));
         Progress::Advanced(entry.offer.topic)
     }
 
-    fn on_piece(&mut self, now: Duration, from: Sender, piece: &Chunk) -> Progress {
+    fn on_chunk(&mut self, now: Duration, from: Sender, piece: &Chunk) -> Progress {
         let key = (from, piece.digest);
         let Some(entry) = self.incoming.get_mut(&key) else { return Progress::None };
         if !entry.content.add(now, piece) {

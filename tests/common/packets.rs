@@ -261,7 +261,7 @@ fn transfer() -> BoxedStrategy<Transfer> {
             Transfer::Offer(TransferOffer { digest, total, topic: Topic::Vote, is_eager })
         },
     );
-    prop_oneof![offer, wanted().prop_map(Transfer::Request), copy_part().prop_map(Transfer::Piece)]
+    prop_oneof![offer, wanted().prop_map(Transfer::Request), copy_part().prop_map(Transfer::Chunk)]
         .boxed()
 }
 

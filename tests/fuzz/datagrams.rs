@@ -74,7 +74,7 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
         ("tell", client, message(Message::Tell { ts: ts.clone(), body: b"hello".to_vec() })),
         ("offer", client, Packet::Transfer(Direction::ToReplica, Transfer::Offer(offer))),
         ("request", replica, Packet::Transfer(Direction::ToClient, Transfer::Request(wanted))),
-        ("piece", replica, between(Transfer::Piece(copy.clone()))),
+        ("piece", replica, between(Transfer::Chunk(copy.clone()))),
         ("end", replica, between(Transfer::End(digest))),
         ("answer-too-large", replica, Packet::AnswerTooLarge { id, bytes: 1 << 40 }),
         ("status-request", client, Packet::StatusRequest { round: 7 }),

@@ -128,7 +128,7 @@ pub fn replica_seeds() -> Vec<Vec<u8>> {
     let total = message.len() as u64;
     let offer = TransferOffer { digest, total, topic: Topic::Request(0), is_eager: true };
     let chunk = |(offset, bytes): (u64, &[u8])| {
-        Transfer::Piece(Chunk { digest, total, offset, bytes: bytes.to_vec() })
+        Transfer::Chunk(Chunk { digest, total, offset, bytes: bytes.to_vec() })
     };
     let chunks = (0..).step_by(CHUNK_BYTES).zip(message.chunks(CHUNK_BYTES)).map(chunk);
     let datagram = |transfer| {

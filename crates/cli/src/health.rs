@@ -9,7 +9,7 @@ use crate::{
 };
 use chinwag::{
     ReplicaId, Timestamp,
-    host::kept_for,
+    host::lagging_replicas,
     net,
     protocol::Membership,
     wire::{LinkError, LostPeer, PanicReport, Status},
@@ -233,7 +233,7 @@ impl Probe<'_> {
         }
         if status.log_full {
             let lags: Vec<_> = status.lag.iter().copied().map(u64::from).collect();
-            found.extend(kept_for(&lags).into_iter().map(|absent| {
+            found.extend(lagging_replicas(&lags).into_iter().map(|absent| {
                 let log = status.log;
 let place = absent.0;
                 format!(

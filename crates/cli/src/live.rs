@@ -9,7 +9,7 @@ use chinwag::{
     http::pages::{self as http, Request},
     net::{Clock, SystemClock},
     telemetry::{
-        live::{CARDS, SHOW_INTERVAL, STYLE},
+        live::{CARDS, PUBLISH_INTERVAL, STYLE},
         pages::{JSON, Response},
     },
 };
@@ -70,7 +70,7 @@ impl SnapshotCache {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let now = self.clock.now();
         match &*last {
-            Some((at, text)) if now.saturating_sub(*at) < SHOW_INTERVAL => text.clone(),
+            Some((at, text)) if now.saturating_sub(*at) < PUBLISH_INTERVAL => text.clone(),
             _ => {
                 let text = cluster(&self.main, &self.clock).to_string();
                 *last = Some((now, text.clone()));

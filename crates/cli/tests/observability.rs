@@ -13,7 +13,7 @@ use chinwag::{
     services::Counter,
     storage::{FaultyDisk, FileStorage, Identity, MemoryStorage, Storage},
     telemetry::{
-        HEALTHY_WITHIN, Health, LOOK_INTERVAL, Metrics, Telemetry, TimedStorage, pages::Pages,
+        HEALTHY_WITHIN, Health, Metrics, SAMPLE_INTERVAL, Telemetry, TimedStorage, pages::Pages,
     },
     wire::{ClusterId, Codec, Packet},
 };
@@ -99,7 +99,7 @@ impl<D: Storage> Bench<D> {
     }
 
     fn figures(&mut self) -> BTreeMap<String, f64> {
-        self.pass(LOOK_INTERVAL);
+        self.pass(SAMPLE_INTERVAL);
         openmetrics::read(&self.metrics.text())
     }
 
@@ -201,7 +201,7 @@ fn blocked_queries_and_their_age_are_reported() {
         bench.take(&query(1, &[0, 1]));
         bench.pass(2 * SECOND);
     });
-    let age = (2 * SECOND + LOOK_INTERVAL).as_secs_f64();
+    let age = (2 * SECOND + SAMPLE_INTERVAL).as_secs_f64();
     let expected = [
         ("chinwag_queries_held_back_total", 1.0),
         ("chinwag_queries_waiting", 1.0),
@@ -219,7 +219,7 @@ fn blocked_queries_and_their_age_are_reported() {
             bench.take(bytes);
         }
     });
-    let held = (2 * SECOND + 2 * LOOK_INTERVAL).as_secs_f64();
+    let held = (2 * SECOND + 2 * SAMPLE_INTERVAL).as_secs_f64();
     let oldest = moved.iter().find(|(name, _)| name.contains("oldest")).unwrap().1;
     assert!(oldest < -age, "none is held back any more: {moved:?}");
     let rest: Vec<_> =
@@ -397,7 +397,7 @@ fn clock_jumps_cause_only_delays() {
 
     bench.clock.0.set(SECOND / 2);
     bench.take(&query(4, &[2, 1]));
-    bench.pass(LOOK_INTERVAL);
+    bench.pass(SAMPLE_INTERVAL);
     bench.sent.clear();
     bench.take(&update(5));
     let said = codec().decode::<Counter>(&bench.to(address(9))[0]).unwrap().1;

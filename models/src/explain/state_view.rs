@@ -21,7 +21,7 @@ pub fn state_view(local: &NodeState) -> Value {
 fn replica_view(local: &ReplicaNodeState) -> Value {
     let state = &local.state;
     let value = local.state.replica.value();
-    let mut shown = live::portrait(state, usize::MAX, |record| json!(name(record.update.op.tag)));
+    let mut shown = live::state_view(state, usize::MAX, |record| json!(name(record.update.op.tag)));
     shown["value"] = json!(value.order.iter().map(|tag| name(*tag)).collect::<Vec<_>>());
     shown["shows"] = json!(value.value.show());
     shown

@@ -206,7 +206,8 @@ fn action<S: Service>(input: &TraceInput<S>) -> String {
 fn state_view<S: Service>(state: &ManagerState<Instrumented<S>>, format_value: &str) -> Value {
     let value = state.replica.value();
     let hidden = value.order.len().saturating_sub(ORDER_MAX);
-    let mut shown = live::portrait(state, ROWS_MAX, |record| json!(short_debug(&record.update.op)));
+    let mut shown =
+        live::state_view(state, ROWS_MAX, |record| json!(short_debug(&record.update.op)));
     let before = (hidden > 0).then(|| format!("({hidden} before)"));
     let order = value.order[hidden..].iter().map(short_debug);
     shown["value"] = json!(before.into_iter().chain(order).collect::<Vec<_>>());

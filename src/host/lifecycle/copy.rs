@@ -45,7 +45,7 @@ impl<S: Service> Copying<S> {
         if now < self.from || members.is_empty() {
             return None;
         }
-        if self.chunks.is_hopeless() {
+        if self.chunks.has_timed_out() {
             self.turn += 1;
             self.chunks = IncomingTransfer::default();
         }

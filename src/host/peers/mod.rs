@@ -12,7 +12,7 @@ mod pacing;
 mod pulls;
 
 pub use liveness::{HEARTBEAT_INTERVAL, LOST_AFTER};
-pub use pacing::{SILENT_AFTER, SILENT_RECORDS_MAX, TELL_SILENT_INTERVAL};
+pub use pacing::{SILENT_AFTER, SILENT_GOSSIP_INTERVAL, SILENT_RECORDS_MAX};
 pub(super) use pulls::PullHint;
 pub use pulls::{PULL_INTERVAL, PULLS_MAX};
 

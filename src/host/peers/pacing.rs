@@ -17,7 +17,7 @@ use std::{sync::Arc, time::Duration};
 pub const SILENT_AFTER: Duration = Duration::from_secs(2);
 
 /// How often a silent peer gets gossip, unless the gossip interval is longer.
-pub const TELL_SILENT_INTERVAL: Duration = Duration::from_secs(1);
+pub const SILENT_GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of records in each message to a silent peer.
 pub const SILENT_RECORDS_MAX: usize = 16;
@@ -126,7 +126,7 @@ impl Pacing {
 
     /// Returns whether the peer is silent and has got gossip recently.
     pub fn is_throttled(&self, now: Duration) -> bool {
-        self.is_silent(now) && now < self.sent_at + TELL_SILENT_INTERVAL
+        self.is_silent(now) && now < self.sent_at + SILENT_GOSSIP_INTERVAL
     }
 
     /// Returns the records that the peer has, according to its latest message.

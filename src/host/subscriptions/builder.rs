@@ -2,7 +2,9 @@
 
 use crate::{
     protocol::{Feed, Rules, Service, ServicePanic, Timestamp, Unseen},
-    wire::{Codec, Cursor, Notification, NotificationKind, Place, Position, SeenUpdate, digest},
+    wire::{
+        Codec, Cursor, Notification, NotificationKind, Position, ResumePoint, SeenUpdate, digest,
+    },
 };
 use std::{rc::Rc, sync::Arc};
 
@@ -53,9 +55,9 @@ pub(super) enum Due<S: Service> {
     /// Nothing before the replica has applied more updates.
     Wait,
     /// Nothing, because no later update concerns the query.
-    Nothing(Place),
+    Nothing(ResumePoint),
     /// This notification.
-    Notify(SizedNotification<S>, Place),
+    Notify(SizedNotification<S>, ResumePoint),
     /// The subscription ends, because the service has panicked on its query.
     Failed,
 }
@@ -88,7 +90,7 @@ impl<'a, S: Service> NotificationBuilder<'a, S> {
                 return Due::Wait;
             }
             Cursor::Session(_) => return self.state(NotificationKind::Started, query),
-            Cursor::Place(place) => place,
+            Cursor::ResumePoint(place) => place,
         };
         let after = self.after(&place.ts);
         let all = match &*after {
@@ -114,11 +116,11 @@ impl<'a, S: Service> NotificationBuilder<'a, S> {
         }
         let reached = || self.feed.reached().clone();
         if updates.is_empty() {
-            return Due::Nothing(Place { ts: reached(), answer: place.answer });
+            return Due::Nothing(ResumePoint { ts: reached(), answer: place.answer });
         }
         let (answer, answer_bytes) = self.answer(query);
         self.work += bytes;
-        let now = Place { ts: self.feed.reached().clone(), answer: digest::<S>(&answer) };
+        let now = ResumePoint { ts: self.feed.reached().clone(), answer: digest::<S>(&answer) };
         if !is_certain && now.answer == place.answer {
             return Due::Nothing(now);
         }
@@ -126,7 +128,7 @@ impl<'a, S: Service> NotificationBuilder<'a, S> {
     }
 
     /// Returns the notification of a new position.
-    pub fn progress(&self, place: &Place) -> SizedNotification<S> {
+    pub fn progress(&self, place: &ResumePoint) -> SizedNotification<S> {
         let kind = NotificationKind::Progress;
         let position = Position::new(self.codec, place);
         let notification =
@@ -136,7 +138,7 @@ impl<'a, S: Service> NotificationBuilder<'a, S> {
 
     fn state(&mut self, kind: NotificationKind, query: &S::Query) -> Due<S> {
         let (answer, bytes) = self.answer(query);
-        let place = Place { ts: self.feed.reached().clone(), answer: digest::<S>(&answer) };
+        let place = ResumePoint { ts: self.feed.reached().clone(), answer: digest::<S>(&answer) };
         self.notify(kind, Vec::new(), Some(answer), place, bytes)
     }
 
@@ -145,7 +147,7 @@ impl<'a, S: Service> NotificationBuilder<'a, S> {
         kind: NotificationKind,
         updates: Vec<SeenUpdate<S>>,
         answer: Option<S::Answer>,
-        place: Place,
+        place: ResumePoint,
         bytes: usize,
     ) -> Due<S> {
         let position = Position::new(self.codec, &place);

@@ -380,7 +380,7 @@ impl Issuer {
                         .secret
                         .map_or(SessionError::Unverified, |_| SessionError::NotIssued));
                 }
-                (place.ts.clone(), Cursor::Place(place))
+                (place.ts.clone(), Cursor::ResumePoint(place))
             }
         };
         if self.restores.iter().any(|restore| restore.lacks(&ts)) {

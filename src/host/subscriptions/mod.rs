@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     protocol::{Event, Feed, ProcessedRecord, Replica, Rules, Service, ServicePanic, Timestamp},
-    wire::{Codec, Cursor, PROGRESS_EVERY_MIN, Place, Poll},
+    wire::{Codec, Cursor, PROGRESS_INTERVAL_MIN, Poll, ResumePoint},
 };
 use builder::{Due, NotificationBuilder};
 use local::{Mailbox, PendingSubscriber, SubscriberQueue};
@@ -55,7 +55,7 @@ pub(super) struct Subscribers<S: Service> {
 
 struct QueryGroup<S: Service> {
     query: S::Query,
-    place: Place,
+    place: ResumePoint,
     /// [`Subscribers::applied`] at the last notification.
     notified_at: u64,
     mailboxes: Vec<Arc<Mailbox<S>>>,
@@ -248,7 +248,7 @@ impl<S: Service> QueryGroup<S> {
         queue: &SubscriberQueue<S>,
         applied: u64,
     ) {
-        let from = Cursor::Place(self.place.clone());
+        let from = Cursor::ResumePoint(self.place.clone());
         let built = match builder.due(&self.query, &from) {
             Due::Wait => return,
             Due::Failed => {
@@ -259,7 +259,7 @@ impl<S: Service> QueryGroup<S> {
             }
             Due::Nothing(place) => {
                 self.place = place;
-                let every = PROGRESS_EVERY_MIN.max(builder.feed.len() as u64 / 4);
+                let every = PROGRESS_INTERVAL_MIN.max(builder.feed.len() as u64 / 4);
                 if applied - self.notified_at < every {
                     return;
                 }

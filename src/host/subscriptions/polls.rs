@@ -168,7 +168,7 @@ impl<S: Service> Polls<S> {
             let reply = match builder.due(&held.query, &held.from) {
                 Due::Wait if now < held.until => continue,
                 Due::Nothing(place) if now < held.until => {
-                    held.from = Cursor::Place(place);
+                    held.from = Cursor::ResumePoint(place);
                     continue;
                 }
                 // This replica is behind the subscriber, which turns to another one if it gets no reply.

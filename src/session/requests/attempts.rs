@@ -255,7 +255,7 @@ impl Attempts {
 
     /// Returns whether waiting is useless: the session or the service refuses for good, the answer is
     /// unobtainable, or all logs are full.
-    pub fn is_hopeless(&self, now: Duration, membership: Membership) -> bool {
+    pub fn has_timed_out(&self, now: Duration, membership: Membership) -> bool {
         let has_refused =
             |replica| self.sent.get(&replica).is_some_and(|copies| copies.refused > 0);
         let all_refuse = || {

@@ -159,12 +159,12 @@ impl<S: Service> Dispatcher<S> {
     /// Returns the operations for which waiting is useless.
     pub(super) fn hopeless(&self, cx: &Context<'_>) -> impl Iterator<Item = OperationId> {
         let has_no_alternative = cx.replicas.route() != Route::Fastest;
-        let is_hopeless = move |attempts: &Attempts| {
-            attempts.is_hopeless(cx.now, self.membership())
+        let has_timed_out = move |attempts: &Attempts| {
+            attempts.has_timed_out(cx.now, self.membership())
                 || has_no_alternative && attempts.refusals() > 0
         };
         let owners = self.owners.iter();
-        owners.filter(move |(number, _)| is_hopeless(&self.attempts[number])).map(|(_, id)| *id)
+        owners.filter(move |(number, _)| has_timed_out(&self.attempts[number])).map(|(_, id)| *id)
     }
 
     /// Returns whether the request of this operation would stay in progress after [`Dispatcher::give_up`].

@@ -16,22 +16,22 @@ const fn ms(ms: u64) -> Duration {
 fn snapshots_are_on_demand_and_rate_limited() {
     let live = Live::default();
     let made = std::cell::Cell::new(0);
-    let show = |at| {
-        live.show(at, || {
+    let publish = |at| {
+        live.publish(at, || {
             made.set(made.get() + 1);
             json!(made.get())
         });
         made.get()
     };
-    assert_eq!(show(ms(1_000)), 0, "the page was never requested");
-    assert_eq!(live.ask(ms(1_010)), Value::Null);
-    assert_eq!(show(ms(1_020)), 1);
-    assert_eq!(show(ms(1_219)), 1, "the last one is young");
-    assert_eq!(show(ms(1_220)), 2);
-    assert_eq!(live.ask(ms(1_250)), json!({ "age_ms": 30, "state": 2 }));
-    assert_eq!(show(ms(6_249)), 3, "someone asked five seconds ago");
-    assert_eq!(show(ms(6_500)), 3, "the page is no longer requested");
-    assert_eq!(live.ask(ms(60_000)), Value::Null, "the old picture is not taken for a new one");
+    assert_eq!(publish(ms(1_000)), 0, "the page was never requested");
+    assert_eq!(live.request(ms(1_010)), Value::Null);
+    assert_eq!(publish(ms(1_020)), 1);
+    assert_eq!(publish(ms(1_219)), 1, "the last one is young");
+    assert_eq!(publish(ms(1_220)), 2);
+    assert_eq!(live.request(ms(1_250)), json!({ "age_ms": 30, "state": 2 }));
+    assert_eq!(publish(ms(6_249)), 3, "someone asked five seconds ago");
+    assert_eq!(publish(ms(6_500)), 3, "the page is no longer requested");
+    assert_eq!(live.request(ms(60_000)), Value::Null, "the old picture is not taken for a new one");
 }
 
 fn id(number: u64) -> RequestId {
@@ -57,7 +57,7 @@ fn sent(updates: u64, waiting: u64) -> ManagerState<Counter> {
 
 /// Returns the numbers of the shown records. Those of blocked records are negative.
 fn shown(state: &ManagerState<Counter>) -> Vec<i64> {
-    let seen = running(
+    let seen = live_view(
         (ReplicaId(0), Membership::of(2)),
         state,
         &BTreeMap::new(),
@@ -83,7 +83,7 @@ fn truncated_log_shows_blocked_records_first() {
     assert_eq!(shown(&mixed), (1..=30).chain((191..=200).map(|n| -n)).collect::<Vec<_>>());
     assert_eq!(shown(&sent(200, 100)), (101..=140).map(|n| -n).collect::<Vec<_>>());
 
-    let seen = running(
+    let seen = live_view(
         (ReplicaId(0), Membership::of(2)),
         &mixed,
         &BTreeMap::new(),
