@@ -11,4 +11,5 @@ mod engines;
 mod exported;
 mod histories;
 mod reductions;
+mod trace_checkers;
 mod user;

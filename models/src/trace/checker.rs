@@ -4,19 +4,15 @@
 //! state. The cost depends on the changes of a step and on the updates that some replica still lacks, not
 //! on the length of the run.
 
-use super::{instrumented::Instrumented, replay::Replayer};
-use chinwag::{
-    ReplicaId, RequestId, Service, Timestamp,
-    protocol::{Change, LogRecord, Membership, RecordKey},
-};
-use std::{
-    collections::{BTreeMap, HashMap, HashSet},
-    sync::Arc,
-};
+use super::instrumented::Instrumented;
+use chinwag::{ReplicaId, RequestId, Service, Timestamp, protocol::{Change, LogRecord, Membership, RecordKey, ManagerState}};
+use std::{collections::{BTreeMap, HashMap, HashSet}, sync::Arc};
 
+/// The state of each replica, or `None` before its first start.
+type States<'a, S> = [Option<&'a ManagerState<Instrumented<S>>>];
 type Record<S> = Arc<LogRecord<Instrumented<S>>>;
 
-/// The knowledge about the run so far.
+/// Checks the safety properties of a run after each step, in time that depends only on the step.
 pub struct Checker<S: Service> {
     membership: Membership,
     /// Every record that was ever made.
@@ -33,15 +29,12 @@ pub struct Checker<S: Service> {
 struct ReplicaHistory {
     /// Records that were journalled here.
     received: HashSet<RecordKey>,
-    ran: HashSet<RequestId>,
+    applied: HashSet<RequestId>,
     /// How much of the order of execution was checked.
     checked: usize,
     /// Records of updates that exist and have not run here.
     missing: HashSet<RecordKey>,
 }
-
-#[cfg(test)]
-mod tests;
 
 type CheckResult = Result<(), String>;
 
@@ -70,7 +63,7 @@ impl<S: Service> Checker<S> {
     /// Checks a step of one replica and its changes to the journal.
     pub fn step(
         &mut self,
-        replayers: &[Replayer<S>],
+        states: &States<'_, S>,
         node: usize,
         journal: &[Change<Instrumented<S>>],
     ) -> CheckResult {
@@ -80,12 +73,12 @@ impl<S: Service> Checker<S> {
                 Change::Log { records, .. } => {
                     records.iter().try_for_each(|record| self.check_logged(me, record))?;
                 }
-                Change::Discard { upto } => self.check_discarded(replayers, me, upto)?,
+                Change::Discard { upto } => self.check_discarded(states, me, upto)?,
                 Change::Join { .. } | Change::Accept { .. } | Change::RaiseBarrier { .. } => {}
             }
         }
-        self.check_applied(&replayers[node], me)?;
-        self.check_timestamp_table(replayers, me)
+        self.check_applied(states[node], me)?;
+        self.check_timestamp_table(states, me)
     }
 
     /// A record came into a log.
@@ -108,7 +101,7 @@ impl<S: Service> Checker<S> {
         ensure(is_first, || format!("{me:?} must create only one record of {id:?}"))?;
         keys.push(key);
         self.records.insert(key, Arc::clone(record));
-        for history in self.histories.iter_mut().filter(|history| !history.ran.contains(&id)) {
+        for history in self.histories.iter_mut().filter(|history| !history.applied.contains(&id)) {
             history.missing.insert(key);
         }
         Ok(())
@@ -117,7 +110,7 @@ impl<S: Service> Checker<S> {
     /// A record is discarded only after every replica that needs it has it.
     fn check_discarded(
         &self,
-        replayers: &[Replayer<S>],
+        states: &States<'_, S>,
         me: ReplicaId,
         upto: &Timestamp,
     ) -> CheckResult {
@@ -125,7 +118,7 @@ impl<S: Service> Checker<S> {
             peer != me && (self.membership.is_writable(me) || self.membership.is_writable(peer))
         };
         for peer in self.membership.members().filter(|peer| needs(*peer)) {
-            let held = replica_ts(&replayers[peer.index()]);
+            let held = states[peer.index()].map(|state| state.replica.replica_ts());
             ensure(held.is_some_and(|ts| ts.covers(upto)), || {
                 let held = held.map_or_else(|| "nothing".into(), |ts| format!("{ts:?}"));
                 format!("{me:?} discards records up to {upto:?}, but {peer:?} holds {held}")
@@ -136,8 +129,8 @@ impl<S: Service> Checker<S> {
 
     /// Checks that each newly applied update ran once and after its dependencies, and that the value
     /// timestamp covers it.
-    fn check_applied(&mut self, replayer: &Replayer<S>, me: ReplicaId) -> CheckResult {
-        let Some(state) = &replayer.state else { return Ok(()) };
+    fn check_applied(&mut self, state: Option<&ManagerState<Instrumented<S>>>, me: ReplicaId) -> CheckResult {
+        let Some(state) = state else { return Ok(()) };
         let order = &state.replica.value().order;
         let value_ts = state.replica.value_ts();
         let Self { records, keys, histories, .. } = self;
@@ -145,7 +138,7 @@ impl<S: Service> Checker<S> {
         for id in &order[history.checked.min(order.len())..] {
             let own: &[_] = keys.get(id).map_or(&[], Vec::as_slice);
             ensure(!own.is_empty(), || format!("{id:?} is applied without a record"))?;
-            ensure(history.ran.insert(*id), || format!("{me:?} applies {id:?} twice"))?;
+            ensure(history.applied.insert(*id), || format!("{me:?} applies {id:?} twice"))?;
             for key in own {
                 history.missing.remove(key);
             }
@@ -167,10 +160,10 @@ impl<S: Service> Checker<S> {
     }
 
     /// A peer has all updates that the timestamp table lists for it.
-    fn check_timestamp_table(&self, replayers: &[Replayer<S>], me: ReplicaId) -> CheckResult {
-        let Some(state) = &replayers[me.index()].state else { return Ok(()) };
+    fn check_timestamp_table(&self, states: &States<'_, S>, me: ReplicaId) -> CheckResult {
+        let Some(state) = states[me.index()] else { return Ok(()) };
         for (peer, row) in self.membership.members().zip(&state.known_by_peer) {
-            let held = replica_ts(&replayers[peer.index()]);
+            let held = states[peer.index()].map(|state| state.replica.replica_ts());
             let nothing = self.membership.zero();
             let is_true = held.unwrap_or(&nothing).covers(row);
             ensure(is_true, || {
@@ -185,8 +178,8 @@ impl<S: Service> Checker<S> {
 
     /// Checks the final state: if all replicas have the same records, they must have applied them and be
     /// equal. Returns whether they have the same records.
-    pub fn end(&self, replayers: &[Replayer<S>]) -> Result<bool, String> {
-        let states: Option<Vec<_>> = replayers.iter().map(|p| p.state.as_ref()).collect();
+    pub fn end(&self, states: &States<'_, S>) -> Result<bool, String> {
+        let states: Option<Vec<_>> = states.iter().copied().collect();
         let Some(states) = states else { return Ok(false) };
         let Some((first, others)) = states.split_first() else { return Ok(false) };
         if others.iter().any(|state| state.replica.replica_ts() != first.replica.replica_ts()) {
@@ -205,8 +198,4 @@ impl<S: Service> Checker<S> {
         }
         Ok(true)
     }
-}
-
-fn replica_ts<S: Service>(replayer: &Replayer<S>) -> Option<&Timestamp> {
-    replayer.state.as_ref().map(|state| state.replica.replica_ts())
 }

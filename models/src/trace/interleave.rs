@@ -4,21 +4,9 @@
 //! finds one. If no step is possible, a message was never sent, or messages depend on each other in a
 //! cycle.
 
-use super::{
-    Boot, Conformance, End, Instrumented, Refused, Summary, Trace, ValueOps,
-    checker::Checker,
-    record::TraceRecorder,
-    replay::{Replayer, StepMismatch},
-    sent::{SentMessages, is_part},
-    shadow::Shadow,
-};
+use super::{Boot, Conformance, End, Instrumented, Refused, Summary, Trace, ValueOps, checker::Checker, record::TraceRecorder, replay::{Replayer, StepMismatch}, sent::{SentMessages, is_part}, shadow::Shadow};
 use crate::recording::Recording;
-use chinwag::{
-    ReplicaId, RequestId, Service, Timestamp,
-    protocol::{Destination, Message, Sender},
-    telemetry::{TraceInput, TraceStep},
-    wire::{ClusterId, Codec},
-};
+use chinwag::{ReplicaId, RequestId, Service, Timestamp, protocol::{Destination, Message, Sender, ManagerState}, telemetry::{TraceInput, TraceStep}, wire::{ClusterId, Codec}};
 use std::collections::{HashMap, HashSet};
 
 /// The request of a client with one identifier.
@@ -134,9 +122,9 @@ impl<'a, S: Service> Interleaving<'a, S> {
                 break;
             }
         }
-        self.explain_the_rest()?;
+        self.check_remaining_steps()?;
         self.summary.updates = self.updates.len();
-        self.at_the_end()
+        self.check_final_state()
     }
 
     /// Continues with a client that claims too many dependencies, if nothing else can run. Clients may do so.
@@ -210,7 +198,7 @@ impl<'a, S: Service> Interleaving<'a, S> {
         }
         self.sent.holds(self.replayers[node].node.id, &step.after.replica_ts);
         self.made.merge(&step.after.replica_ts);
-        let checked = self.checker.step(&self.replayers, node, &fx.journal);
+        let checked = self.checker.step(&states(&self.replayers), node, &fx.journal);
         let asked = self.shadow.as_mut().map_or(Ok(()), |shadow| {
             shadow.follow_proposal(node, &fx.sends);
             shadow.step(node, &step.input);
@@ -259,16 +247,16 @@ impl<'a, S: Service> Interleaving<'a, S> {
         Ok(())
     }
 
-    fn at_the_end(&mut self) -> Result<(), Refused> {
+    fn check_final_state(&mut self) -> Result<(), Refused> {
         let last = self.queues.iter().flatten().next_back().copied();
         let Some(place) = last else { return Ok(()) };
-        let checked = self.checker.end(&self.replayers);
+        let checked = self.checker.end(&states(&self.replayers));
         self.summary.quiescent = checked.map_err(|why| self.violated(place, &why, Vec::new()))?;
         Ok(())
     }
 
     /// Explains remaining steps. They are valid if they wait for steps that were not recorded.
-    fn explain_the_rest(&mut self) -> Result<(), Refused> {
+    fn check_remaining_steps(&mut self) -> Result<(), Refused> {
         let left = |node: usize| self.queues[node].get(self.next[node]).copied();
         let some_gave_up = self.gave_up.contains(&true);
         let mut waiting = Vec::new();
@@ -343,6 +331,10 @@ impl<'a, S: Service> Interleaving<'a, S> {
             accepted: self.summary.steps,
         }
     }
+}
+
+fn states<S: Service>(replayers: &[Replayer<S>]) -> Vec<Option<&ManagerState<Instrumented<S>>>> {
+    replayers.iter().map(|replayer| replayer.state.as_ref()).collect()
 }
 
 /// Does the trace lack steps of this replica of which others may know?

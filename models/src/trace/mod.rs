@@ -25,6 +25,8 @@ mod sent;
 mod shadow;
 mod validate;
 
+pub use checker::Checker;
+pub use shadow::Shadow;
 pub use instrumented::Instrumented;
 pub use read::{BOOTS_MAX, Boot, End, FILE_BYTES_MAX, Trace, TraceError};
 

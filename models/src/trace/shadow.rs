@@ -56,7 +56,7 @@ impl Shadow {
     }
 
     /// Creates the shadow of a run that has only these updates.
-    pub(super) fn of(
+    pub fn of(
         membership: Membership,
         tags: BTreeMap<RequestId, Tag>,
         nodes: impl Iterator<Item = ReplicaManager>,

@@ -1,23 +1,8 @@
 //! Tests the checker and the shadow with seeded bugs. A replay with faulty rules agrees with its own steps,
 //! so only these two can detect the bug.
 
-use super::{Checker, Replayer, ReplicaId};
-use crate::test_cluster::{Hook, TestCluster, TestReplica, pairs};
-use crate::{
-    application::TAGS_MAX,
-    mutants::MUTANTS,
-    trace::{instrumented::Instrumented, shadow::Shadow},
-};
-use chinwag::{
-    RequestId,
-    protocol::{
-        ClientId, Effects, Input, ManagerState, Membership, ReplicaManager, Routing, Rules, Sender,
-        Serial, rules::STANDARD,
-    },
-    services::Counter,
-    telemetry::TraceInput,
-    wire::{ClusterId, Codec},
-};
+use chinwag_models::{test_cluster::{Hook, TestCluster, TestReplica, pairs}, application::TAGS_MAX, mutants::MUTANTS, trace::{Checker, Instrumented, Shadow}};
+use chinwag::{RequestId, protocol::{ClientId, Effects, Input, ManagerState, Membership, ReplicaManager, Routing, Rules, Sender, Serial, rules::STANDARD}, services::Counter, telemetry::TraceInput, ReplicaId};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 
 type S = Instrumented<Counter>;
@@ -29,7 +14,7 @@ const STEPS: usize = 400;
 
 /// Shows each step to the checker or to the shadow.
 struct Observer {
-    replayers: Vec<Replayer<Counter>>,
+    states: Vec<Option<ManagerState<S>>>,
     checker: Checker<Counter>,
     /// If present, the shadow checks the run instead of the checker.
     shadow: Option<Shadow>,
@@ -39,10 +24,7 @@ impl Hook<S> for Observer {
     type Failure = String;
 
     fn replica_started(&mut self, replica: &TestReplica<S>) -> Result<(), String> {
-        let codec = Codec::new(ClusterId(1), replica.node.membership);
-        let mut replayer = Replayer::new(replica.node.clone(), codec);
-        replayer.state = replica.state.clone();
-        self.replayers.push(replayer);
+        self.states.push(replica.state.clone());
         Ok(())
     }
 
@@ -59,7 +41,7 @@ impl Hook<S> for Observer {
             Input::Request(_) | Input::Cancel(_) => unreachable!("clients are not replicas"),
         };
         shadow.step(node.id.index(), &traced);
-        shadow.check().map_err(|(promise, why)| [vec![promise], why].concat().join("\n"))
+        shadow.check().map_err(|(invariant, why)| [vec![invariant], why].concat().join("\n"))
     }
 
     fn after_replica_step(
@@ -71,9 +53,13 @@ impl Hook<S> for Observer {
         if self.shadow.is_some() {
             return Ok(());
         }
-        self.replayers[node.id.index()].state = Some(state.clone());
-        self.checker.step(&self.replayers, node.id.index(), &fx.journal)
+        self.states[node.id.index()] = Some(state.clone());
+        self.checker.step(&borrowed(&self.states), node.id.index(), &fx.journal)
     }
+}
+
+fn borrowed(states: &[Option<ManagerState<S>>]) -> Vec<Option<&ManagerState<S>>> {
+    states.iter().map(Option::as_ref).collect()
 }
 
 /// A cluster whose network loses, repeats and reorders, and whose clients go anywhere.
@@ -88,7 +74,7 @@ impl Run {
     fn new(rules: &'static Rules, seed: u64) -> Self {
         let membership = Membership::of(REPLICAS);
         let observer =
-            Observer { replayers: Vec::new(), checker: Checker::new(membership), shadow: None };
+            Observer { states: Vec::new(), checker: Checker::new(membership), shadow: None };
         let mut cluster = TestCluster::new(membership, rules, observer, |_| ());
         for _ in 0..CLIENTS {
             cluster.client_with(Routing::Any, |node| *node = node.clone().with_rules(&STANDARD));
@@ -148,13 +134,13 @@ impl Run {
         cluster.check()?;
         match &cluster.hook.shadow {
             Some(_) => Ok(true),
-            None => cluster.hook.checker.end(&cluster.hook.replayers),
+            None => cluster.hook.checker.end(&borrowed(&cluster.hook.states)),
         }
     }
 }
 
 /// Returns the first complaint of the checker about many runs with these rules.
-fn mismatch(
+fn first_violation(
     rules: &'static Rules,
     runs: u64,
     begin: fn(&'static Rules, u64) -> Run,
@@ -168,7 +154,7 @@ fn mismatch(
 
 #[test]
 fn the_checker_accepts_the_protocol_and_sees_quiet_ends() {
-    assert_eq!(mismatch(&STANDARD, RUNS, Run::new), None);
+    assert_eq!(first_violation(&STANDARD, RUNS, Run::new), None);
     let mut run = Run::new(&STANDARD, 0);
     (0..STEPS).try_for_each(|_| run.step()).unwrap();
     assert_eq!(run.settle(), Ok(true));
@@ -177,7 +163,7 @@ fn the_checker_accepts_the_protocol_and_sees_quiet_ends() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn each_property_of_the_checker_detects_wrong_rules() {
-    let found = MUTANTS.iter().filter_map(|m| Some((m.name, mismatch(m.rules, RUNS, Run::new)?)));
+    let found = MUTANTS.iter().filter_map(|m| Some((m.name, first_violation(m.rules, RUNS, Run::new)?)));
     let found: Vec<_> = found.collect();
     let by = |invariant: &str| found.iter().filter(|(_, why)| why.contains(invariant)).count();
     for invariant in [
@@ -197,7 +183,7 @@ fn each_property_of_the_checker_detects_wrong_rules() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn the_shadow_accepts_the_protocol() {
-    assert_eq!(mismatch(&STANDARD, SHADOWED, Run::with_shadow), None);
+    assert_eq!(first_violation(&STANDARD, SHADOWED, Run::with_shadow), None);
 }
 
 /// These runs have no client observations, read-only replicas, crashes or final state. The models and the
@@ -207,7 +193,7 @@ fn the_shadow_accepts_the_protocol() {
 fn shadow_detects_seeded_bugs_by_many_properties() {
     for (name, invariant) in FOUND {
         let mutant = MUTANTS.iter().find(|mutant| mutant.name == name).expect(name);
-        let why = mismatch(mutant.rules, RUNS, Run::with_shadow);
+        let why = first_violation(mutant.rules, RUNS, Run::with_shadow);
         assert!(why.as_ref().is_some_and(|why| why.starts_with(invariant)), "{name}: {why:?}");
         // The complaint names the replica, the record and the timestamps.
         let is_explained = |why: &String| why.lines().count() > 2 && !why.contains("not so here");
