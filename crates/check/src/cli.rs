@@ -40,8 +40,8 @@ pub struct Cli {
     pub command: Option<Command>,
     /// List models, properties and seeded bugs
     #[arg(long, conflicts_with_all = [
-        "only", "deep", "pin", "json", "report", "threads", "timeout", "memory_limit", "trace_dir", "quiet",
-        "ascii", "width",
+        "models", "deep", "print_expected", "json", "report", "threads", "timeout", "memory_limit",
+        "trace_dir", "quiet", "ascii", "width",
     ])]
     pub list: bool,
     /// Verify this model only; may be repeated
@@ -51,7 +51,7 @@ pub struct Cli {
     #[arg(long)]
     pub deep: bool,
     /// Verify with this seeded bug
-    #[arg(long, value_name = "BUG", conflicts_with_all = ["list", "pin"])]
+    #[arg(long, value_name = "BUG", conflicts_with_all = ["list", "print_expected"])]
     pub mutant: Option<String>,
     /// Verify only a share of the models, to split the work over machines; see `check merge`
     #[arg(long, value_name = "I/N")]
