@@ -6,7 +6,7 @@ use plotters::prelude::*;
 const SIZE: (u32, u32) = (800, 480);
 
 /// Width and height of a bar chart, in pixels.
-const BAR_CHART_SIZE: (u32, u32) = (320, 120);
+const BAR_CHART_SIZE: (u32, u32) = (240, 100);
 
 /// Colours that people with a colour vision deficiency can distinguish.
 const COLOURS: [RGBColor; 4] =
