@@ -1,8 +1,21 @@
 //! Tests the checker and the shadow with seeded bugs. A replay with faulty rules agrees with its own steps,
 //! so only these two can detect the bug.
 
-use chinwag_models::{test_cluster::{Hook, TestCluster, TestReplica, pairs}, application::TAGS_MAX, mutants::MUTANTS, trace::{Checker, Instrumented, Shadow}};
-use chinwag::{RequestId, protocol::{ClientId, Effects, Input, ManagerState, Membership, ReplicaManager, Routing, Rules, Sender, Serial, rules::STANDARD}, services::Counter, telemetry::TraceInput, ReplicaId};
+use chinwag::{
+    ReplicaId, RequestId,
+    protocol::{
+        ClientId, Effects, Input, ManagerState, Membership, ReplicaManager, Routing, Rules, Sender,
+        Serial, rules::STANDARD,
+    },
+    services::Counter,
+    telemetry::TraceInput,
+};
+use chinwag_models::{
+    application::TAGS_MAX,
+    mutants::MUTANTS,
+    test_cluster::{Hook, TestCluster, TestReplica, pairs},
+    trace::{Checker, Instrumented, Shadow},
+};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 
 type S = Instrumented<Counter>;
@@ -163,7 +176,8 @@ fn the_checker_accepts_the_protocol_and_sees_quiet_ends() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn each_property_of_the_checker_detects_wrong_rules() {
-    let found = MUTANTS.iter().filter_map(|m| Some((m.name, first_violation(m.rules, RUNS, Run::new)?)));
+    let found =
+        MUTANTS.iter().filter_map(|m| Some((m.name, first_violation(m.rules, RUNS, Run::new)?)));
     let found: Vec<_> = found.collect();
     let by = |invariant: &str| found.iter().filter(|(_, why)| why.contains(invariant)).count();
     for invariant in [

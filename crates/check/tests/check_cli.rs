@@ -266,7 +266,9 @@ fn unwritable_path_is_reported_before_the_search() {
 
 #[test]
 fn unknown_name_gets_a_suggestion() {
-    for args in [&["--model", "piar"][..], &["show", "piar"], &["random", "piar"]] {
+    for args in
+        [&["--model", "two-cleints"][..], &["show", "two-cleints"], &["random", "two-cleints"]]
+    {
         let output = check(args);
         assert_exit(&output, 2);
         assert!(stderr(&output).contains("\"two-clients\""), "{}", stderr(&output));

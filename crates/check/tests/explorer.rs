@@ -170,7 +170,7 @@ fn a_counterexample_file_is_where_the_explorer_begins() {
     let dir = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("explored");
     let _ = std::fs::remove_dir_all(&dir); // It may not exist.
     let dir = dir.to_string_lossy().into_owned();
-    let args = ["mutants", "makes a single", "--quiet", "--trace-dir", &dir];
+    let args = ["mutants", "scans blocked", "--quiet", "--trace-dir", &dir];
     let status =
         Command::new(env!("CARGO_BIN_EXE_check")).args(args).stdout(Stdio::null()).status();
     assert!(status.expect("the program was built for this test").success());

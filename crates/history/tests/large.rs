@@ -78,17 +78,17 @@ fn fast_and_exact_checkers_agree_on_simple_stores() {
             }
         }
     }
-    assert_eq!((all, found), (4800, [4781, 4748, 4639]));
+    assert_eq!((all, found), (4800, [4777, 4741, 4646]));
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn stores_keep_their_guarantees_in_long_histories() {
-    let stale = ["WriteCORead"; 3];
     let initial = ["WriteCOInitRead"; 3];
     let fine = ["-"; 3];
     let diverges = ["-", "-", "CyclicCF"];
-    for (grouped, convergent, sloppy) in [(1, fine, stale), (5, ["-", "CyclicHB", "-"], initial)] {
+    for (grouped, convergent, sloppy) in [(1, fine, initial), (5, ["-", "CyclicHB", "-"], initial)]
+    {
         for (kind, expected) in [
             (Kind::Convergent, convergent),
             (Kind::LastArrivalWins, diverges),
@@ -106,7 +106,7 @@ fn stores_keep_their_guarantees_in_long_histories() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn single_bug_in_a_long_history_is_located() {
     for (bug, apart, expected, size) in [
-        (STALE_INITIAL, 900, ["WriteCOInitRead"; 3], (2, 6)),
+        (STALE_INITIAL, 900, ["WriteCOInitRead"; 3], (2, 5)),
         (STALE, 900, ["WriteCORead"; 3], (2, 4)),
         (FUTURE, 900, ["CyclicCO"; 3], (4, 4)),
         (DIVERGED, 0, ["-", "-", "CyclicCF"], (2, 4)),

@@ -32,7 +32,7 @@ const AFTER: &str = "Examples:
   simulate --seed 7 --record DIR         record one run for `check explore DIR`
   simulate --plan FILE                   repeat the plan that a failing run printed
   simulate --mutants                     how soon the seeded bugs are found
-  simulate --mutant \"makes a single\" --seeds 100
+  simulate --mutant \"scans blocked\" --seeds 100
                                          the smallest plan that finds one
 
 Exit codes:

@@ -5,8 +5,14 @@
 //! on the length of the run.
 
 use super::instrumented::Instrumented;
-use chinwag::{ReplicaId, RequestId, Service, Timestamp, protocol::{Change, LogRecord, Membership, RecordKey, ManagerState}};
-use std::{collections::{BTreeMap, HashMap, HashSet}, sync::Arc};
+use chinwag::{
+    ReplicaId, RequestId, Service, Timestamp,
+    protocol::{Change, LogRecord, ManagerState, Membership, RecordKey},
+};
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+};
 
 /// The state of each replica, or `None` before its first start.
 type States<'a, S> = [Option<&'a ManagerState<Instrumented<S>>>];
@@ -129,7 +135,11 @@ impl<S: Service> Checker<S> {
 
     /// Checks that each newly applied update ran once and after its dependencies, and that the value
     /// timestamp covers it.
-    fn check_applied(&mut self, state: Option<&ManagerState<Instrumented<S>>>, me: ReplicaId) -> CheckResult {
+    fn check_applied(
+        &mut self,
+        state: Option<&ManagerState<Instrumented<S>>>,
+        me: ReplicaId,
+    ) -> CheckResult {
         let Some(state) = state else { return Ok(()) };
         let order = &state.replica.value().order;
         let value_ts = state.replica.value_ts();

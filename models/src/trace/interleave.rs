@@ -4,9 +4,21 @@
 //! finds one. If no step is possible, a message was never sent, or messages depend on each other in a
 //! cycle.
 
-use super::{Boot, Conformance, End, Instrumented, Refused, Summary, Trace, ValueOps, checker::Checker, record::TraceRecorder, replay::{Replayer, StepMismatch}, sent::{SentMessages, is_part}, shadow::Shadow};
+use super::{
+    Boot, Conformance, End, Instrumented, Refused, Summary, Trace, ValueOps,
+    checker::Checker,
+    record::TraceRecorder,
+    replay::{Replayer, StepMismatch},
+    sent::{SentMessages, is_part},
+    shadow::Shadow,
+};
 use crate::recording::Recording;
-use chinwag::{ReplicaId, RequestId, Service, Timestamp, protocol::{Destination, Message, Sender, ManagerState}, telemetry::{TraceInput, TraceStep}, wire::{ClusterId, Codec}};
+use chinwag::{
+    ReplicaId, RequestId, Service, Timestamp,
+    protocol::{Destination, ManagerState, Message, Sender},
+    telemetry::{TraceInput, TraceStep},
+    wire::{ClusterId, Codec},
+};
 use std::collections::{HashMap, HashSet};
 
 /// The request of a client with one identifier.

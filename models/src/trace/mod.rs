@@ -26,9 +26,9 @@ mod shadow;
 mod validate;
 
 pub use checker::Checker;
-pub use shadow::Shadow;
 pub use instrumented::Instrumented;
 pub use read::{BOOTS_MAX, Boot, End, FILE_BYTES_MAX, Trace, TraceError};
+pub use shadow::Shadow;
 
 use crate::{application::Application, recording::Recording};
 use chinwag::{
