@@ -63,8 +63,8 @@ pub enum ClientError {
     /// Nothing was sent: the request cannot be encoded, or would not arrive unchanged.
     #[error("not sent: the request cannot be encoded and decoded again: {0}")]
     UnencodableRequest(DataError),
-    /// Nothing was sent: [`Service::validate`](crate::protocol::Service::validate) refuses the operation, for this
-    /// reason.
+    /// Nothing was sent: [`Service::validate`](crate::protocol::Service::validate) refuses the operation,
+    /// for this reason.
     #[error("not sent: the operation is invalid: {0}")]
     Invalid(String),
     /// The answer does not fit the types of this program.

@@ -1,8 +1,8 @@
 //! The operations that ask replicas for their status: a catch-up, and a plain round of status requests.
 //!
 //! A replica keeps an update beside all others that its session has not seen. A new session has seen nothing,
-//! so its first `put` or `delete` would replace nothing. The session therefore *catches up* first: it asks all
-//! replicas for their timestamps. This costs one round trip, and only for the first update.
+//! so its first `put` or `delete` would replace nothing. The session therefore *catches up* first: it asks
+//! all replicas for their timestamps. This costs one round trip, and only for the first update.
 
 use crate::{
     protocol::{Order, Refusal, ReplicaId, Timestamp},
