@@ -88,8 +88,8 @@ fn every_invariant_is_inductive_from_states_never_tried_before() {
 #[test]
 fn every_invariant_is_broken_by_its_seeded_bug() {
     for invariant in INVARIANTS {
-        let found = run(invariant, chinwag_models::mutants::rules_of(invariant.slip));
-        assert!(found.is_err(), "\"{}\" outlives \"{}\"", invariant.name, invariant.slip);
+        let found = run(invariant, chinwag_models::mutants::rules_of(invariant.seeded_bug));
+        assert!(found.is_err(), "\"{}\" outlives \"{}\"", invariant.name, invariant.seeded_bug);
     }
 }
 

@@ -135,6 +135,14 @@ impl Run {
         cluster.check()
     }
 
+    /// Performs all steps, and settles.
+    fn finish(mut self) -> Result<bool, String> {
+        for _ in 0..STEPS {
+            self.step()?;
+        }
+        self.settle()
+    }
+
     /// Repeats all messages until the cluster is idle, and then checks the final state.
     fn settle(&mut self) -> Result<bool, String> {
         let cluster = &mut self.cluster;
@@ -158,19 +166,13 @@ fn first_violation(
     runs: u64,
     begin: fn(&'static Rules, u64) -> Run,
 ) -> Option<String> {
-    (0..runs).find_map(|seed| {
-        let mut run = begin(rules, seed);
-        let steps = (0..STEPS).try_for_each(|_| run.step());
-        steps.and_then(|()| run.settle().map(drop)).err()
-    })
+    (0..runs).find_map(|seed| begin(rules, seed).finish().err())
 }
 
 #[test]
 fn the_checker_accepts_the_protocol_and_sees_quiet_ends() {
     assert_eq!(first_violation(&STANDARD, RUNS, Run::new), None);
-    let mut run = Run::new(&STANDARD, 0);
-    (0..STEPS).try_for_each(|_| run.step()).unwrap();
-    assert_eq!(run.settle(), Ok(true));
+    assert_eq!(Run::new(&STANDARD, 0).finish(), Ok(true));
 }
 
 #[test]
@@ -207,11 +209,13 @@ fn the_shadow_accepts_the_protocol() {
 fn shadow_detects_seeded_bugs_by_many_properties() {
     for (name, invariant) in FOUND {
         let mutant = MUTANTS.iter().find(|mutant| mutant.name == name).expect(name);
-        let why = first_violation(mutant.rules, RUNS, Run::with_shadow);
-        assert!(why.as_ref().is_some_and(|why| why.starts_with(invariant)), "{name}: {why:?}");
+        // A run ends at its first violation, and it depends on the schedule which property that is.
+        let mut complaints =
+            (0..RUNS).filter_map(|seed| Run::with_shadow(mutant.rules, seed).finish().err());
+        let why = complaints.find(|why| why.starts_with(invariant));
+        let why = why.unwrap_or_else(|| panic!("{name} never violates {invariant:?}"));
         // The complaint names the replica, the record and the timestamps.
-        let is_explained = |why: &String| why.lines().count() > 2 && !why.contains("not so here");
-        assert!(why.as_ref().is_some_and(is_explained), "{name}: {why:?}");
+        assert!(why.lines().count() > 2 && !why.contains("not so here"), "{name}: {why}");
     }
 }
 

@@ -20,34 +20,34 @@ pub struct Invariant {
     pub name: &'static str,
     pub holds: fn(Step<'_>) -> bool,
     /// The name of a seeded bug that violates the invariant.
-    pub slip: &'static str,
+    pub seeded_bug: &'static str,
 }
 
 pub static INVARIANTS: &[Invariant] = &[
     Invariant {
         name: "the value reflects no more than was received",
         holds: |s| s.after.replica.replica_ts().covers(s.after.replica.value_ts()),
-        slip: "ignores missing dependencies",
+        seeded_bug: "ignores missing dependencies",
     },
     Invariant {
         name: "the log has all received records that were not discarded",
         holds: has_no_holes,
-        slip: "counts records that gossip omitted",
+        seeded_bug: "counts records that gossip omitted",
     },
     Invariant {
         name: "a record's timestamp is its dependencies with one new count",
         holds: stamps_are_the_past_plus_one,
-        slip: "stamps with the replica timestamp",
+        seeded_bug: "stamps with the replica timestamp",
     },
     Invariant {
         name: "exactly the records with missing dependencies are blocked",
         holds: exactly_the_unstable_wait,
-        slip: "scans blocked updates only once",
+        seeded_bug: "scans blocked updates only once",
     },
     Invariant {
         name: "the value reflects the stamp of every record that does not wait",
         holds: what_does_not_wait_is_reflected,
-        slip: "skips a duplicate's timestamp",
+        seeded_bug: "skips a duplicate's timestamp",
     },
     Invariant {
         name: "the value reflects every timestamp in the deduplication table",
@@ -55,37 +55,37 @@ pub static INVARIANTS: &[Invariant] = &[
             let replica = &s.after.replica;
             replica.executed().values().all(|ts| replica.value_ts().covers(ts))
         },
-        slip: "never advances the value timestamp",
+        seeded_bug: "never advances the value timestamp",
     },
     Invariant {
         name: "an applied update is in the deduplication table or acknowledged",
         holds: what_ran_is_known,
-        slip: "drops an identifier with its record",
+        seeded_bug: "drops an identifier with its record",
     },
     Invariant {
         name: "no update in the deduplication table is applied again",
         holds: nothing_known_runs_again,
-        slip: "applies duplicates",
+        seeded_bug: "applies duplicates",
     },
     Invariant {
         name: "the value reflects all discarded records",
         holds: discarded_is_reflected,
-        slip: "discards records before it applies them",
+        seeded_bug: "discards records before it applies them",
     },
     Invariant {
         name: "all peers that need a discarded record are known to have it",
         holds: discarded_is_known_everywhere,
-        slip: "discards records that peers lack",
+        seeded_bug: "discards records that peers lack",
     },
     Invariant {
         name: "no row of the table is ahead of the replica's timestamp",
         holds: |s| s.after.known_by_peer.iter().all(|row| s.after.replica.replica_ts().covers(row)),
-        slip: "updates its timestamp table across a gap",
+        seeded_bug: "updates its timestamp table across a gap",
     },
     Invariant {
         name: "timestamps never decrease",
         holds: timestamps_grow,
-        slip: "overwrites a row of its timestamp table",
+        seeded_bug: "overwrites a row of its timestamp table",
     },
     Invariant {
         name: "an acknowledgement is pending only if there is no news",
@@ -97,22 +97,22 @@ pub static INVARIANTS: &[Invariant] = &[
             let newsworthy = |peer: ReplicaId| s.manager.has_reason(&quiet, peer);
             peers(s.manager).all(|peer| !(s.after.pending_acks[peer.index()] && newsworthy(peer)))
         },
-        slip: "never has news for a peer",
+        seeded_bug: "never has news for a peer",
     },
     Invariant {
         name: "no query stays blocked once its dependencies are applied",
         holds: |s| s.after.waiting.values().all(|q| !s.after.replica.value_ts().covers(&q.prev)),
-        slip: "blocks every query",
+        seeded_bug: "blocks every query",
     },
     Invariant {
         name: "a query with missing dependencies stays blocked, except in a crash",
         holds: what_is_behind_waits,
-        slip: "drops queries that must wait",
+        seeded_bug: "drops queries that must wait",
     },
     Invariant {
         name: "peers that have recorded other replacements are ignored",
         holds: others_are_not_heard,
-        slip: "accepts every epoch",
+        seeded_bug: "accepts every epoch",
     },
 ];
 
