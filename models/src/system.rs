@@ -171,7 +171,10 @@ impl engine::System for System {
         let (next, sends) = self.nodes[node].step(local, input);
         // A request for updates and a question are consumed even without a result, unless the receiver is
         // gone.
-        let is_there = !matches!(local, NodeState::Replica(m) if m.is_joining() || m.member_state == MemberState::Lost);
+        let is_there = match local {
+            NodeState::Replica(m) => !m.is_joining() && m.member_state != MemberState::Lost,
+            NodeState::Client(_) => true,
+        };
         let acts = next != *local
             || !sends.is_empty()
             || is_there && matches!(message, Message::Pull { .. } | Message::Query { .. });

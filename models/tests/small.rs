@@ -58,7 +58,10 @@ pub fn bugs() -> Vec<Bug> {
 /// The bugs that can show in the small models, which have no ordered updates.
 pub fn some_bugs() -> impl Iterator<Item = Bug> {
     let has_order = |name| catalogue::find(name).is_some_and(|model| model.service.has_order());
-    let is_of_vote = move |mutant: &Mutant| matches!(mutant.expected, Expected::Killed { model, .. } if has_order(model));
+    let is_of_vote = move |mutant: &Mutant| match mutant.expected {
+        Expected::Killed { model, .. } => has_order(model),
+        Expected::Equivalent(_) => false,
+    };
     bugs().into_iter().filter(move |bug| !mutants::find(bug.0).is_some_and(is_of_vote))
 }
 

@@ -191,7 +191,10 @@ fn messages(recording: &Recording, at: usize) -> Value {
     if recording.frames.iter().all(|moment| moment.in_flight.is_none()) {
         return Value::Null; // Nor at the start.
     }
-    let row = |envelope: &InFlightMessage, mark: &str| json!({ "text": envelope.text, "kind": envelope.kind, "mark": mark });
+    let row = |envelope: &InFlightMessage, mark: &str| {
+        let InFlightMessage { text, kind, .. } = envelope;
+        json!({ "text": text, "kind": kind, "mark": mark })
+    };
     let is_in = |all: &[InFlightMessage], envelope: &InFlightMessage| {
         all.iter().any(|other| other.id == envelope.id)
     };
