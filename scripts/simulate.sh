@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Simulates 1,200 runs of a few updates and three of thousands, in about a minute. The seeds are fixed, so that a
-# commit always gets the same verdict. To search for new failures, give another first seed.
+# Simulates 1,200 runs of a few updates and three of thousands, and then shows that random runs find four repaired
+# bugs. The seeds are fixed, so that a commit always gets the same verdict. To search for new failures, give
+# another first seed.
 #
 #   scripts/simulate.sh [SEED]
 set -euo pipefail
@@ -10,3 +11,10 @@ simulate=("${CARGO_TARGET_DIR:-target}/release/simulate" --seed "${1:-0}" --thre
 "${simulate[@]}" --seeds 1000
 "${simulate[@]}" --seeds 200 --kill-leaders
 "${simulate[@]}" --seeds 3 --large
+
+# Exit code 1 means that a run has found the bug.
+for bug in "pool: numbers requests by loans" "pool: key omits the dependencies" "session: trusts every token" \
+    "host: compares only counts of records"; do
+    echo "seeded bug: $bug"
+    { "${simulate[@]}" --seeds 1000 --mutant "$bug" --no-shrink || [ $? = 1 ]; } | grep '^VIOLATED, seed'
+done

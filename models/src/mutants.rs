@@ -1,7 +1,8 @@
 //! The table of all seeded bugs: plausible mistakes, and the check that finds each of them.
 //!
-//! A bug changes entries of the table of rules, a disk, or a part of a simulated host; none is in the
-//! protocol's code. A property that finds no seeded bug is not known to be able to fail.
+//! A bug changes entries of the table of rules, a disk, a part of a simulated host, or a switch in the
+//! runtime; none is in the protocol's code.
+//! A property that finds no seeded bug is not known to be able to fail.
 
 pub mod runtime;
 
@@ -16,6 +17,7 @@ use chinwag::{
         RecordKey, Rules, Serial,
         rules::{Repeat, STANDARD, first_beyond},
     },
+    testing::seeded::SeededBug,
 };
 use runtime::{
     ClientMutation, DiskMutation, HostMutation, Mutation, StorageMutation, WireMutation,
@@ -384,6 +386,10 @@ pub const BUGS: &[Bug] = bugs! {
     "storage: recovers by rewriting", { Storage(StorageMutation::RecoversByRewriting) } => simulator;
     "client: reuses request numbers", { Client(ClientMutation::ReusesRequestNumbers) } => simulator;
     "client: reuses its incarnation", { Client(ClientMutation::ReusesIncarnation) } => simulator;
+    "pool: numbers requests by loans", { Runtime(SeededBug::CountsLoans) } => simulator;
+    "pool: key omits the dependencies", { Runtime(SeededBug::KeyOmitsDependencies) } => simulator;
+    "session: trusts every token", { Runtime(SeededBug::TrustsTokens) } => simulator;
+    "host: compares only counts of records", { Runtime(SeededBug::ComparesOnlyCounts) } => simulator;
     "disk: syncs every second time", { Disk(DiskMutation::SyncsEverySecondTime) } => simulator;
     "disk: does not sync directories", { Disk(DiskMutation::SkipsDirectorySync) } => simulator;
 };

@@ -25,30 +25,37 @@ pub fn key(
     source: Option<&[u8]>,
 ) -> Result<Option<IdempotencyKey>, Problem> {
     let Some(value) = headers.get(KEY) else { return Ok(None) };
-    let refused = |why| Err(Problem::invalid(format!("Idempotency-Key: {why}")));
-    let text = value.to_str().unwrap_or_default();
+    let key = parse_idempotency_key(value.to_str().unwrap_or_default(), owner, op, source);
+    key.map(Some).map_err(|why| Problem::invalid(format!("Idempotency-Key: {why}")))
+}
+
+/// Returns the key in the text of the header, or the reason why the text is invalid. `owner` separates users
+/// that do not trust each other.
+pub fn parse_idempotency_key(
+    text: &str,
+    owner: &str,
+    op: &impl Serialize,
+    source: Option<&[u8]>,
+) -> Result<IdempotencyKey, String> {
     if text.is_empty() || text.len() > KEY_LENGTH_MAX {
-        return refused(format!("use one text with 1 to {KEY_LENGTH_MAX} characters of ASCII"));
+        return Err(format!("use one text with 1 to {KEY_LENGTH_MAX} characters of ASCII"));
     }
     let (client, number) = match text.rsplit_once(";n=") {
         None => (text, 0),
         Some((client, number)) => match number.parse() {
             Ok(number) if number <= RequestId::KEY_NUMBER_MAX => (client, number),
-            _ => return refused(format!("`n` is a number up to {}", RequestId::KEY_NUMBER_MAX)),
+            _ => return Err(format!("`n` is a number up to {}", RequestId::KEY_NUMBER_MAX)),
         },
     };
     // A header has no line breaks, so no key can stand for the key of another owner.
     let name = format!("{owner}\n{client}");
     match digest(op, source) {
-        Ok(operation) => Ok(Some(IdempotencyKey { name, number, operation })),
-        Err(error) => refused(format!("the operation cannot be written as JSON: {error}")),
+        Ok(operation) => Ok(IdempotencyKey { name, number, operation }),
+        Err(error) => Err(format!("the operation cannot be written as JSON: {error}")),
     }
 }
 
 /// Returns the error for a key without a session token.
-///
-/// The token fixes the dependencies of the update. If each server chose them, a repetition would be another
-/// update.
 pub fn session_required(token: &SessionToken) -> Problem {
     let why = format!(
         "a request with `Idempotency-Key` needs a session token. Send it again with the header \

@@ -14,6 +14,7 @@ mod idempotency;
 mod json;
 mod listener;
 pub mod pages;
+mod pool;
 mod problem;
 mod routes;
 mod seen;
@@ -25,8 +26,11 @@ mod watch;
 pub use access::Tokens;
 pub use api::Api;
 pub use credentials::Settings;
+pub use idempotency::parse_idempotency_key;
 pub use json::{parse as parse_json, write as write_json};
 pub use listener::Listening;
+pub use pool::{ApiRequest, Pool, Preparation, Reusable, SharedCatchUp, TokenSource, reveals_data};
+pub use sessions::ANSWER_TIMEOUT;
 
 #[cfg(test)]
 mod tests;

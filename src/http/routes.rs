@@ -6,6 +6,7 @@ use crate::{
     http::{
         access::Rights,
         data_page, idempotency, json,
+        pool::{ApiRequest, reveals_data},
         problem::{Problem, no_store},
         seen::{self, Seen},
         sessions::{Api, Session, Sessions},
@@ -15,7 +16,7 @@ use crate::{
     protocol::Service,
     protocol::{Datum, Order, RequestId},
     services::{Page, Store, StoreAnswer, StoreOp, StoreQuery},
-    session::ClientError,
+    session::{ClientError, Output},
     wire::Status,
 };
 use axum::{
@@ -118,20 +119,21 @@ async fn change<S: Service>(
     let key = idempotency::key(headers, rights.owner(), &op, source)?;
     let is_ordered = S::order(&op) != Order::Causal;
     let (session, seen) = begin(api, rights, headers, is_ordered).await?;
-    if seen.is_nothing() {
-        api.catch_up(&session, Some(S::order(&op))).await?;
-    }
-    if key.is_some() && !seen.is_in_header() {
+    let request = ApiRequest::<S>::Update { op, key, tokens: seen.source() };
+    api.prepare(&session, request.preparation()).await?;
+    let Some(operation) = request.into_operation() else {
         let problem = idempotency::session_required(&session.token());
         return Ok(seen.after(&session).mark(problem.into_response()));
-    }
-    let (session, result) = session.send_update(rights.client().clone(), key, op).await?;
+    };
+    let (session, result) = session.send_update(rights.client().clone(), operation).await?;
+    let needs_token = reveals_data(&result);
     let done = match result {
-        // The decision tells the client about the data, as an answer does.
-        Err(error @ ClientError::Declined(_)) => {
+        Ok(Output::Acknowledged(done)) => done,
+        Ok(_) => unreachable!("an update ends with its acknowledgement"),
+        Err(error) if needs_token => {
             return Ok(seen.after(&session).mark(Problem::from(error).into_response()));
         }
-        result => result?,
+        Err(error) => return Err(error.into()),
     };
     api.note_served(&session);
     let position = is_ordered.then(|| done.ts.ordered().to_string());
@@ -149,13 +151,12 @@ async fn ask<S: Service>(
     let is_fresh =
         headers.get(FRESH).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"));
     let (session, seen) = begin(api, rights, headers, is_fresh).await?;
-    if is_fresh {
-        session.synchronize().await?;
-    } else if seen.is_nothing() {
-        // Otherwise, a query directly after an update could miss it.
-        api.catch_up(&session, None).await?;
-    }
-    let answer = session.query(query).await?;
+    let request = ApiRequest::<S>::Query { query, is_fresh, tokens: seen.source() };
+    api.prepare(&session, request.preparation()).await?;
+    let operation = request.into_operation().expect("only an update can lack a token");
+    let Output::Answer { answer, .. } = session.execute(operation).await? else {
+        unreachable!("a query ends with its answer")
+    };
     api.note_served(&session);
     Ok((answer, seen.after(&session)))
 }

@@ -4,7 +4,7 @@
 //! others. It sends all of them, and each response replaces those that its request had.
 
 use crate::{
-    http::{problem::Problem, sessions::Session},
+    http::{pool::TokenSource, problem::Problem, sessions::Session},
     protocol::Service,
     wire::{SessionError, SessionToken},
 };
@@ -75,10 +75,13 @@ impl Seen {
         self.token.is_none()
     }
 
-    /// Returns whether the request has a token in its header. Unlike a cookie, the header is the same in
-    /// every repetition.
-    pub fn is_in_header(&self) -> bool {
-        self.token.is_some() && self.cookies.is_none()
+    /// Returns where the request had its tokens.
+    pub fn source(&self) -> TokenSource {
+        match (&self.token, &self.cookies) {
+            (None, _) => TokenSource::None,
+            (Some(_), Some(_)) => TokenSource::Cookie,
+            (Some(_), None) => TokenSource::Header,
+        }
     }
 
     /// Adds the token of the session, which covers the updates that the client sees with this response.

@@ -1,7 +1,7 @@
 //! A pool of sessions with the cluster, from which each HTTP request borrows one.
 //!
-//! An HTTP request names the updates that its client has seen, in tokens. So any session can serve it, after
-//! [`AsyncConnection::restart`]. Sessions are reused, because replicas keep an entry for each session forever.
+//! An HTTP request names the updates that its client has seen, in tokens, so any session can serve it. `pool.rs`
+//! makes the decisions, and this module does the waiting.
 
 use crate::{
     client::{AsyncClient, AsyncConnection, ConnectError},
@@ -11,10 +11,11 @@ use crate::{
         access::Rights,
         budget::{Budget, Client, Lease},
         credentials::Credentials,
+        pool::{Pool, Preparation, Reusable, SharedCatchUp},
         problem::Problem,
     },
-    protocol::{Order, Refusal, ReplicaId, Service, Timestamp},
-    session::{Acknowledged, CausalContext, ClientError, IdempotencyKey},
+    protocol::{Order, Refusal, ReplicaId, Service},
+    session::{ClientError, Operation, Output},
     wire::VALUE_BYTES_DEFAULT,
 };
 use axum::{extract::State, http::StatusCode};
@@ -48,26 +49,24 @@ pub struct Sessions<S: Service> {
     config: Config,
     credentials: Arc<Credentials>,
     memory: Arc<Budget>,
-    idle: Mutex<Vec<Own<S>>>,
+    pool: Mutex<Pool<Own<S>>>,
     turns: Arc<Budget>,
     slow_turns: Arc<Budget>,
-    /// The merged timestamps of all successful requests.
-    served: Mutex<Timestamp>,
-    /// The last round trip for queries, and for each order. Its session holds the lock until it ends.
-    rounds: [tokio::sync::Mutex<Option<Round>>; 4],
+    /// The session that catches up holds the lock until it has the result.
+    catch_ups: [tokio::sync::Mutex<SharedCatchUp>; SharedCatchUp::KINDS],
     /// The times count from `started`.
     penalties: Mutex<Penalties<Client>>,
     started: Instant,
 }
 
-/// A request to all replicas for their timestamps.
-struct Round {
-    begun: Instant,
-    result: Result<CausalContext, ClientError>,
-}
-
 /// Boxed, because a client has several kilobytes and moves with every request.
 type Own<S> = Box<AsyncConnection<S>>;
+
+impl<S: Service> Reusable for Own<S> {
+    fn restart(&mut self) {
+        AsyncConnection::restart(self);
+    }
+}
 
 /// A session in use, which has seen nothing at first.
 pub struct Session<S: Service> {
@@ -86,14 +85,13 @@ impl<S: Service> Sessions<S> {
             MEMORY_VALUES * config.value_bytes_max.unwrap_or(0).max(VALUE_BYTES_DEFAULT),
         );
         Self {
-            served: Mutex::new(config.membership().zero()),
+            pool: Mutex::new(Pool::new(config.membership().zero())),
             slow_turns: Budget::new(SESSIONS_MAX / 2),
             config,
             credentials,
             memory,
-            idle: Mutex::default(),
             turns,
-            rounds: Default::default(),
+            catch_ups: Default::default(),
             penalties: Mutex::default(),
             started: Instant::now(),
         }
@@ -126,7 +124,7 @@ impl<S: Service> Sessions<S> {
 
     /// Notes that the cluster has answered a request of this session.
     pub fn note_served(&self, session: &Session<S>) {
-        self.served.lock().unwrap_or_else(PoisonError::into_inner).merge(&session.seen());
+        self.pool().note_served(&session.seen());
     }
 
     /// Runs an update of a client, but not while the client has a penalty. So a burst of updates that make
@@ -160,13 +158,17 @@ impl<S: Service> Sessions<S> {
         }
     }
 
+    fn pool(&self) -> MutexGuard<'_, Pool<Own<S>>> {
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn penalties(&self) -> MutexGuard<'_, Penalties<Client>> {
         self.penalties.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether earlier responses covered all dependencies of a session, so that it will hardly wait.
     pub fn has_served(&self, session: &Session<S>) -> bool {
-        self.served.lock().unwrap_or_else(PoisonError::into_inner).covers(&session.seen())
+        self.pool().has_served(&session.seen())
     }
 
     /// Borrows a session for a request that may wait for other replicas. Such requests get only a part of the
@@ -181,7 +183,7 @@ impl<S: Service> Sessions<S> {
     /// Borrows a session.
     pub async fn begin(self: &Arc<Self>, rights: &Rights) -> Result<Session<S>, Problem> {
         let turn = take_turn(&self.turns, rights).await?;
-        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let idle = self.pool().lend();
         let own = match idle {
             Some(own) => own,
             None => Box::pin(self.connect_for_pool()).await.map_err(|error| {
@@ -189,7 +191,6 @@ impl<S: Service> Sessions<S> {
                 Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", why)
             })?,
         };
-        own.restart();
         Ok(Session {
             own: Some(own),
             home: Arc::clone(self),
@@ -199,25 +200,38 @@ impl<S: Service> Sessions<S> {
         })
     }
 
+    /// Does the work that a request needs before it is sent.
+    pub async fn prepare(
+        &self,
+        session: &Session<S>,
+        preparation: Option<Preparation>,
+    ) -> Result<(), ClientError> {
+        match preparation {
+            None => Ok(()),
+            Some(Preparation::CatchUp(order)) => self.catch_up(session, order).await,
+            Some(Preparation::Synchronize) => session.synchronize().await,
+        }
+    }
+
     /// Makes a new session depend on the updates that the reachable replicas hold now.
-    ///
-    /// Requests share a round trip if it began after their arrival, so they miss no earlier update.
     pub async fn catch_up(
         &self,
         session: &Session<S>,
         order: Option<Order>,
     ) -> Result<(), ClientError> {
-        let arrived = Instant::now();
-        let mut last = self.rounds[order.map_or(0, |order| 1 + order as usize)].lock().await;
-        let round = match &mut *last {
-            Some(round) if round.begun > arrived => round,
-            old => {
-                let begun = Instant::now();
-                old.insert(Round { begun, result: session.catch_up(order).await })
+        let arrived = self.started.elapsed();
+        let mut shared = self.catch_ups[SharedCatchUp::index(order)].lock().await;
+        let result = match shared.result_for(arrived) {
+            Some(result) => result,
+            None => {
+                let begun = self.started.elapsed();
+                let result = session.catch_up(order).await;
+                shared.record(begun, result.clone());
+                result
             }
         };
-        let context = round.result.as_ref().map_err(ClientError::clone)?;
-        session.with_session(|session| session.adopt(context));
+        let context = result?;
+        session.with_session(|session| session.adopt(&context));
         Ok(())
     }
 
@@ -252,18 +266,14 @@ impl<S: Service> Session<S> {
     pub async fn send_update(
         mut self,
         client: Client,
-        key: Option<IdempotencyKey>,
-        op: S::Op,
-    ) -> Result<(Self, Result<Acknowledged, ClientError>), Problem> {
+        operation: Operation<S>,
+    ) -> Result<(Self, Result<Output<S>, ClientError>), Problem> {
         let task = tokio::spawn(async move {
             let home = Arc::clone(&self.home);
             let mut sent = Instant::now();
             let update = async {
                 sent = Instant::now();
-                match &key {
-                    None => self.update(op).await,
-                    Some(key) => self.update_with_key(key, op).await,
-                }
+                self.execute(operation).await
             };
             let result = home.between_penalties(&client, update).await?;
             if let Err(
@@ -294,7 +304,8 @@ impl<S: Service> Deref for Session<S> {
 
 impl<S: Service> Drop for Session<S> {
     fn drop(&mut self) {
-        let mut idle = self.home.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        idle.extend(self.own.take().filter(|_| !self.is_penalised));
+        if let Some(own) = self.own.take().filter(|_| !self.is_penalised) {
+            self.home.pool().give_back(own);
+        }
     }
 }

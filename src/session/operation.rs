@@ -146,6 +146,10 @@ impl IdempotencyKey {
         let mut digest = Sha256::new().chain_update(name).chain_update(self.operation);
         digest.update(self.number.to_be_bytes());
         digest.update(S::version().to_be_bytes());
+        #[cfg(feature = "mutants")]
+        if crate::testing::seeded::SeededBug::KeyOmitsDependencies.is_active() {
+            return RequestId::of_key(self.client_id(), self.number, digest.finalize().into());
+        }
         // The replacement of a replica adds a zero, which must not change the identifier.
         for (origin, count) in prev.entries().filter(|(_, count)| *count > 0) {
             digest.update(origin.0.to_be_bytes());

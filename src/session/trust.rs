@@ -33,6 +33,10 @@ impl Trust {
 
     /// Admits the claims of a token to a session that has seen `seen`. After an error, nothing has changed.
     pub fn admit(&mut self, claims: &[Claim], seen: &Timestamp) -> Result<(), SessionError> {
+        #[cfg(feature = "mutants")]
+        if crate::testing::seeded::SeededBug::TrustsTokens.is_active() {
+            return Ok(());
+        }
         let Some(first) = claims.first() else { return Ok(()) };
         let identity = self.identity(seen).unwrap_or(first.identity());
         if claims.iter().any(|claim| claim.identity() != identity) {

@@ -6,7 +6,7 @@
 use crate::{
     protocol::{Replica, ReplicaId, ReplicaManager, Service, Timestamp},
     storage::{
-        FileStorage, Identity, StorageError, inspect, migration::recover_snapshot,
+        Disk, FileStorage, Identity, StorageError, inspect, migration::recover_snapshot,
         recovery::catch_interruption, snapshot,
     },
     wire::{SNAPSHOT_BYTES_MAX, Schema, StateError},
@@ -106,7 +106,7 @@ pub enum BackupError {
 
 impl Backup {
     /// Creates a backup from a snapshot that a replica sent.
-    pub(crate) fn received<S: Service>(
+    pub fn received<S: Service>(
         source: &Identity,
         mut snapshot: Vec<u8>,
     ) -> Result<Self, BackupError> {
@@ -239,6 +239,28 @@ impl Backup {
         directory: &Path,
         start: u64,
     ) -> Result<(), BackupError> {
+        let snapshot = self.first_snapshot::<S>(identity, start)?;
+        FileStorage::restore(directory, identity, &snapshot).map_err(BackupError::Storage)
+    }
+
+    /// Does [`Backup::restore`] on any empty disk, and returns the disk. No other directory has this `number`.
+    pub fn restore_on<S: Service, D: Disk>(
+        &self,
+        disk: D,
+        identity: &Identity,
+        number: u64,
+        start: u64,
+    ) -> Result<D, BackupError> {
+        let snapshot = self.first_snapshot::<S>(identity, start)?;
+        FileStorage::restore_on(disk, identity, number, &snapshot).map_err(BackupError::Storage)
+    }
+
+    /// Returns the snapshot with which a restored replica starts.
+    fn first_snapshot<S: Service>(
+        &self,
+        identity: &Identity,
+        start: u64,
+    ) -> Result<Vec<u8>, BackupError> {
         self.check_service(&identity.service)?;
         let saved = self.replica::<S>()?;
         let same_cluster = identity.cluster_id.to_string() == self.header.cluster_id;
@@ -247,8 +269,7 @@ impl Backup {
         let restore = || saved.restored(rules.rules(), entries, same_cluster, (self.name(), start));
         let new = catch_interruption(restore)?;
         let new = new.map_err(|interruption| StateError::ServiceFailed(interruption.panic))?;
-        let snapshot = snapshot::encode(&new)?;
-        FileStorage::restore(directory, identity, &snapshot).map_err(BackupError::Storage)
+        Ok(snapshot::encode(&new)?)
     }
 
     /// Checks that the backup is of the service with this name.

@@ -97,6 +97,10 @@ impl Digests {
         theirs: impl IntoIterator<Item = (RecordKey, u64)>,
         arriving: &[Arc<LogRecord<S>>],
     ) -> Vec<RecordKey> {
+        #[cfg(feature = "mutants")]
+        if crate::testing::seeded::SeededBug::ComparesOnlyCounts.is_active() {
+            return Vec::new();
+        }
         let differs = |&(key, theirs): &(RecordKey, u64)| {
             self.get(key).or_else(|| self.predict(key, arriving)).is_some_and(|ours| ours != theirs)
         };

@@ -81,9 +81,8 @@ impl FileStorage {
         is_empty(directory)?;
         let number = getrandom::u64().map_err(std::io::Error::other);
         let number = number.map_err(io_error("choose its number", directory))?;
-        let numbers = DirectoryIds { own: number, peers: Vec::new() };
-        let storage = Self::new(DirectoryDisk::open(directory, true)?, identity, numbers);
-        storage.change_identity(identity, snapshot).map(drop)
+        Self::restore_on(DirectoryDisk::open(directory, true)?, identity, number, snapshot)
+            .map(drop)
     }
 }
 
@@ -123,6 +122,17 @@ impl<D: Disk> FileStorage<D> {
         let mut storage = Self::new(disk, identity, numbers);
         storage.finish_identity_change()?;
         Ok(storage)
+    }
+
+    /// Writes a directory with this number, which begins with this snapshot, to an empty disk.
+    pub(crate) fn restore_on(
+        disk: D,
+        identity: &Identity,
+        number: u64,
+        snapshot: &[u8],
+    ) -> Result<D, StorageError> {
+        let numbers = DirectoryIds { own: number, peers: Vec::new() };
+        Self::new(disk, identity, numbers).change_identity(identity, snapshot)
     }
 
     fn new(disk: D, identity: &Identity, numbers: DirectoryIds) -> Self {

@@ -11,6 +11,9 @@ pub mod actor;
 pub mod commutativity;
 #[cfg(all(feature = "testing", not(feature = "internals")))]
 mod commutativity;
+#[cfg(feature = "mutants")]
+#[doc(hidden)]
+pub mod seeded;
 
 pub use crate::types::{Model, Request, model};
 #[cfg(feature = "testing")]

@@ -83,7 +83,7 @@ pub struct ChunkRequest {
 
 /// The received part of an image. Its memory grows only with the pieces that arrive.
 #[derive(Debug)]
-pub(crate) struct IncomingTransfer {
+pub struct IncomingTransfer {
     name: TransferId,
     total: u64,
     /// The received bytes before the first gap.

@@ -31,7 +31,7 @@ pub(crate) mod transfers;
 pub use crate::protocol::ServiceTypes;
 pub use chunks::{
     CHUNK_ATTEMPTS_MAX, CHUNK_BYTES, CHUNK_RETRY_INTERVAL, CHUNK_RETRY_INTERVAL_MAX, Chunk,
-    ChunkRequest, SNAPSHOT_BYTES_MAX, TRANSFER_ID_BYTES, TRANSFER_IDLE_TIMEOUT,
+    ChunkRequest, IncomingTransfer, SNAPSHOT_BYTES_MAX, TRANSFER_ID_BYTES, TRANSFER_IDLE_TIMEOUT,
 };
 pub use cluster_id::{ClusterId, WRITABLE_MAX};
 pub use codec::{Codec, DATAGRAM_BYTES_MAX, SERVICE_VERSIONS_APART_MAX, WIRE_VERSION};
@@ -56,7 +56,7 @@ pub use status::{DATA_PROBLEM_BYTES_MAX, DurabilityLevel, PanicReport, Readiness
 pub use token::{SessionError, SessionToken};
 pub use transfers::{TRANSFERS_BYTES_MAX, TRANSFERS_MAX, Topic, Transfer, TransferOffer};
 
-pub(crate) use chunks::{IncomingTransfer, OutgoingTransfer, TransferId};
+pub(crate) use chunks::{OutgoingTransfer, TransferId};
 pub(crate) use datagram::Unreadable;
 pub(crate) use evidence::Evidence;
 pub(crate) use fields::{Reader, Writer};

@@ -44,9 +44,9 @@ impl Schema {
 
     /// The result is cached, because every session needs it.
     fn cached(service: TypeId, version: u32, describe: fn() -> String) -> Self {
-        static KNOWN: Mutex<BTreeMap<TypeId, Schema>> = Mutex::new(BTreeMap::new());
+        static KNOWN: Mutex<BTreeMap<(TypeId, u32), Schema>> = Mutex::new(BTreeMap::new());
         let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-        known.entry(service).or_insert_with(|| Self::new(version, &describe())).clone()
+        known.entry((service, version)).or_insert_with(|| Self::new(version, &describe())).clone()
     }
 
     pub(crate) fn new(version: u32, text: &str) -> Self {

@@ -2,7 +2,7 @@
 
 use crate::{
     mutations::Mutation,
-    outcome::{End, RunResult},
+    outcome::{End, Feature, RunResult},
     plan::Plan,
     run::run,
 };
@@ -27,6 +27,8 @@ pub struct Summary {
     pub virtual_ms: u64,
     /// The numbers of events, by name.
     pub counts: BTreeMap<String, u64>,
+    /// The uses of each feature.
+    pub features: BTreeMap<Feature, u64>,
     /// Runs that ended early because a disk had lost confirmed data: with a replica that detected it, and
     /// without.
     pub ended_early: [u64; 2],
@@ -56,6 +58,9 @@ impl Summary {
             End::DetectedLoss => self.ended_early[0] += 1,
             End::UndetectableLoss => self.ended_early[1] += 1,
         }
+        for (feature, count) in &outcome.counts.features {
+            *self.features.entry(*feature).or_default() += count;
+        }
         for (name, count) in named_counts(outcome) {
             *self.counts.entry(name).or_default() += count;
         }
@@ -71,7 +76,7 @@ fn named_counts(outcome: &RunResult) -> Vec<(String, u64)> {
         ("datagrams cut off by a partition", stats.cut),
         ("datagrams delayed by congestion", stats.clogged),
         ("datagrams duplicated", stats.duplicate),
-        ("datagrams repeated minutes later", stats.late),
+        ("datagrams repeated much later", stats.late),
         ("datagrams changed or cut", stats.corrupt),
         ("of these, left to UDP's checksum", stats.checksum),
         ("datagrams misdelivered", stats.outlier),
@@ -102,7 +107,7 @@ fn named_counts(outcome: &RunResult) -> Vec<(String, u64)> {
 pub fn run_seeds(
     (seeds, shard): (std::ops::RangeInclusive<u64>, Shard),
     generate: impl Fn(u64) -> Plan + Sync,
-    (slip, threads): (Option<Mutation>, usize),
+    (mutation, threads): (Option<Mutation>, usize),
     limit: Option<Duration>,
     stops_at_first: bool,
 ) -> Summary {
@@ -130,7 +135,7 @@ pub fn run_seeds(
                         continue;
                     }
                     let plan = generate(seed);
-                    let outcome = run(&plan, slip, false);
+                    let outcome = run(&plan, mutation, false);
                     if stops_at_first && matches!(outcome.end, End::Violated(_)) {
                         over.store(true, Ordering::Relaxed);
                     }
@@ -165,13 +170,13 @@ pub struct Search {
 
 /// Searches for a seeded bug, seed by seed.
 pub fn search(
-    (name, slip, equivalent): (&'static str, Mutation, Option<&'static str>),
+    (name, mutation, equivalent): (&'static str, Mutation, Option<&'static str>),
     seeds: std::ops::RangeInclusive<u64>,
     generate: impl Fn(u64) -> Plan,
 ) -> Search {
     let mut search = Search { name, equivalent, found: None, runs: 0, virtual_ms: 0 };
     for seed in seeds {
-        let outcome = run(&generate(seed), Some(slip), false);
+        let outcome = run(&generate(seed), Some(mutation), false);
         search.runs += 1;
         search.virtual_ms += outcome.virtual_ms;
         if let End::Violated(what) = outcome.end {

@@ -15,7 +15,7 @@ use chinwag::{
     protocol::{Change, ClientId, ManagerState},
     session::ClientSetup,
 };
-use std::time::Duration;
+use std::{marker::PhantomData, time::Duration};
 
 /// A client of a run: a deployed session, and notes about its requests and observations.
 pub trait Workload<S: Service> {
@@ -101,7 +101,9 @@ pub trait Checker {
 
     /// The operation of a client that claims false dependencies. The replicas reject it, so it is never
     /// applied.
-    fn any_op(&self) -> <Self::Service as Service>::Op;
+    fn any_op(&self) -> Option<<Self::Service as Service>::Op> {
+        None
+    }
 
     /// Processes a step of a host.
     fn on_step(&mut self, _step: HostStep<'_, Self::Service>) {}
@@ -139,6 +141,41 @@ pub trait Checker {
 
     /// Returns the number of checks.
     fn checks(&self) -> u64 {
+        0
+    }
+}
+
+/// Leaves all checks to the owner of the cluster, and has no clients of a plan.
+pub struct Unchecked<S>(PhantomData<S>);
+
+/// The client of a cluster without clients.
+pub enum NoWorkload {}
+
+impl<S: Service> Checker for Unchecked<S> {
+    type Service = S;
+    type Workload = NoWorkload;
+
+    fn new(_: &Plan, _: &ClusterConfig) -> Self {
+        Self(PhantomData)
+    }
+
+    fn workload(&self, _: u16, _: Driver<S>) -> NoWorkload {
+        unreachable!("the plan has no clients")
+    }
+}
+
+impl<S: Service> Workload<S> for NoWorkload {
+    fn driver(&mut self) -> &mut Driver<S> {
+        match *self {}
+    }
+
+    fn poll(&mut self, _: Duration) {}
+
+    fn ask(&mut self, _: Duration, _: Action) {}
+
+    fn renew(&mut self, _: Duration, _: ClientSetup, _: &ClusterConfig) {}
+
+    fn left(&self) -> usize {
         0
     }
 }

@@ -9,20 +9,23 @@ use crate::{
     mutations::{self, DiskMutation, HostMutation, Mutation},
     network::{Endpoint, Network},
     node::{ClusterConfig, INBOX_MAX, Node, Suspect},
-    outcome::{Counts, End},
-    plan::{Plan, Settings},
+    outcome::{Counts, End, Feature},
+    plan::{GATEWAYS_MAX, Plan, Settings},
     random::Random,
+    version,
 };
 use chinwag::{
     ReplicaId,
+    config::MissingDependencies,
     host::{BATCH_INPUTS_MAX, HostError, Input},
     protocol::{ClientId, Membership, Message, Sender},
     storage::{Durability, StorageError},
-    wire::{Codec, DurabilityLevel, Packet, StateError},
+    wire::{Codec, DurabilityLevel, Packet, StateError, Status},
 };
 use std::{
     collections::{BTreeMap, VecDeque},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
+    num::NonZeroU64,
     path::Path,
     time::Duration,
 };
@@ -32,6 +35,9 @@ pub mod clients;
 pub mod faults;
 pub mod replacement;
 pub mod restarts;
+
+/// The network of the machines outside the cluster.
+const MACHINES: [u8; 3] = [10, 3, 0];
 
 /// A future event.
 enum Scheduled {
@@ -59,6 +65,8 @@ pub struct Cluster<C: Checker> {
     pub plan: Plan,
     /// The settings of all hosts.
     pub config: ClusterConfig,
+    /// The codecs before and after the replacement, because computing one takes longer than a step.
+    codecs: [Codec; 2],
     /// Microseconds since the start.
     pub now: u64,
     queue: BTreeMap<(u64, u64), Scheduled>,
@@ -72,7 +80,11 @@ pub struct Cluster<C: Checker> {
     vanished: Vec<bool>,
     /// Clients outside of the plan, by address, and the datagrams that they have not taken yet.
     pub external_clients: BTreeMap<SocketAddr, VecDeque<(SocketAddr, Vec<u8>)>>,
-    /// Whether a test has exchanged a disk itself. It then also checks which replicas stop.
+    /// The number of sockets that [`Cluster::open_socket`] has opened.
+    sockets: u16,
+    /// Whether one of these clients has got a datagram, or a replica has stopped for good. The reader resets it.
+    pub(crate) has_external_event: bool,
+    /// Whether the owner has exchanged a disk itself. It then also checks which replicas stop.
     has_foreign_disk: bool,
     checker: C,
     random: Random,
@@ -80,8 +92,8 @@ pub struct Cluster<C: Checker> {
     pub digest: u64,
     /// The numbers of events, by kind.
     pub counts: Counts,
-    /// The number of datagrams in flight.
-    pub in_transit: u64,
+    /// The latest time at which a datagram arrives, of those sent so far.
+    pub last_arrival: u64,
     /// The end of the run, if it has been reached.
     pub end: Option<End>,
     /// The events as text, if the caller wants them.
@@ -92,7 +104,7 @@ impl<C: Checker> Cluster<C> {
     /// Starts all replicas for the first time. They record their steps to this directory, if there is one.
     pub fn new(
         plan: &Plan,
-        slip: Option<Mutation>,
+        mutation: Option<Mutation>,
         logs_events: bool,
         record: Option<&Path>,
     ) -> Self {
@@ -116,9 +128,13 @@ impl<C: Checker> Cluster<C> {
             ack_replicas,
             batch,
             fragment,
-            slip,
-            missing_dependencies: Default::default(),
-            log_records_max: None,
+            mutation,
+            missing_dependencies: if plan.settings.reject_missing == 1 {
+                MissingDependencies::Reject
+            } else {
+                MissingDependencies::default()
+            },
+            log_records_max: NonZeroU64::new(plan.settings.log_records_max),
         };
         let checker = C::new(plan, &config);
         let clients: Vec<_> = (0..clients as u16).map(clients::ClientProcess::new).collect();
@@ -129,6 +145,7 @@ impl<C: Checker> Cluster<C> {
         let nodes = places.map(|id| Node::new(id, record.map(Path::to_owned)));
         let mut cluster = Self {
             config,
+            codecs: [false, true].map(|after| config.codec(after)),
             now: 0,
             queue: BTreeMap::new(),
             next: 0,
@@ -138,12 +155,14 @@ impl<C: Checker> Cluster<C> {
             vanished: vec![false; clients.len()],
             clients,
             external_clients: BTreeMap::new(),
+            sockets: 0,
+            has_external_event: false,
             has_foreign_disk: false,
             checker,
             random: Random::of(&[plan.seed, 0xd15c]),
             digest: 0xcbf2_9ce4_8422_2325,
             counts: Counts::default(),
-            in_transit: 0,
+            last_arrival: 0,
             end: None,
             story: logs_events.then(Vec::new),
             plan: plan.clone(),
@@ -159,17 +178,21 @@ impl<C: Checker> Cluster<C> {
         }
         let blocked_clients =
             |c: &&C::Workload| !c.is_idle() && self.checker.waits_for_lost_update(c);
+        self.counts.features.insert(Feature::LongDelay, self.network.stats.long);
         self.counts.blocked_clients = self.workloads.iter().filter(blocked_clients).count() as u64;
     }
 
     fn begin(&mut self) {
-        let slip =
-            if let Some(Mutation::Disk(slip)) = self.config.slip { Some(slip) } else { None };
+        let mutation = if let Some(Mutation::Disk(mutation)) = self.config.mutation {
+            Some(mutation)
+        } else {
+            None
+        };
         if let Some(newcomer) = self.nodes.get_mut(usize::from(self.config.membership.replicas)) {
             newcomer.absent = true;
         }
         for id in self.config.membership.members() {
-            let disk = SimDisk { slip, ..SimDisk::default() };
+            let disk = SimDisk { mutation, ..SimDisk::default() };
             self.start(id, disk, Some(u64::from(id.0) + 1));
         }
         let times = self.plan.faults.iter().map(|fault| fault.at_ms).collect::<Vec<_>>();
@@ -185,7 +208,9 @@ impl<C: Checker> Cluster<C> {
 
     fn at(&mut self, moment: u64, event: Scheduled) {
         self.next += 1;
-        self.in_transit += u64::from(matches!(event, Scheduled::Datagram { .. }));
+        if matches!(event, Scheduled::Datagram { .. }) {
+            self.last_arrival = self.last_arrival.max(moment);
+        }
         self.queue.insert((moment.max(self.now), self.next), event);
     }
 
@@ -223,7 +248,7 @@ impl<C: Checker> Cluster<C> {
         }
     }
 
-    fn log(&mut self, what: impl FnOnce() -> String) {
+    pub(crate) fn log(&mut self, what: impl FnOnce() -> String) {
         if let Some(story) = &mut self.story {
             story.push(format!("{:>9.3} ms  {}", self.now as f64 / 1_000.0, what()));
         }
@@ -232,17 +257,56 @@ impl<C: Checker> Cluster<C> {
     /// Ends the run with a violated property.
     pub fn fail(&mut self, what: impl Into<String>) {
         let what = what.into();
+        for index in 0..self.nodes.len() {
+            let Some(status) = self.nodes[index].host.as_ref().map(|host| host.status()) else {
+                continue;
+            };
+            let Status { replica_ts, value_ts, log, pending, conflicts, .. } = &status;
+            let readiness = status.readiness();
+            self.log(|| format!("rm{index} is {readiness:?}: received {replica_ts:?}, applied {value_ts:?}, {log} records, {pending} blocked, conflicts {conflicts:?}"));
+        }
         self.log(|| format!("VIOLATED: {what}"));
         self.end.get_or_insert(End::Violated(what));
     }
 
-    /// Replicas come first, then the clients of the plan, then one place for all guests.
-    fn place(&self, address: SocketAddr) -> Option<Endpoint> {
+    /// Replicas come first, then the clients of the plan, then the machines of external clients.
+    fn endpoint(&self, address: SocketAddr) -> Option<Endpoint> {
         let nodes = self.nodes.iter().map(|node| node_address(node.id));
         let mut all = nodes.chain(self.clients.iter().map(|process| process.address));
-        let external_clients =
-            || self.external_clients.contains_key(&address).then_some(self.everyone());
-        all.position(|one| one == address).map(|place| place as Endpoint).or_else(external_clients)
+        if let Some(index) = all.position(|one| one == address) {
+            return Some(index as Endpoint);
+        }
+        let machine = match address.ip() {
+            IpAddr::V4(ip) if ip.octets()[..3] == MACHINES => ip.octets()[3],
+            _ => 0,
+        };
+        self.external_clients
+            .contains_key(&address)
+            .then(|| self.everyone() + Endpoint::from(machine))
+    }
+
+    /// The number of machines of an end-to-end run outside the cluster: its gateways, then its subscribers.
+    fn external_machines(&self) -> Endpoint {
+        if self.plan.is_end_to_end() {
+            GATEWAYS_MAX + self.plan.settings.subscribers as u16
+        } else {
+            0
+        }
+    }
+
+    /// Opens a socket on a machine outside the cluster. Returns a new client identifier and the address.
+    pub(crate) fn open_socket(&mut self, machine: u16) -> (ClientId, SocketAddr) {
+        self.sockets += 1;
+        let [a, b, c] = MACHINES;
+        let address = ([a, b, c, machine as u8], self.sockets).into();
+        self.external_clients.insert(address, VecDeque::new());
+        (ClientId(Random::of(&[self.plan.seed, self.sockets.into()]).below(1 << 62)), address)
+    }
+
+    /// Takes the next datagram from the socket of an external client.
+    pub(crate) fn receive(&mut self, address: SocketAddr) -> Option<Vec<u8>> {
+        let (_, bytes) = self.external_clients.get_mut(&address)?.pop_front()?;
+        Some(bytes)
     }
 
     /// The number of replicas and of clients of the plan.
@@ -250,25 +314,30 @@ impl<C: Checker> Cluster<C> {
         (self.nodes.len() + self.clients.len()) as Endpoint
     }
 
+    /// Returns the codec before or after the replacement.
+    pub(crate) fn codec(&self, after: bool) -> Codec {
+        self.codecs[usize::from(after)]
+    }
+
     /// Returns the codec that can read this datagram: with a replacement, there is one from before it and one
     /// from after it.
     fn codec_of(&self, bytes: &[u8]) -> Codec {
-        let after = self.config.codec(true);
+        let after = self.codec(true);
         let is_after = self.config.replaced.is_none() || after.decode::<C::Service>(bytes).is_ok();
-        if is_after { after } else { self.config.codec(false) }
+        if is_after { after } else { self.codec(false) }
     }
 
     /// Hands a datagram to the network.
     pub fn send(&mut self, from: SocketAddr, to: SocketAddr, mut bytes: Vec<u8>) {
         let codec = self.codec_of(&bytes);
-        if let Some(Mutation::Wire(slip)) = self.config.slip {
-            let Some(changed) = mutations::change::<C::Service>(slip, &codec, bytes) else {
+        if let Some(Mutation::Wire(mutation)) = self.config.mutation {
+            let Some(changed) = mutations::change::<C::Service>(mutation, &codec, bytes) else {
                 return;
             };
             bytes = changed;
         }
         self.mix(&bytes);
-        let (Some(source), Some(target)) = (self.place(from), self.place(to)) else { return };
+        let (Some(source), Some(target)) = (self.endpoint(from), self.endpoint(to)) else { return };
         let link = (source, target);
         for (at, bytes) in self.network.send::<C::Service>(self.now, link, &codec, bytes) {
             self.at(at, Scheduled::Datagram { to, from, bytes });
@@ -276,17 +345,22 @@ impl<C: Checker> Cluster<C> {
     }
 
     fn arrive(&mut self, to: SocketAddr, from: SocketAddr, bytes: Vec<u8>) {
-        self.in_transit -= 1;
         if let Some(inbox) = self.external_clients.get_mut(&to) {
+            self.has_external_event = true;
             return inbox.push_back((from, bytes));
         }
-        let Some(place) = self.place(to) else { return };
+        let Some(place) = self.endpoint(to) else { return };
         if let Some(client) = place.checked_sub(self.nodes.len() as Endpoint) {
             return self.arrive_at_client(client, &bytes);
         }
+        let sender = self.nodes.iter().find(|node| node_address(node.id) == from);
+        let sender_version = sender.map(|node| node.version);
         let node = &mut self.nodes[usize::from(place)];
         if node.host.is_none() {
             return;
+        }
+        if sender_version.is_some_and(|version| version != node.version) {
+            self.counts.add(Feature::MixedVersions);
         }
         if node.inbox.len() >= INBOX_MAX {
             self.counts.overflowed += 1;
@@ -321,6 +395,7 @@ impl<C: Checker> Cluster<C> {
         if now < until {
             node.idle_until = now + cost * 1_000;
         }
+        let _program = version::enter(node.version);
         let time = node.time(now);
         let suspect = node.suspect.is_some();
         let Some(host) = node.host.as_mut() else { return };
@@ -334,15 +409,15 @@ impl<C: Checker> Cluster<C> {
             inputs.push(input);
         }
         let more = !node.inbox.is_empty();
-        let slip = self.config.slip;
-        let codec = self.config.codec(node.is_reconfigured);
+        let mutation = self.config.mutation;
+        let codec = self.codecs[usize::from(node.is_reconfigured)];
         let mut handle = || {
             for (from, bytes) in &inputs {
-                if !is_ignored::<C::Service>(slip, &codec, bytes)? {
+                if !is_ignored::<C::Service>(mutation, &codec, bytes)? {
                     host.handle_input(time, Input::Datagram { from: *from, bytes })?;
                 }
             }
-            if !matches!(slip, Some(Mutation::Host(HostMutation::NoTimers))) {
+            if !matches!(mutation, Some(Mutation::Host(HostMutation::NoTimers))) {
                 host.handle_input(time, Input::Tick)?;
             }
             host.commit(time)
@@ -357,7 +432,7 @@ impl<C: Checker> Cluster<C> {
         self.counts.unreadable += unreadable;
         match done {
             Ok(mut output) => {
-                if matches!(slip, Some(Mutation::Host(HostMutation::FirstDatagramOnly))) {
+                if matches!(mutation, Some(Mutation::Host(HostMutation::FirstDatagramOnly))) {
                     output.datagrams.truncate(1);
                 }
                 for (to, bytes) in output.datagrams {
@@ -382,8 +457,7 @@ impl<C: Checker> Cluster<C> {
     /// Returns whether a replica that has lost state may send this datagram. Its peers must not receive the
     /// updates that it accepts before it detects the loss, because its right disk will not contain them.
     fn is_harmless(&self, id: ReplicaId, bytes: &[u8]) -> bool {
-        let read =
-            self.config.codec(self.nodes[id.index()].is_reconfigured).decode::<C::Service>(bytes);
+        let read = self.codec(self.nodes[id.index()].is_reconfigured).decode::<C::Service>(bytes);
         let says =
             |packet: &_| matches!(packet, Packet::Heartbeat { .. } | Packet::HeartbeatReply { .. });
         read.is_ok_and(|(_, packet)| says(&packet))
@@ -410,12 +484,12 @@ pub fn node_address(id: ReplicaId) -> SocketAddr {
 
 /// Returns whether a seeded bug makes the host ignore this datagram.
 fn is_ignored<S: chinwag::Service>(
-    slip: Option<Mutation>,
+    mutation: Option<Mutation>,
     codec: &Codec,
     bytes: &[u8],
 ) -> Result<bool, HostError> {
-    let Some(Mutation::Host(slip)) = slip else { return Ok(false) };
-    match (slip, codec.decode::<S>(bytes)) {
+    let Some(Mutation::Host(mutation)) = mutation else { return Ok(false) };
+    match (mutation, codec.decode::<S>(bytes)) {
         (HostMutation::IgnoresPeerReports, Ok((_, Packet::HeartbeatReply { .. }))) => Ok(true),
         (HostMutation::StopsAtGarbage, Err(_)) => {
             Err(StateError::Unreadable { what: "datagram", why: "it is garbage".into() }.into())

@@ -21,7 +21,7 @@ pub struct SimDisk {
     /// Whether a false sync was reported, so that confirmed data may be lost.
     pub has_faked_sync: bool,
     /// The seeded bug, if any.
-    pub slip: Option<DiskMutation>,
+    pub mutation: Option<DiskMutation>,
     /// Whether there is written data for which no sync was reported.
     pub dirty: bool,
     /// Whether there is written data that was not really synced.
@@ -55,7 +55,12 @@ impl SimDisk {
     /// Returns the disk after power loss.
     pub fn lose_power(&self, piece: usize, survives: impl FnMut() -> bool) -> Self {
         let disk = self.disk.lose_power(piece, survives);
-        Self { disk, has_faked_sync: self.has_faked_sync, slip: self.slip, ..Self::default() }
+        Self {
+            disk,
+            has_faked_sync: self.has_faked_sync,
+            mutation: self.mutation,
+            ..Self::default()
+        }
     }
 }
 
@@ -83,7 +88,7 @@ impl Disk for SimDisk {
 
     fn sync(&mut self, name: &str) -> io::Result<()> {
         self.syncs += 1;
-        let mutations = match self.slip {
+        let mutations = match self.mutation {
             Some(DiskMutation::SyncsEverySecondTime) => self.syncs.is_multiple_of(2),
             Some(DiskMutation::SkipsDirectorySync) | None => false,
         };
@@ -112,7 +117,7 @@ impl Disk for SimDisk {
 
     fn sync_directory(&mut self) -> io::Result<()> {
         self.has_faked_sync |= self.lies;
-        if self.lies || self.slip == Some(DiskMutation::SkipsDirectorySync) {
+        if self.lies || self.mutation == Some(DiskMutation::SkipsDirectorySync) {
             Ok(())
         } else {
             let done = self.disk.sync_directory();
@@ -135,7 +140,7 @@ pub struct SimStorage<S: Service> {
     /// The deployed storage.
     pub file: FileStorage<SimDisk>,
     /// The seeded bug, if any.
-    pub slip: Option<StorageMutation>,
+    pub mutation: Option<StorageMutation>,
     /// The replica and its group.
     pub me: (ReplicaId, Membership),
     /// The written changes.
@@ -179,7 +184,7 @@ impl<S: Service> Storage for SimStorage<S> {
     }
 
     fn load(&mut self) -> Result<Saved, StorageError> {
-        if self.slip == Some(StorageMutation::RecoversByRewriting) {
+        if self.mutation == Some(StorageMutation::RecoversByRewriting) {
             self.write_anew().map_err(|error| StorageError::Io {
                 doing: "write it anew",
                 path: PathBuf::from("journal"),
@@ -187,7 +192,7 @@ impl<S: Service> Storage for SimStorage<S> {
             })?;
         }
         let mut saved = self.file.load()?;
-        match self.slip {
+        match self.mutation {
             Some(StorageMutation::DropsTheLastBatch) => drop(saved.batches.pop()),
             Some(StorageMutation::IgnoresCheckpoint) => saved.snapshot = None,
             Some(StorageMutation::IgnoresJournal) if saved.snapshot.is_some() => {
@@ -199,14 +204,14 @@ impl<S: Service> Storage for SimStorage<S> {
     }
 
     fn reserve(&mut self, bytes: usize) -> Result<(), StorageError> {
-        match self.slip {
+        match self.mutation {
             Some(StorageMutation::ReservesNothing) => Ok(()),
             _ => self.file.reserve(bytes),
         }
     }
 
     fn reserve_for_update(&mut self, bytes: usize) -> Result<(), StorageError> {
-        match self.slip {
+        match self.mutation {
             Some(StorageMutation::ReservesNothing) => Ok(()),
             _ => self.file.reserve_for_update(bytes),
         }
@@ -216,7 +221,7 @@ impl<S: Service> Storage for SimStorage<S> {
         if let Ok(changes) = decode_changes::<S>(self.me.1, batch) {
             self.written.borrow_mut().push(changes);
         }
-        match self.slip {
+        match self.mutation {
             Some(StorageMutation::SkipsGossipRecords) => {
                 let kept = self.without_gossip(batch);
                 if kept.is_empty() { Ok(()) } else { self.file.append(&kept) }
@@ -230,7 +235,7 @@ impl<S: Service> Storage for SimStorage<S> {
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
-        match self.slip {
+        match self.mutation {
             Some(StorageMutation::NeverSyncs) => {
                 self.file.disk().dirty = false;
                 Ok(())
@@ -240,7 +245,7 @@ impl<S: Service> Storage for SimStorage<S> {
     }
 
     fn checkpoint(&mut self, snapshot: &[u8]) -> Result<(), StorageError> {
-        match self.slip {
+        match self.mutation {
             // The storage keeps the journal and never writes the image.
             Some(StorageMutation::SkipsCheckpoints) => Ok(()),
             _ => {

@@ -273,7 +273,7 @@ impl<S: Service> Driver<S> {
 
 fn open<S: Service>(setup: ClientSetup, seen: Timestamp, config: &ClusterConfig) -> Session<S> {
     let session = Session::new(setup, seen);
-    match config.slip {
+    match config.mutation {
         Some(Mutation::Rules(mutant)) => session.with_rules(mutant.rules),
         _ => session,
     }

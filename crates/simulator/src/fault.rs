@@ -33,10 +33,10 @@ pub enum Kind {
     /// `target` takes a checkpoint.
     Checkpoint,
     /// A copy of `target`'s disk is saved.
-    Backup,
+    CopyDisk,
     /// `target` loses power, and restarts with the saved copy of its disk. It gets its own disk back after it
     /// has detected the loss.
-    Restore,
+    SwapDisk,
     /// `target` loses power, and restarts with an empty disk. It gets its own disk back after it has detected
     /// the loss.
     Wipe,
@@ -65,18 +65,22 @@ pub enum Kind {
     Replace,
     /// A [`Kind::Crash`] of the replica that leads the vote on ordered updates at this moment.
     CrashLeader,
+    /// `target` restarts with the saved copy of its disk. Unlike with [`Kind::SwapDisk`], all faults continue,
+    /// so the copy can accept updates before it meets a peer.
+    OldCopy,
+    /// The operator takes a backup of `target` over the network.
+    Backup,
+    /// All replicas stop, and start within `duration_ms` from the latest backup.
+    Restore,
+    /// `target` stops, and starts after `duration_ms` with the next version of the service.
+    Upgrade,
+    /// The HTTP server `target` is killed, and starts again with an empty pool.
+    KillGateway,
+    /// The process of subscriber `target` ends. Another one resumes from its position after `duration_ms`.
+    Resubscribe,
+    /// A client sends `target` an update that depends on updates which another replica never makes.
+    BlockedUpdate,
 }
-
-/// Kinds that were added later. They are generated after all others, so that the other faults of a seed do not
-/// change.
-pub const SPECIAL: [Kind; 6] = [
-    Kind::Return,
-    Kind::CrashStart,
-    Kind::FalseDependencies,
-    Kind::Renew,
-    Kind::Replace,
-    Kind::CrashLeader,
-];
 
 /// All kinds, by name.
 pub const KINDS: &[(Kind, &str)] = &[
@@ -93,8 +97,8 @@ pub const KINDS: &[(Kind, &str)] = &[
     (Kind::OneWay, "one-way"),
     (Kind::Clog, "clog"),
     (Kind::Checkpoint, "checkpoint"),
-    (Kind::Backup, "backup"),
-    (Kind::Restore, "restore"),
+    (Kind::CopyDisk, "copy-disk"),
+    (Kind::SwapDisk, "swap-disk"),
     (Kind::Wipe, "wipe"),
     (Kind::Sever, "sever"),
     (Kind::Roam, "roam"),
@@ -105,6 +109,13 @@ pub const KINDS: &[(Kind, &str)] = &[
     (Kind::Renew, "renew"),
     (Kind::Replace, "replace"),
     (Kind::CrashLeader, "crash-leader"),
+    (Kind::OldCopy, "old-copy"),
+    (Kind::Backup, "backup"),
+    (Kind::Restore, "restore"),
+    (Kind::Upgrade, "upgrade"),
+    (Kind::KillGateway, "kill-gateway"),
+    (Kind::Resubscribe, "resubscribe"),
+    (Kind::BlockedUpdate, "blocked-update"),
 ];
 
 impl Kind {
@@ -121,6 +132,22 @@ impl Kind {
     /// Returns whether the fault affects a client and not a replica.
     pub fn targets_client(self) -> bool {
         matches!(self, Kind::Roam | Kind::Vanish | Kind::Return | Kind::Renew)
+    }
+
+    /// Returns whether only end-to-end runs have the fault.
+    pub fn is_end_to_end(self) -> bool {
+        use Kind::*;
+        matches!(
+            self,
+            OldCopy | Backup | Restore | Upgrade | KillGateway | Resubscribe | BlockedUpdate
+        )
+    }
+
+    /// Returns whether the fault needs a checker that follows the state of every replica and client.
+    pub fn needs_checker(self) -> bool {
+        use Kind::*;
+        self.targets_client()
+            || matches!(self, Lie | SwapDisk | Wipe | Sever | FalseDependencies | Replace)
     }
 }
 

@@ -1,9 +1,11 @@
 //! Generates a plan from a seed. Each seed chooses first which kinds of faults there are at all, so that some
 //! runs meet one kind alone, and some meet many at once (swarm testing, Groce et al., ISSTA 2012).
 
+mod end_to_end;
+
 pub use crate::plan::{BANK, INTEREST};
 use crate::{
-    fault::{Fault, KINDS, Kind, SPECIAL},
+    fault::{Fault, Kind},
     plan::{Action, CLIENTS_MAX, Operation, Plan, REPLICAS_MAX, Settings},
     random::Random,
     user_services,
@@ -17,6 +19,28 @@ const SMALL_MS: u64 = 12_000;
 /// Duration of faults and requests in a run of thousands of updates.
 const LARGE_MS: u64 = 60_000;
 
+/// The faults that need no preparation. Other functions generate the remaining kinds.
+const BASIC: [Kind; 18] = [
+    Kind::Crash,
+    Kind::Kill,
+    Kind::SyncFails,
+    Kind::Lie,
+    Kind::Full,
+    Kind::Pause,
+    Kind::Slow,
+    Kind::Jump,
+    Kind::Drift,
+    Kind::Partition,
+    Kind::OneWay,
+    Kind::Clog,
+    Kind::Checkpoint,
+    Kind::CopyDisk,
+    Kind::SwapDisk,
+    Kind::Wipe,
+    Kind::Roam,
+    Kind::Vanish,
+];
+
 impl Plan {
     /// Returns the plan of this seed, with thousands of updates or with a few.
     pub fn of_seed(seed: u64, large: bool) -> Self {
@@ -24,8 +48,12 @@ impl Plan {
     }
 }
 
-/// Returns the plan of a seed.
+/// Returns the plan of a seed. Every third plan of few updates is end-to-end.
 pub fn plan(seed: u64, large: bool) -> Plan {
+    // End-to-end runs have a service of their own, which cannot stand for that of a user.
+    if !large && seed.is_multiple_of(3) && user_services::operations(seed).is_none() {
+        return end_to_end::plan(seed);
+    }
     let is_bank = Random::of(&[seed, u64::from(large), 0xba4c]).chance(150);
     of_service(seed, large, is_bank)
 }
@@ -63,13 +91,16 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
         loss: random.pick(&[0, 0, 20, 100, 300, 500]),
         duplicate: random.pick(&[0, 0, 50, 300]),
         late: random.pick(&[0, 0, 5, 20]),
+        late_ms: late_ms(&mut random),
         corrupt: random.pick(&[0, 0, 10, 100]),
         outlier: random.pick(&[0, 0, 20, 200]),
-        delay_ms: random.pick(&[1, 5, 20, 100]),
+        delay_ms: random.pick(&[1, 1, 5, 5, 20, 20, 100, 100, 400, 1_000]),
         fragment: 0,
         large: u64::from(large),
+        reject_missing: random.chance(100).into(),
+        ..Settings::default()
     };
-    let settings = with_fragments(seed, settings);
+    let mut settings = with_fragments(seed, settings);
     let serves = [
         ServiceKind::Transcript,
         ServiceKind::Counter,
@@ -84,7 +115,7 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
     };
     let serves = if !is_bank {
         random.pick(&serves)
-    } else if !large && seed.is_multiple_of(3) {
+    } else if !large && seed.is_multiple_of(2) {
         INTEREST
     } else {
         BANK
@@ -100,15 +131,49 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
     faults.extend(replaced(seed, &settings, level));
     if serves.has_order() {
         // The vote needs a majority that can communicate, and its promises are not recovered from old copies.
-        let ends_vote = [Kind::Sever, Kind::Restore, Kind::Wipe, Kind::Lie];
+        let ends_vote = [Kind::Sever, Kind::SwapDisk, Kind::Wipe, Kind::Lie];
         faults.retain(|fault| !ends_vote.contains(&fault.kind));
     }
     if faults.iter().any(|fault| fault.kind == Kind::Replace) {
         // A replica without data correctly waits for all others, across a severed link forever.
         faults.retain(|fault| fault.kind != Kind::Sever);
     }
-    faults.sort_by_key(|fault| fault.at_ms);
-    Plan { seed, settings, serves, level, operations, faults }
+    if random.chance(250) && faults.iter().all(|fault| fault.kind != Kind::Sever) {
+        settings.log_records_max = log_limit(&mut random, &settings);
+    }
+    let mut plan = Plan { seed, settings, serves, level, operations, faults };
+    if !large && settings.writable >= 3 && settings.clients >= 2 && random.chance(300) {
+        add_burst(&mut random, &mut plan);
+    }
+    plan.faults.sort_by_key(|fault| fault.at_ms);
+    plan
+}
+
+/// Returns the longest delay of late copies. Minutes are rare, because idle replicas cost as much as busy ones.
+fn late_ms(random: &mut Random) -> u64 {
+    if random.chance(100) { 240_000 } else { 20_000 }
+}
+
+/// Moves all operations into a moment in which the gossip of one replica is held back. So chains of updates
+/// wait at several replicas, and then become ready together.
+fn add_burst(random: &mut Random, plan: &mut Plan) {
+    let at_ms = random.between(2_000, SMALL_MS / 2);
+    for operation in &mut plan.operations {
+        operation.at_ms = at_ms + operation.at_ms / 40;
+    }
+    // A query would wait for the end of the delay, and the later updates of its client with it.
+    plan.operations.retain(|operation| operation.action != Action::Query || random.chance(100));
+    let target = random.below(plan.settings.writable) as u16;
+    for amount in 0..plan.settings.replicas {
+        plan.faults.push(Fault { at_ms, kind: Kind::Clog, target, amount, duration_ms: 2_000 });
+    }
+}
+
+/// Returns a limit that the logs of a run often reach. Each replica accepts at least one blocked update, and
+/// these may fill only half of a log.
+fn log_limit(random: &mut Random, settings: &Settings) -> u64 {
+    let factors = if settings.large == 1 { [8, 64] } else { [1, 2] };
+    2 * settings.writable * random.pick(&factors)
 }
 
 /// In some runs, a datagram carries few records. So even a few updates need several fragments, and these can
@@ -165,16 +230,13 @@ fn faults(
     level: DurabilityLevel,
     length: u64,
 ) -> Vec<Fault> {
-    let on: Vec<Kind> = KINDS
-        .iter()
-        .map(|(kind, _)| *kind)
-        // Other functions generate these kinds.
-        .filter(|kind| *kind != Kind::Sever && !SPECIAL.contains(kind))
+    let on: Vec<Kind> = BASIC
+        .into_iter()
         .filter(|kind| {
             let likely = match kind {
                 // After a disk has lost confirmed data, few guarantees remain.
                 Kind::Lie => 60,
-                Kind::Backup | Kind::Restore | Kind::Wipe | Kind::Vanish => 150,
+                Kind::CopyDisk | Kind::SwapDisk | Kind::Wipe | Kind::Vanish => 150,
                 _ => 350,
             };
             random.chance(likely) && is_covered(*kind, level)
@@ -224,8 +286,7 @@ fn severed(seed: u64, settings: &Settings, length: u64) -> Vec<Fault> {
     faults
 }
 
-/// Generates the kinds of [`SPECIAL`] except replacements, each in a quarter of the runs. They have their own
-/// random numbers, so that the rest of a seed's plan does not change.
+/// Generates returning clients, crashes during recovery and false dependencies, each in a quarter of the runs.
 fn special_faults(seed: u64, settings: &Settings, level: DurabilityLevel) -> Vec<Fault> {
     let mut random = Random::of(&[seed, settings.large, 0x1a7e]);
     let length = settings.faults_end_ms;
@@ -313,8 +374,8 @@ fn is_covered(kind: Kind, level: DurabilityLevel) -> bool {
             | Kind::CrashStart
             | Kind::SyncFails
             | Kind::Lie
-            | Kind::Backup
-            | Kind::Restore
+            | Kind::CopyDisk
+            | Kind::SwapDisk
             | Kind::Wipe
     );
     level == DurabilityLevel::Fsync || !needs_sync
@@ -363,9 +424,9 @@ fn add_fault(
         }
         return;
     }
-    if kind == Kind::Restore {
+    if kind == Kind::SwapDisk {
         let at_ms = random.below(at_ms);
-        faults.push(Fault { at_ms, kind: Kind::Backup, ..fault });
+        faults.push(Fault { at_ms, kind: Kind::CopyDisk, ..fault });
     }
     faults.push(fault);
 }

@@ -1,9 +1,11 @@
-//! The service of runs with thousands of updates: one of the shipped services, with a list of the applied
-//! updates.
+//! The service of large and end-to-end runs: one of the shipped services, with a list of the applied updates.
+//!
+//! It has two versions. Operations and values carry theirs, so that a missing migration is noticed.
 
+use crate::version;
 use chinwag::{
-    AppliedUpdate, Encoding, Order, RequestId, Service, Timestamp,
-    protocol::ClientId,
+    AppliedUpdate, Encoding, MigrateFrom, Order, RequestId, Service, Timestamp,
+    protocol::{ClientId, Migrations},
     services::{OrSetOp, Post, StoreOp},
 };
 use chinwag_models::{
@@ -11,12 +13,13 @@ use chinwag_models::{
     model::ServiceKind,
 };
 use serde::{Deserialize, Serialize};
+use std::fmt;
 
 /// The history checker sees at most this many updates of each answer.
 pub const SHOWN: u32 = 24;
 
 /// A set of updates.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Tags(Vec<u8>);
 
 impl Tags {
@@ -59,6 +62,22 @@ impl Tags {
         Self(self.0.iter().zip(&other.0).map(|(a, b)| a & b).collect())
     }
 
+    /// Returns the updates that are not in the other set.
+    pub fn without(&self, other: &Self) -> Self {
+        Self(
+            self.0
+                .iter()
+                .enumerate()
+                .map(|(i, byte)| byte & !other.0.get(i).unwrap_or(&0))
+                .collect(),
+        )
+    }
+
+    /// Returns the updates in ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = u32> {
+        (0..8 * self.0.len() as u32).filter(|tag| self.has(*tag))
+    }
+
     /// Returns whether all updates are in the other set.
     pub fn within(&self, other: &Self) -> bool {
         self.0.iter().enumerate().all(|(i, byte)| byte & !other.0.get(i).unwrap_or(&0) == 0)
@@ -75,6 +94,12 @@ impl Tags {
     }
 }
 
+impl fmt::Debug for Tags {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.iter()).finish()
+    }
+}
+
 /// An update, with its number among all updates of the run.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Entry {
@@ -82,28 +107,76 @@ pub struct Entry {
     pub tag: u32,
     /// The operation. The tag inside has no meaning.
     pub op: Op,
+    /// The version of the service that has made or migrated the operation.
+    pub version: u32,
+}
+
+/// The answer to a query, which is a number.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Reading {
+    /// The query, so that a client can recognise the answer to another one.
+    pub query: u32,
+    /// The applied updates.
+    pub applied: Tags,
 }
 
 /// The value of the service.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Ledger {
     /// The applied updates, in order.
     pub ran: Vec<u32>,
     /// The value of the shipped service.
     pub value: Application,
+    /// The version of the service that has made or migrated the value.
+    pub version: u32,
+}
+
+impl Ledger {
+    /// Returns the set of the applied updates.
+    pub fn applied(&self) -> Tags {
+        let mut tags = Tags::default();
+        for tag in &self.ran {
+            tags.add(*tag);
+        }
+        tags
+    }
+}
+
+impl Default for Ledger {
+    fn default() -> Self {
+        Self { ran: Vec::new(), value: Application::default(), version: version::current() }
+    }
 }
 
 /// The tag of a leader's empty update.
-const FENCE: u32 = u32::MAX;
+pub const FENCE: u32 = u32::MAX;
 
 impl Service for Ledger {
     const ENCODING: Encoding = Encoding::Compact;
     type Op = Entry;
-    type Query = ();
-    type Answer = Tags;
+    type Query = u32;
+    type Answer = Reading;
+
+    fn version() -> u32 {
+        version::current()
+    }
+
+    fn migrations() -> Migrations<Self> {
+        if version::current() == 1 {
+            Migrations::none()
+        } else {
+            Migrations::from::<FirstVersion>()
+        }
+    }
 
     fn apply(&mut self, update: AppliedUpdate<'_, Entry>) {
-        let AppliedUpdate { op: Entry { tag, op }, id, prev, ts } = update;
+        let AppliedUpdate { op: Entry { tag, op, version }, id, prev, ts } = update;
+        let running = version::current();
+        assert_eq!(
+            [*version, self.version],
+            [running; 2],
+            "a program applies only data of its version"
+        );
         self.ran.extend(Some(*tag).filter(|tag| *tag != FENCE));
         self.value.apply(AppliedUpdate { op, id, prev, ts });
         self.value.order.clear();
@@ -134,30 +207,79 @@ impl Service for Ledger {
 
     fn decide(&self, so_far: &[Entry], entry: &Entry) -> Entry {
         let so_far: Vec<_> = so_far.iter().map(|entry| entry.op.clone()).collect();
-        Entry { tag: entry.tag, op: self.value.decide(&so_far, &entry.op) }
+        Entry { op: self.value.decide(&so_far, &entry.op), ..*entry }
     }
 
     fn fence() -> Option<Entry> {
-        Some(Entry { tag: FENCE, op: Application::fence()? })
+        Some(Entry { tag: FENCE, op: Application::fence()?, version: version::current() })
     }
 
     fn declined(entry: &Entry) -> Option<Entry> {
-        Some(Entry { tag: entry.tag, op: Application::declined(&entry.op)? })
+        Some(Entry { op: Application::declined(&entry.op)?, ..*entry })
     }
 
-    fn answer(&self, (): &()) -> Tags {
-        let mut tags = Tags::default();
-        for tag in &self.ran {
-            tags.add(*tag);
-        }
-        tags
+    fn answer(&self, query: &u32) -> Reading {
+        Reading { query: *query, applied: self.applied() }
+    }
+}
+
+/// The first version of [`Ledger`], as the second version knows it: to read requests and to replay journals.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+struct FirstVersion(Ledger);
+
+impl Default for FirstVersion {
+    fn default() -> Self {
+        Self(Ledger { version: 1, ..Ledger::default() })
+    }
+}
+
+impl Service for FirstVersion {
+    const ENCODING: Encoding = Ledger::ENCODING;
+    type Op = Entry;
+    type Query = <Ledger as Service>::Query;
+    type Answer = <Ledger as Service>::Answer;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, Entry>) {
+        let _program = version::enter(1);
+        self.0.apply(update);
+    }
+
+    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Entry>) {
+        self.0.merge_duplicate(update);
+    }
+
+    fn order(entry: &Entry) -> Order {
+        Ledger::order(entry)
+    }
+
+    fn answer(&self, query: &Self::Query) -> Self::Answer {
+        self.0.answer(query)
+    }
+}
+
+impl MigrateFrom<FirstVersion> for Ledger {
+    fn migrate_value(FirstVersion(old): FirstVersion) -> Self {
+        Self { version: old.version + 1, ..old }
+    }
+
+    fn migrate_op(old: Entry) -> Entry {
+        Entry { version: old.version + 1, ..old }
+    }
+
+    fn migrate_query(old: Self::Query) -> Option<Self::Query> {
+        Some(old)
+    }
+
+    fn migrate_answer(new: Self::Answer) -> Option<Self::Answer> {
+        Some(new)
     }
 }
 
 /// Returns the update with this tag.
 pub fn entry(serves: ServiceKind, tag: u32) -> Entry {
     let word = |tag: u32| format!("{}{}", name((tag % 26) as u8), tag % 50);
-    let act = match serves {
+    let payload = match serves {
         ServiceKind::Transcript | ServiceKind::NaiveBank => Payload::Noop,
         ServiceKind::Bank(letters) => Operations::Bank(letters).get(tag as u8).payload,
         ServiceKind::Counter => Payload::Count(i64::from(tag) + 1),
@@ -178,7 +300,7 @@ pub fn entry(serves: ServiceKind, tag: u32) -> Entry {
             })
         }
     };
-    Entry { tag, op: Op { tag: 0, payload: act } }
+    Entry { tag, op: Op { tag: 0, payload }, version: 1 }
 }
 
 /// Returns a hash of a text.

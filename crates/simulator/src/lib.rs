@@ -9,6 +9,7 @@ pub mod checker;
 pub mod cluster;
 pub mod disk;
 pub mod driver;
+mod end_to_end;
 pub mod fault;
 pub mod generate;
 pub mod ledger;
@@ -23,7 +24,8 @@ pub mod run;
 pub mod scenario;
 pub mod shrink;
 pub mod user_services;
+mod version;
 
-pub use outcome::{End, RunResult};
+pub use outcome::{End, Feature, RunResult};
 pub use plan::{PLAN_BEGINS, Plan};
 pub use run::{recorded, run};

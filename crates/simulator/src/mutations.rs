@@ -23,7 +23,7 @@ pub fn all() -> Vec<(&'static str, Mutation, Option<&'static str>)> {
     let shows =
         |m: &&Mutant| !matches!(m.expected, Expected::Killed { by, .. } if is_step_property(by));
     let from_catalogue = MUTANTS.iter().filter(shows).filter_map(|mutant| {
-        let slip = match mutant.driver {
+        let mutation = match mutant.driver {
             DriverMutation::None => Mutation::Rules(mutant),
             DriverMutation::SendsBeforeSync => Mutation::Storage(StorageMutation::WritesLater),
             DriverMutation::LosesSyncedWrites => Mutation::Storage(StorageMutation::NeverSyncs),
@@ -40,26 +40,30 @@ pub fn all() -> Vec<(&'static str, Mutation, Option<&'static str>)> {
             _ if mutant.name == "drops queries that must wait" => Some("every client asks again"),
             Expected::Killed { .. } => None,
         };
-        Some((mutant.name, slip, why))
+        Some((mutant.name, mutation, why))
     });
-    from_catalogue.chain(simulated().map(|(name, slip)| (name, slip, None))).collect()
+    from_catalogue.chain(simulated().map(|(name, mutation)| (name, mutation, None))).collect()
 }
 
 /// Returns the datagram as changed by the bug, or `None` if it can no longer be encoded.
-pub fn change<S: Service>(slip: WireMutation, codec: &Codec, bytes: Vec<u8>) -> Option<Vec<u8>> {
+pub fn change<S: Service>(
+    mutation: WireMutation,
+    codec: &Codec,
+    bytes: Vec<u8>,
+) -> Option<Vec<u8>> {
     let Ok((sender, packet)) = codec.decode::<S>(&bytes) else { return Some(bytes) };
     let Packet::Message(message) = packet else { return Some(bytes) };
     let zero = codec.membership.zero();
-    let changed = change_message(slip, message, &zero);
+    let changed = change_message(mutation, message, &zero);
     codec.encode(sender, &Packet::Message(changed)).ok()
 }
 
 fn change_message<S: Service>(
-    slip: WireMutation,
+    mutation: WireMutation,
     message: Message<S>,
     zero: &Timestamp,
 ) -> Message<S> {
-    match (slip, message) {
+    match (mutation, message) {
         (WireMutation::AllComplete, Message::Gossip(mut gossip)) => {
             gossip.complete = true;
             Message::Gossip(gossip)

@@ -14,8 +14,8 @@ pub type Endpoint = u16;
 /// The longest transit of a datagram after the end of all faults, in milliseconds.
 const HEALED_DELAY_MS: u64 = 10;
 
-/// The delay of a late copy, in milliseconds: the shortest and the longest.
-const LATE_MS: (u64, u64) = (60_000, 240_000);
+/// An outlier takes at most this long, in microseconds, unless ordinary datagrams take longer.
+const OUTLIER_MAX: u64 = 10_000_000;
 
 /// The number of datagrams, by their fate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct NetworkStats {
     pub clogged: u64,
     /// Arrived twice within a short time.
     pub duplicate: u64,
-    /// Arrived again minutes later.
+    /// Arrived again much later.
     pub late: u64,
     /// Changed in transit.
     pub corrupt: u64,
@@ -38,6 +38,8 @@ pub struct NetworkStats {
     pub checksum: u64,
     /// Took up to a hundred times as long as others.
     pub outlier: u64,
+    /// Took more than half a second without being an outlier.
+    pub long: u64,
 }
 
 /// The links between all replicas and clients.
@@ -148,7 +150,7 @@ impl Network {
         }
         if random.chance(self.settings.late) {
             self.stats.late += 1;
-            let after = random.between(LATE_MS.0, LATE_MS.1) * 1_000;
+            let after = random.between(self.settings.late_ms / 4, self.settings.late_ms) * 1_000;
             arrivals.push((free + after, bytes.clone()));
         }
         let at = free + self.delay(link, &mut random);
@@ -173,10 +175,11 @@ impl Network {
         }
         let usual = random.between(100, self.settings.delay_ms * 1_000);
         if !random.chance(self.settings.outlier) {
+            self.stats.long += u64::from(usual > 500_000);
             return usual;
         }
         self.stats.outlier += 1;
-        usual * random.between(2, 100)
+        (usual * random.between(2, 100)).min(OUTLIER_MAX.max(usual))
     }
 }
 

@@ -4,6 +4,8 @@ use crate::{
     cluster::node_address,
     disk::{SimDisk, SimStorage, Written},
     mutations::{ClientMutation, HostMutation, Mutation},
+    outcome::Feature,
+    version,
 };
 use chinwag::{
     ReplicaId, Service,
@@ -13,7 +15,7 @@ use chinwag::{
     server::replacement,
     storage::{Durability, DurabilityConfig, FileStorage, Identity, StorageError},
     telemetry::{Recorder, TraceHeader},
-    wire::{ClusterId, Codec, Schema},
+    wire::{ClusterId, Codec, LostPeer, Schema},
 };
 use chinwag_models::trace::MODELS_SERVICE;
 use std::{
@@ -28,6 +30,9 @@ pub const EXTENT: usize = 2_048;
 /// Datagrams that can wait for a replica. The others are lost, as in the buffer of a socket.
 pub const INBOX_MAX: usize = 256;
 
+/// The name of heartbeats in the metrics.
+const HEARTBEAT: &str = "recovering";
+
 /// The messages of a host since the last check.
 #[derive(Debug)]
 pub struct Messages<S: Service> {
@@ -37,11 +42,13 @@ pub struct Messages<S: Service> {
     pub sent: Vec<(Destination, Message<S>)>,
     /// The number of datagrams that it dropped because they were unreadable.
     pub unreadable: u64,
+    /// The features that it used.
+    pub features: Vec<Feature>,
 }
 
 impl<S: Service> Default for Messages<S> {
     fn default() -> Self {
-        Self { received: Vec::new(), sent: Vec::new(), unreadable: 0 }
+        Self { received: Vec::new(), sent: Vec::new(), unreadable: 0, features: Vec::new() }
     }
 }
 
@@ -54,9 +61,23 @@ impl<S: Service> Observer<S> for MessageObserver<S> {
         self.0.borrow_mut().received.push((from, message.clone()));
     }
 
+    fn datagram_received(&mut self, kind: &'static str, _bytes: usize) {
+        if kind == HEARTBEAT {
+            self.0.borrow_mut().features.push(Feature::Heartbeat);
+        }
+    }
+
+    fn peers_lost(&mut self, peers: &[LostPeer]) {
+        if !peers.is_empty() {
+            self.0.borrow_mut().features.push(Feature::LostPeer);
+        }
+    }
+
     fn dropped(&mut self, why: DropReason) {
-        if let DropReason::Undecodable(_) = why {
-            self.0.borrow_mut().unreadable += 1;
+        match why {
+            DropReason::Undecodable(_) => self.0.borrow_mut().unreadable += 1,
+            DropReason::LogFull => self.0.borrow_mut().features.push(Feature::FullLog),
+            _ => {}
         }
     }
 
@@ -95,7 +116,7 @@ pub struct ClusterConfig {
     /// The limit of the log, if any.
     pub log_records_max: Option<NonZeroU64>,
     /// The seeded bug, if any.
-    pub slip: Option<Mutation>,
+    pub mutation: Option<Mutation>,
 }
 
 impl ClusterConfig {
@@ -107,8 +128,8 @@ impl ClusterConfig {
     }
 
     /// Returns the seeded bug of the clients' sessions, if any.
-    pub fn client_slip(&self) -> Option<ClientMutation> {
-        if let Some(Mutation::Client(slip)) = self.slip { Some(slip) } else { None }
+    pub fn client_mutation(&self) -> Option<ClientMutation> {
+        if let Some(Mutation::Client(mutation)) = self.mutation { Some(mutation) } else { None }
     }
 
     /// Returns the codec before or after the replacement.
@@ -125,6 +146,11 @@ impl ClusterConfig {
         let cluster_id = self.codec(after).cluster;
         let membership = self.membership(after);
         Identity { cluster, service, cluster_id, membership, replica, types: Schema::default() }
+    }
+
+    /// Returns the identity with the types of a service, as the running version has them.
+    pub fn identity_of<S: Service>(&self, replica: ReplicaId, after: bool) -> Identity {
+        Identity { types: Schema::of::<S>(), ..self.identity(replica, after) }
     }
 
     /// Returns the configuration file of a replica, before or after the replacement.
@@ -166,7 +192,7 @@ impl ClusterConfig {
         if self.fragment > 0 {
             config.codec = config.codec.cutting(self.fragment);
         }
-        match self.slip {
+        match self.mutation {
             Some(Mutation::Rules(mutant)) => config.node = config.node.with_rules(mutant.rules),
             Some(Mutation::Host(HostMutation::NoGracePeriod)) => config.grace = Duration::ZERO,
             _ => {}
@@ -226,6 +252,8 @@ pub struct Node<S: Service> {
     pub is_reconfigured: bool,
     /// Whether this is a replacement replica that waits for its copy.
     pub awaits_copy: bool,
+    /// The version of the service in its program.
+    pub version: u32,
     clock: Clock,
 }
 
@@ -262,6 +290,7 @@ impl<S: Service> Node<S> {
             absent: false,
             is_reconfigured: false,
             awaits_copy: false,
+            version: 1,
             clock: Clock { at: 0, shows: 0, permille: 1_000 },
         }
     }
@@ -274,6 +303,7 @@ impl<S: Service> Node<S> {
         now: u64,
         address: impl Fn(ReplicaId) -> SocketAddr,
     ) -> Result<(), HostError> {
+        let _program = version::enter(self.version);
         self.messages = Rc::default();
         self.written = Rc::default();
         self.inbox.clear();
@@ -282,13 +312,17 @@ impl<S: Service> Node<S> {
         self.may_stop = disk.disk.fails_at.is_some();
         // Each process has its own monotonic clock, which begins at zero.
         self.clock = Clock { at: now, shows: 0, permille: self.clock.permille };
-        let disk = if first.is_none() { self.record_replacement(cluster, disk)? } else { disk };
-        let identity = cluster.identity(self.id, self.is_reconfigured);
+        let disk = if first.is_none() { self.convert_directory(cluster, disk)? } else { disk };
+        let identity = cluster.identity_of::<S>(self.id, self.is_reconfigured);
         let file = FileStorage::on(disk, &identity, first)?.with_extent(EXTENT);
-        let slip = if let Some(Mutation::Storage(slip)) = cluster.slip { Some(slip) } else { None };
+        let mutation = if let Some(Mutation::Storage(mutation)) = cluster.mutation {
+            Some(mutation)
+        } else {
+            None
+        };
         let storage = SimStorage {
             file,
-            slip,
+            mutation,
             me: (self.id, cluster.membership(self.is_reconfigured)),
             written: Rc::clone(&self.written),
             late: None,
@@ -307,21 +341,27 @@ impl<S: Service> Node<S> {
         Ok(())
     }
 
-    /// Records the replacement in the data directory if its identity is the earlier one, as the program does
-    /// at each start.
-    fn record_replacement(
+    /// Records the replacement in the data directory, or migrates its data, if its identity is the earlier
+    /// one. The program does so at each start.
+    fn convert_directory(
         &self,
         cluster: &ClusterConfig,
         disk: SimDisk,
     ) -> Result<SimDisk, HostError> {
-        let earlier = cluster.identity(self.id, false);
-        let look = || FileStorage::on(SimDisk { left: None, ..disk.clone() }, &earlier, None);
-        let is_earlier = self.is_reconfigured && look().is_ok();
+        let earlier = {
+            let _program = version::enter(1);
+            cluster.identity_of::<S>(self.id, false)
+        };
+        let next = cluster.identity_of::<S>(self.id, self.is_reconfigured);
+        let open = || FileStorage::on(SimDisk { left: None, ..disk.clone() }, &earlier, None);
+        let is_earlier = next != earlier && open().is_ok();
         if !is_earlier {
             return Ok(disk);
         }
         let node = cluster.host_config(self.id, false, 0).node;
-        let next = cluster.identity(self.id, true);
+        if next.types != earlier.types {
+            self.messages.borrow_mut().features.push(Feature::Migration);
+        }
         let storage = FileStorage::on(disk, &earlier, None)?.with_extent(EXTENT);
         replacement::record_in::<S, _>(storage, &node, &next)
     }

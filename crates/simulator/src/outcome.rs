@@ -16,6 +16,45 @@ pub enum End {
     UndetectableLoss,
 }
 
+macro_rules! features {
+    ($($name:ident: $text:literal,)*) => {
+        /// A feature of the deployed program that runs exercise. A campaign counts each, so that none is lost
+        /// by a change of the generator.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Feature { $(#[doc = $text] $name,)* }
+
+        impl Feature {
+            /// All features, with the description of their counts.
+            pub const ALL: &[(Self, &str)] = &[$((Self::$name, $text),)*];
+        }
+    };
+}
+
+features! {
+    Heartbeat: "heartbeats that replicas received",
+    LostPeer: "reports of peers that heartbeats do not reach",
+    FullLog: "updates refused at the log limit",
+    LongDelay: "ordinary delays above half a second",
+    Notification: "notifications of changes",
+    ResumedSubscription: "subscriptions resumed in another process",
+    PositionTooOld: "positions that were too old",
+    PooledSession: "HTTP requests on a reused session",
+    SharedCatchUp: "HTTP requests that shared a round trip",
+    CancelledRequest: "HTTP requests that their user cancelled",
+    FreshRead: "fresh reads",
+    SessionRequired: "idempotency keys refused without a token",
+    RepeatedKey: "keyed updates acknowledged in a repetition",
+    ForgedToken: "forged tokens that were refused",
+    MixedVersions: "datagrams between replicas of different versions",
+    Migration: "data directories migrated",
+    OldCopy: "starts from an old copy during faults",
+    RefusedOldCopy: "of these, stopped by their peers",
+    Backup: "backups taken",
+    Restore: "restores of the whole cluster",
+    LostSession: "sessions refused after a restore",
+    DataComparison: "final comparisons of the data",
+}
+
 /// Numbers of events, by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
@@ -47,6 +86,15 @@ pub struct Counts {
     pub blocked_clients: u64,
     /// Recoveries that were interrupted by a power loss.
     pub recoveries_cut: u64,
+    /// The uses of each feature.
+    pub features: BTreeMap<Feature, u64>,
+}
+
+impl Counts {
+    /// Counts one use of a feature.
+    pub fn add(&mut self, feature: Feature) {
+        *self.features.entry(feature).or_default() += 1;
+    }
 }
 
 /// The result of a run.

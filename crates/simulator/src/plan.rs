@@ -22,6 +22,9 @@ pub const REPLICAS_MAX: u16 = 9;
 /// The largest number of clients.
 pub const CLIENTS_MAX: u16 = 12;
 
+/// The largest number of HTTP servers.
+pub const GATEWAYS_MAX: u16 = 3;
+
 /// The plan begins after a line that begins with these words. The lines before it describe the original
 /// run.
 pub const PLAN_BEGINS: &str = "# the plan";
@@ -81,8 +84,10 @@ settings! {
     loss: 0..=1000;
     /// Datagrams in a thousand that arrive twice.
     duplicate: 0..=1000;
-    /// Datagrams in a thousand that arrive again minutes later.
+    /// Datagrams in a thousand that arrive again much later.
     late: 0..=1000;
+    /// The longest delay of these, in milliseconds. The shortest is a quarter of it.
+    late_ms: 0..=240_000;
     /// Datagrams in a thousand that are changed or cut.
     corrupt: 0..=1000;
     /// Datagrams in a thousand that take up to a hundred times as long as others.
@@ -93,6 +98,14 @@ settings! {
     fragment: 0..=64;
     /// 1: thousands of updates, checked incrementally; 0: a few, checked by every property.
     large: 0..=1;
+    /// The number of log records at which replicas refuse updates. If zero, there is no limit.
+    log_records_max: 0..=100_000;
+    /// 1: replicas refuse updates with missing dependencies; 0: they record them.
+    reject_missing: 0..=1;
+    /// The number of HTTP servers. If it is not zero, the run is end-to-end, and its clients use the HTTP API.
+    gateways: 0..=3;
+    /// The number of subscribers in an end-to-end run.
+    subscribers: 0..=3;
 }
 
 /// An operation of a client at a given time.
@@ -117,13 +130,38 @@ pub enum Action {
     Query,
     /// The client sends its timestamp to another client.
     Tell(u16),
+    /// The client sends an update with a new idempotency key, and repeats it at other servers.
+    KeyedUpdate,
+    /// The client sends another update with its last idempotency key.
+    ReusedKey,
+    /// The client sends an update with an edited session token.
+    ForgedUpdate,
+    /// The client sends a query that must reflect all acknowledged ordered updates.
+    FreshQuery,
+    /// The client forgets its session tokens.
+    NewSession,
+}
+
+impl Action {
+    /// Returns whether the action needs the HTTP API.
+    fn is_end_to_end(self) -> bool {
+        !matches!(self, Self::Update | Self::Independent | Self::Query | Self::Tell(_))
+    }
+
+    fn is_update(self) -> bool {
+        !matches!(self, Self::Query | Self::Tell(_) | Self::FreshQuery | Self::NewSession)
+    }
 }
 
 impl Plan {
     /// Returns the number of updates that the clients send.
     pub fn updates(&self) -> usize {
-        let is_update = |e: &&Operation| matches!(e.action, Action::Update | Action::Independent);
-        self.operations.iter().filter(is_update).count()
+        self.operations.iter().filter(|operation| operation.action.is_update()).count()
+    }
+
+    /// Returns whether the clients use the HTTP API, and only their observations and the final data are checked.
+    pub fn is_end_to_end(&self) -> bool {
+        self.settings.gateways > 0
     }
 
     /// Returns the replaced replica, if any.
@@ -149,7 +187,12 @@ impl Plan {
         }
         let away = |f: &Fault| {
             let newcomers = u64::from(self.replaced().is_some() && f.kind != Kind::Replace);
-            let bound = if f.kind.targets_client() { clients } else { replicas + newcomers };
+            let bound = match f.kind {
+                // These numbers count modulo the number of their processes.
+                Kind::KillGateway | Kind::Resubscribe => u64::MAX,
+                kind if kind.targets_client() => clients,
+                _ => replicas + newcomers,
+            };
             let other =
                 matches!(f.kind, Kind::OneWay | Kind::Clog | Kind::Sever) && f.amount >= replicas;
             u64::from(f.target) >= bound || other || f.kind == Kind::Drift && f.amount == 0
@@ -161,14 +204,41 @@ impl Plan {
                 fault.at_ms
             ));
         }
+        self.fits_its_checks()?;
         self.can_be_replaced()?;
         self.is_connected()?;
         let few = chinwag_models::application::TAGS_MAX;
-        if large == 0 && self.updates() > few {
+        if large == 0 && !self.is_end_to_end() && self.updates() > few {
             Err(format!("more than {few} updates: set large to 1"))
         } else {
             Ok(())
         }
+    }
+
+    /// Checks that the run has only faults and operations whose consequences its checks can tell.
+    fn fits_its_checks(&self) -> Result<(), String> {
+        let Settings { large, corrupt, subscribers, log_records_max, .. } = self.settings;
+        let mut kinds = self.faults.iter().map(|fault| fault.kind);
+        if log_records_max > 0 && kinds.clone().any(|kind| kind == Kind::Sever) {
+            return Err("a severed link fills the logs: set log_records_max to 0".into());
+        }
+        if !self.is_end_to_end() {
+            let has_http = self.operations.iter().any(|operation| operation.action.is_end_to_end());
+            if has_http || subscribers > 0 || kinds.any(Kind::is_end_to_end) {
+                return Err(
+                    "only an end-to-end run has these operations and faults: set gateways to 1"
+                        .into(),
+                );
+            }
+        } else if let Some(kind) = kinds.find(|kind| kind.needs_checker()) {
+            return Err(format!(
+                "an end-to-end run has no fault `{}`: set gateways to 0",
+                kind.name()
+            ));
+        } else if large > 0 || corrupt > 0 {
+            return Err("an end-to-end run needs `large 0` and `corrupt 0`".into());
+        }
+        Ok(())
     }
 
     /// Checks the conditions of a replacement: there is at most one, and all other replicas can be reached

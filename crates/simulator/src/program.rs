@@ -3,7 +3,7 @@
 //! The program only passes its options on. `simulate --help` lists the exit codes.
 
 use crate::{
-    End, PLAN_BEGINS, Plan, RunResult,
+    End, Feature, PLAN_BEGINS, Plan, RunResult,
     campaign::{self, Search, Summary},
     generate,
     mutations::{self, Mutation},
@@ -144,7 +144,7 @@ fn unwritten(cause: &(dyn std::any::Any + Send)) -> Option<String> {
 type Failure = (u8, String);
 
 fn perform(cli: &Cli) -> Result<u8, Failure> {
-    let slip = cli.mutant.as_deref().map(named).transpose()?;
+    let mutation = cli.mutant.as_deref().map(named).transpose()?;
     let first = cli.seed.unwrap_or_else(seed_from_clock);
     let last = cli.seeds.checked_sub(1).and_then(|others| first.checked_add(others));
     let last = last.ok_or_else(|| {
@@ -161,14 +161,14 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
         })?;
         let plan = Plan::parse(text.strip_prefix('\u{feff}').unwrap_or(&text));
         let plan = plan.map_err(|why| (2, format!("--plan {}: {why}", path.display())))?;
-        return one(&plan, slip, cli);
+        return one(&plan, mutation, cli);
     }
     if cli.mutants {
         return Ok(mutants(cli, seeds));
     }
     println!("seed {first}, {} in all", cli.seeds);
     if cli.seeds == 1 && cli.json.is_none() {
-        return one(&cli.generate(first), slip, cli);
+        return one(&cli.generate(first), mutation, cli);
     }
     let shard = cli.shard.unwrap_or(Shard::ALL);
     let begun = Instant::now();
@@ -176,9 +176,9 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
     let summary = campaign::run_seeds(
         (seeds, shard),
         |seed| cli.generate(seed),
-        (slip, cli.threads),
+        (mutation, cli.threads),
         limit,
-        slip.is_some(),
+        mutation.is_some(),
     );
     report(&summary, begun.elapsed());
     if let Some(path) = &cli.json {
@@ -186,7 +186,7 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
     }
     if let Some((seed, _)) = summary.failures.first() {
         println!("\nthe first failing seed, {seed}:");
-        one(&cli.generate(*seed), slip, cli)?;
+        one(&cli.generate(*seed), mutation, cli)?;
         return Ok(1);
     }
     Ok(if summary.not_run > 0 { 3 } else { 0 })
@@ -197,7 +197,7 @@ fn named(part: &str) -> Result<Mutation, Failure> {
     let exact = all.iter().find(|(name, ..)| *name == part);
     let found: Vec<_> = all.iter().filter(|(name, ..)| name.contains(part)).collect();
     match (exact, found.as_slice()) {
-        (Some((_, slip, _)), _) | (None, [(_, slip, _)]) => Ok(*slip),
+        (Some((_, mutation, _)), _) | (None, [(_, mutation, _)]) => Ok(*mutation),
         (None, []) => Err((2, format!("no seeded bug is called `{part}`"))),
         (None, several) => {
             let names = several.iter().map(|(name, ..)| *name).collect::<Vec<_>>().join("; ");
@@ -212,13 +212,13 @@ fn seed_from_clock() -> u64 {
 }
 
 /// Runs one plan. If it fails, also searches for the smallest plan with the same failure.
-fn one(plan: &Plan, slip: Option<Mutation>, cli: &Cli) -> Result<u8, Failure> {
+fn one(plan: &Plan, mutation: Option<Mutation>, cli: &Cli) -> Result<u8, Failure> {
     let outcome = match &cli.record {
         Some(directory) => {
             fresh(directory, plan)?;
-            recorded(plan, slip, cli.story, directory)
+            recorded(plan, mutation, cli.story, directory)
         }
-        None => run(plan, slip, cli.story),
+        None => run(plan, mutation, cli.story),
     };
     if cli.story {
         print!("{plan}");
@@ -231,14 +231,14 @@ fn one(plan: &Plan, slip: Option<Mutation>, cli: &Cli) -> Result<u8, Failure> {
         return Ok(0);
     }
     if !cli.no_shrink {
-        let (small, runs) = shrink::shrink(plan, slip);
+        let (small, runs) = shrink::shrink(plan, mutation);
         let with = cli.mutant.as_ref().map(|name| format!(" --mutant \"{name}\""));
         println!("\n# the smallest plan found in {runs} runs; again by");
         println!("{PLAN_BEGINS}: simulate --plan FILE{}", with.unwrap_or_default());
         print!("{small}");
         if !cli.story {
             println!("# its end:");
-            let story = run(&small, slip, true).story;
+            let story = run(&small, mutation, true).story;
             for line in story.iter().rev().take(24).rev() {
                 println!("# {line}");
             }
@@ -252,6 +252,11 @@ fn fresh(directory: &Path, plan: &Plan) -> Result<(), Failure> {
     let wrong = |why: String| (2, format!("--record {}: {why}", directory.display()));
     if plan.settings.large == 1 {
         return Err(wrong("a run of thousands of updates is not recorded".into()));
+    }
+    if plan.is_end_to_end() {
+        let why =
+            "an end-to-end run is not recorded, because the model has no restores and upgrades";
+        return Err(wrong(why.into()));
     }
     if plan.replaced().is_some() {
         let why = "a run with a replacement is not recorded, because `check conformance` cannot check \
@@ -333,6 +338,10 @@ fn report(summary: &Summary, took: Duration) {
     );
     for (name, count) in &summary.counts {
         println!("  {count:>12}  {name}");
+    }
+    println!("features:");
+    for (feature, name) in Feature::ALL {
+        println!("  {:>12}  {name}", summary.features.get(feature).unwrap_or(&0));
     }
     if summary.not_run > 0 {
         println!("CUT OFF: {} seeds were not run", summary.not_run);

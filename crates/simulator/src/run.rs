@@ -6,6 +6,7 @@ use crate::{
     checker::incremental::IncrementalChecker,
     checker::{Checker, Phase},
     cluster::Cluster,
+    end_to_end::EndToEnd,
     mutations::Mutation,
     plan::Plan,
 };
@@ -25,11 +26,55 @@ const LATEST_MS: u64 = 260_000;
 /// not advance.
 const EVENTS_MAX: [u64; 2] = [1_000_000, 20_000_000];
 
-/// Runs a plan, with or without a seeded bug. If `logs_events` is set, the outcome contains the events as text.
-pub fn run(plan: &Plan, slip: Option<Mutation>, logs_events: bool) -> RunResult {
-    match plan.settings.large {
-        1 => run_with::<IncrementalChecker>(plan, slip, logs_events, None),
-        _ => run_with::<FullChecker>(plan, slip, logs_events, None),
+/// A cluster with the processes around it, as the phases of a run drive it.
+pub(crate) trait Simulation {
+    type Checker: Checker;
+
+    fn cluster(&mut self) -> &mut Cluster<Self::Checker>;
+
+    /// Processes the next event, if it is due before this time and the run has not ended. Returns whether it
+    /// did.
+    fn next(&mut self, before: u64) -> bool {
+        self.cluster().next(before)
+    }
+
+    fn end_faults(&mut self) {
+        self.cluster().end_faults();
+    }
+
+    /// Returns the number of requests that are not sent or not answered yet.
+    fn left(&self) -> usize;
+
+    /// Returns the property that would be violated if the run ended now.
+    fn unfinished(&mut self) -> Option<String> {
+        self.cluster().unfinished()
+    }
+}
+
+impl<C: Checker> Simulation for Cluster<C> {
+    type Checker = C;
+
+    fn cluster(&mut self) -> &mut Self {
+        self
+    }
+
+    fn left(&self) -> usize {
+        Cluster::left(self)
+    }
+}
+
+/// Runs a plan, with or without a seeded bug. If `logs_events` is set, the result contains the events as text.
+pub fn run(plan: &Plan, mutation: Option<Mutation>, logs_events: bool) -> RunResult {
+    let _bug = match mutation {
+        Some(Mutation::Runtime(bug)) => Some(bug.activate()),
+        _ => None,
+    };
+    if plan.is_end_to_end() {
+        complete(EndToEnd::new(plan, mutation, logs_events))
+    } else if plan.settings.large == 1 {
+        complete(Cluster::<IncrementalChecker>::new(plan, mutation, logs_events, None))
+    } else {
+        complete(Cluster::<FullChecker>::new(plan, mutation, logs_events, None))
     }
 }
 
@@ -37,31 +82,22 @@ pub fn run(plan: &Plan, slip: Option<Mutation>, logs_events: bool) -> RunResult 
 /// real replicas. `check conformance` and `check explore` read it.
 pub fn recorded(
     plan: &Plan,
-    slip: Option<Mutation>,
+    mutation: Option<Mutation>,
     logs_events: bool,
     directory: &Path,
 ) -> RunResult {
-    run_with::<FullChecker>(plan, slip, logs_events, Some(directory))
+    complete(Cluster::<FullChecker>::new(plan, mutation, logs_events, Some(directory)))
 }
 
-fn run_with<C: Checker>(
-    plan: &Plan,
-    slip: Option<Mutation>,
-    logs_events: bool,
-    record: Option<&Path>,
-) -> RunResult {
-    let mut cluster = Cluster::<C>::new(plan, slip, logs_events, record);
-    let whole =
-        panic::AssertUnwindSafe(|| run_phases(&mut cluster, plan.settings.faults_end_ms * 1_000));
-    let healed_ms = match panic::catch_unwind(whole) {
-        Ok(healed) => healed,
-        Err(cause) => {
-            let text = cause.downcast_ref::<String>().map(String::as_str);
-            let text = text.or(cause.downcast_ref::<&str>().copied()).unwrap_or("?");
-            cluster.end = Some(End::Violated(format!("nothing panics: {text}")));
-            None
-        }
-    };
+fn complete(mut simulation: impl Simulation) -> RunResult {
+    let healed = panic::catch_unwind(panic::AssertUnwindSafe(|| run_phases(&mut simulation)));
+    let cluster = simulation.cluster();
+    let healed_ms = healed.unwrap_or_else(|cause| {
+        let text = cause.downcast_ref::<String>().map(String::as_str);
+        let text = text.or(cause.downcast_ref::<&str>().copied()).unwrap_or("?");
+        cluster.end = Some(End::Violated(format!("nothing panics: {text}")));
+        None
+    });
     cluster.finish();
     RunResult {
         end: cluster.end.clone().unwrap_or(End::Passed),
@@ -76,62 +112,55 @@ fn run_with<C: Checker>(
 }
 
 /// Runs until convergence. Returns how long this took after the faults.
-fn run_phases<C: Checker>(cluster: &mut Cluster<C>, faults_end: u64) -> Option<u64> {
-    while cluster.next(faults_end) {
-        bounded(cluster);
-    }
-    if cluster.end.is_some() {
-        return None;
-    }
-    cluster.end_faults();
-    let mut healed = heal(cluster, faults_end)?;
-    if cluster.join() {
-        let joined = cluster.now;
-        healed = healed.max(heal(cluster, joined)?);
+fn run_phases(simulation: &mut impl Simulation) -> Option<u64> {
+    let faults_end = simulation.cluster().plan.settings.faults_end_ms * 1_000;
+    run_until(simulation, faults_end)?;
+    simulation.end_faults();
+    let mut healed = heal(simulation)?;
+    if simulation.cluster().join() {
+        healed = healed.max(heal(simulation)?);
     }
     // Late and misdirected datagrams must not change the result.
-    let latest = cluster.now + LATEST_MS * 1_000;
-    while cluster.in_transit > 0 && cluster.now < latest && cluster.next(latest) {
-        bounded(cluster);
-    }
-    let again = cluster.now;
-    heal(cluster, again)?;
-    cluster.check(Phase::Any);
-    cluster.compare_values();
+    let cluster = simulation.cluster();
+    let latest = cluster.last_arrival.min(cluster.now + LATEST_MS * 1_000);
+    run_until(simulation, latest + 1)?;
+    heal(simulation)?;
+    simulation.cluster().check(Phase::Any);
+    simulation.cluster().compare_values();
     Some(healed)
 }
 
-fn heal<C: Checker>(cluster: &mut Cluster<C>, since: u64) -> Option<u64> {
+/// Processes all events before this time. Returns `None` if the run has ended.
+fn run_until(simulation: &mut impl Simulation, time: u64) -> Option<()> {
+    while simulation.next(time) {
+        let cluster = simulation.cluster();
+        if cluster.counts.events > EVENTS_MAX[cluster.is_large()] {
+            cluster.fail("no messages circulate without a pause");
+        }
+    }
+    simulation.cluster().end.is_none().then_some(())
+}
+
+/// Runs until nothing is unfinished. Returns how long this took, in milliseconds.
+fn heal(simulation: &mut impl Simulation) -> Option<u64> {
+    let since = simulation.cluster().now;
     // A client sends one request after the other. All remaining requests together may take longer, but no
     // single request.
     let mut left = usize::MAX;
-    let mut deadline = 0;
-    for look in 0.. {
-        let until = since + look * CHECK_INTERVAL_MS * 1_000;
-        while cluster.next(until) {
-            bounded(cluster);
+    let mut deadline_ms = 0;
+    let mut elapsed_ms = 0;
+    loop {
+        run_until(simulation, since + elapsed_ms * 1_000)?;
+        if simulation.left() < left {
+            left = simulation.left();
+            deadline_ms = elapsed_ms + CONVERGE_WITHIN_MS;
         }
-        if cluster.end.is_some() {
-            return None;
+        let Some(what) = simulation.unfinished() else { return Some(elapsed_ms) };
+        if elapsed_ms >= deadline_ms {
+            simulation
+                .cluster()
+                .fail(format!("{what} (within {CONVERGE_WITHIN_MS} ms after the faults)"));
         }
-        let still_left = cluster.left();
-        if still_left < left {
-            left = still_left;
-            deadline = look + CONVERGE_WITHIN_MS / CHECK_INTERVAL_MS;
-        }
-        match cluster.unfinished() {
-            None => return Some(look * CHECK_INTERVAL_MS),
-            Some(what) if look >= deadline => {
-                cluster.fail(format!("{what} (within {CONVERGE_WITHIN_MS} ms after the faults)"));
-            }
-            Some(_) => {}
-        }
-    }
-    None
-}
-
-fn bounded<C: Checker>(cluster: &mut Cluster<C>) {
-    if cluster.counts.events > EVENTS_MAX[cluster.is_large()] {
-        cluster.fail("no messages circulate without a pause");
+        elapsed_ms += CHECK_INTERVAL_MS;
     }
 }

@@ -36,7 +36,7 @@ type SimHost = Host<Application, SimStorage<Application>>;
 pub struct Followers {
     hosts: Vec<Member>,
     now: Duration,
-    slip: Option<StorageMutation>,
+    mutation: Option<StorageMutation>,
     /// The number of datagrams that the hosts have sent.
     pub datagrams: usize,
     /// The number of power losses.
@@ -104,8 +104,8 @@ impl SystemUnderTest for &mut Followers {
 
 impl Followers {
     /// Creates hosts with a seeded bug.
-    pub fn with_slip(slip: StorageMutation) -> Self {
-        Self { slip: Some(slip), ..Self::default() }
+    pub fn with_mutation(mutation: StorageMutation) -> Self {
+        Self { mutation: Some(mutation), ..Self::default() }
     }
 
     /// Opens a host. Its first messages, which ask for missing records, are lost, because its peers have no
@@ -124,7 +124,7 @@ impl Followers {
             .map_err(context("a disk"))?;
         let storage = SimStorage {
             file: file.with_extent(EXTENT),
-            slip: self.slip,
+            mutation: self.mutation,
             me: (id, membership),
             written: Rc::default(),
             late: None,
@@ -193,7 +193,7 @@ fn cluster_config(node: &ReplicaManager) -> ClusterConfig {
         ack_replicas: 1,
         batch,
         fragment: 0,
-        slip: None,
+        mutation: None,
         missing_dependencies: Default::default(),
         log_records_max: None,
     }

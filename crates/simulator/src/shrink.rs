@@ -15,9 +15,10 @@ const SEEDS: [Option<u64>; 6] = [None, Some(0), Some(1), Some(2), Some(3), Some(
 pub const RUNS_MAX: u64 = 600;
 
 /// Returns the smallest plan that violates the same property, and the number of runs.
-pub fn shrink(plan: &Plan, slip: Option<Mutation>) -> (Plan, u64) {
-    let End::Violated(what) = run(plan, slip, false).end else { return (plan.clone(), 1) };
-    let mut shrinker = Shrinker { best: plan.clone(), slip, what: property_name(&what), runs: 1 };
+pub fn shrink(plan: &Plan, mutation: Option<Mutation>) -> (Plan, u64) {
+    let End::Violated(what) = run(plan, mutation, false).end else { return (plan.clone(), 1) };
+    let mut shrinker =
+        Shrinker { best: plan.clone(), mutation, what: property_name(&what), runs: 1 };
     loop {
         let before = shrinker.best.clone();
         shrinker.round();
@@ -34,7 +35,7 @@ fn property_name(what: &str) -> String {
 
 struct Shrinker {
     best: Plan,
-    slip: Option<Mutation>,
+    mutation: Option<Mutation>,
     what: String,
     runs: u64,
 }
@@ -59,7 +60,7 @@ impl Shrinker {
             return false;
         }
         self.runs += 1;
-        let end = run(&plan, self.slip, false).end;
+        let end = run(&plan, self.mutation, false).end;
         let same = matches!(end, End::Violated(what) if property_name(&what) == self.what);
         if same {
             self.best = plan;
@@ -85,7 +86,7 @@ impl Shrinker {
     }
 
     fn settings(&mut self) {
-        const SIMPLER: [(&str, u64); 11] = [
+        const SIMPLER: [(&str, u64); 15] = [
             ("loss", 0),
             ("duplicate", 0),
             ("late", 0),
@@ -97,6 +98,10 @@ impl Shrinker {
             ("fragment", 0),
             ("ack_replicas", 1),
             ("large", 0),
+            ("log_records_max", 0),
+            ("reject_missing", 0),
+            ("subscribers", 0),
+            ("gateways", 1),
         ];
         for (name, value) in SIMPLER {
             let mut simpler = self.best.clone();
@@ -104,7 +109,7 @@ impl Shrinker {
             let number = &mut simpler.settings.all();
             let number = place.and_then(|place| number.get_mut(place));
             let changed = number.is_some_and(|number| std::mem::replace(*number, value) != value);
-            if changed {
+            if changed && simpler.is_end_to_end() == self.best.is_end_to_end() {
                 self.tries(simpler);
             }
         }

@@ -4,6 +4,7 @@ mod support;
 
 mod blocked;
 mod client;
+mod end_to_end;
 mod large;
 mod majority;
 mod ordered;

@@ -3,7 +3,7 @@
 use crate::support;
 use chinwag_simulator::{End, Plan, RunResult, fault::Kind, run, shrink::shrink};
 
-use support::{slip, violation};
+use support::{find, mutation, violation};
 
 /// Returns a plan of three replicas and two clients that write and read before and after `rest`.
 fn set_of_three(rest: &str) -> Plan {
@@ -108,7 +108,8 @@ fn sessions_continue_in_other_processes() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_failing_replacement_is_made_small() {
     let name = "discards records that the replacement lacks";
-    let (small, _) = shrink(&Plan::of_seed(47, false), Some(slip(name)));
+    let (small, _) =
+        shrink(&find(name, 0, "a log record is discarded only after every"), Some(mutation(name)));
     assert!(
         violation(&small, name)
             .is_some_and(|what| what.contains("only after every replica has it"))

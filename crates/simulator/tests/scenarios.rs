@@ -60,7 +60,7 @@ fn every_scenario_runs_alike_on_simulated_hosts() {
 fn crashes_reveal_a_host_that_never_syncs() {
     let mut found = Vec::new();
     for (name, script) in scenarios() {
-        let mut hosts = Followers::with_slip(StorageMutation::NeverSyncs);
+        let mut hosts = Followers::with_mutation(StorageMutation::NeverSyncs);
         if difference(&script, &mut hosts).is_some() {
             found.push(name);
         }

@@ -5,7 +5,7 @@ use chinwag_models::{recording::Verdict, trace};
 use chinwag_simulator::{End, PLAN_BEGINS, Plan, fault::Kind, recorded, run, shrink::shrink};
 use std::path::Path;
 
-use support::{slip, violation};
+use support::{find, mutation, violation};
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
@@ -26,12 +26,12 @@ fn a_run_depends_on_its_seed_alone() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_corpus_of_seeds_is_sound() {
     let mut kinds = std::collections::BTreeSet::new();
-    for seed in 0..32 {
+    for seed in 0..60 {
         let outcome = run(&Plan::of_seed(seed, false), None, false);
         assert!(!matches!(outcome.end, End::Violated(_)), "seed {seed}: {:?}", outcome.end);
         kinds.extend(outcome.counts.faults.into_keys());
     }
-    assert!(kinds.len() >= 20, "only {kinds:?} befell anyone");
+    assert!(kinds.len() >= 20, "only {kinds:?} occurred");
 }
 
 #[test]
@@ -42,19 +42,17 @@ fn a_run_of_thousands_of_updates_is_sound() {
     assert_eq!(run(&plan, None, false).end, End::Passed);
 }
 
-/// Finds each bug with one seed. `simulate --mutants` searches for all of them.
+/// `simulate --mutants` searches for all of them.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn seeded_bugs_of_every_layer_are_found() {
-    let found: [(&str, u64, &str); FOUND] = FINDS;
-    for (name, seed, by) in found {
-        let what = violation(&Plan::of_seed(seed, false), name);
-        assert!(what.as_ref().is_some_and(|what| what.starts_with(by)), "{name}: {what:?}");
+    for (name, hint, property) in FINDS {
+        find(name, *hint, property);
     }
 }
 
-const FOUND: usize = 18;
-const FINDS: [(&str, u64, &str); FOUND] = [
+/// The bug, the seed at which the search begins, and the violated property.
+const FINDS: &[(&str, u64, &str)] = &[
     ("retries with a new request number", 0, "an update is applied at most once"),
     ("assumes that sent messages arrive", 0, "a replica never overestimates the data of a peer"),
     ("scans blocked updates only once", 1, "nothing stays blocked once its dependencies are met"),
@@ -83,8 +81,8 @@ const FINDS: [(&str, u64, &str); FOUND] = [
     ),
 ];
 
-/// The purpose of the later kinds of faults: the kind, the bug, a seed that finds it, and the violated
-/// property.
+/// The purpose of the special kinds of faults: the kind, the bug, the seed at which the search begins, and the
+/// violated property.
 const SPECIAL: [(Kind, &str, u64, &str); 5] = [
     (Kind::CrashStart, "storage: recovers by rewriting", 22, "written data can be read back"),
     (Kind::Return, "client: reuses request numbers", 11, "every request"),
@@ -105,11 +103,9 @@ const SPECIAL: [(Kind, &str, u64, &str); 5] = [
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn each_later_fault_finds_a_bug_of_its_own() {
-    for (kind, name, seed, by) in SPECIAL {
-        let what = violation(&Plan::of_seed(seed, false), name);
-        assert!(what.as_ref().is_some_and(|what| what.starts_with(by)), "{name}: {what:?}");
-        for seed in (0..12).chain([seed]) {
+fn each_special_fault_finds_a_bug_of_its_own() {
+    for (kind, name, hint, property) in SPECIAL {
+        for seed in (0..12).chain([find(name, hint, property).seed]) {
             let mut without = Plan::of_seed(seed, false);
             // A replacement also restarts the client processes.
             let ends = |other| kind == Kind::Renew && other == Kind::Replace;
@@ -124,8 +120,8 @@ fn each_later_fault_finds_a_bug_of_its_own() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_failing_run_is_made_small() {
-    let plan = Plan::of_seed(1, false);
-    let (small, _) = shrink(&plan, Some(slip("scans blocked updates only once")));
+    let plan = find("scans blocked updates only once", 0, "nothing stays blocked");
+    let (small, _) = shrink(&plan, Some(mutation("scans blocked updates only once")));
     let what = violation(&small, "scans blocked updates only once");
     assert_eq!(what.as_deref(), Some("nothing stays blocked once its dependencies are met"));
     assert!(small.operations.len() <= 6 && small.faults.len() <= 1, "{small}");
@@ -145,6 +141,8 @@ fn a_plan_is_read_back_as_it_was_written() {
 fn a_plan_that_makes_no_sense_is_refused() {
     let cases = [
         ("replicas 10", "line 1: `10` is not a number up to 9"),
+        ("do 5 0 keyed-update", "set gateways to 1"),
+        ("gateways 1\nfault 5 wipe 0 0 0", "an end-to-end run has no fault `wipe`"),
         ("replicas 0", "line 1: `replicas` must be at least 1"),
         ("", "there is no plan in it"),
         ("# nothing\n\n", "there is no plan in it"),
@@ -209,7 +207,7 @@ fn updates_find_their_way_around_a_severed_link() {
 /// A regression test of the simulator, which stopped the host before it looked for the copy.
 #[test]
 fn restore_without_a_backup_changes_nothing() {
-    let outcome = run(&counter_of_three("fault 5000 restore 2 0 100"), None, false);
+    let outcome = run(&counter_of_three("fault 5000 swap-disk 2 0 100"), None, false);
 
     assert_eq!(outcome.end, End::Passed);
     assert_eq!(outcome.counts.swapped, 0);
@@ -219,7 +217,8 @@ fn restore_without_a_backup_changes_nothing() {
 /// its own disk.
 #[test]
 fn replica_with_lost_state_refuses_to_serve() {
-    for swap in ["backup 0 0 0\nfault 4000 restore 0 0 0", "roam 0 0 0\nfault 4000 wipe 0 0 0"] {
+    for swap in ["copy-disk 0 0 0\nfault 4000 swap-disk 0 0 0", "roam 0 0 0\nfault 4000 wipe 0 0 0"]
+    {
         let plan = counter_of_three(&format!(
             "do 2000 0 update\ndo 2100 0 query\ndo 3000 0 update\ndo 3500 0 query\n\
              do 5000 0 update\nfault 1500 {swap}"
@@ -234,17 +233,25 @@ fn replica_with_lost_state_refuses_to_serve() {
     }
 }
 
-/// Seeds without disks that lose confirmed data and without exchanged disks. The model has no such faults, so
-/// `check conformance` would reject these runs.
-const RECORDED: [u64; 2] = [2, 13];
+/// Returns the random plans that the model can repeat: it has no disks that lose confirmed data, no exchanged
+/// disks and no replacement.
+fn recordable() -> impl Iterator<Item = Plan> {
+    let unknown = [Kind::Lie, Kind::SwapDisk, Kind::Wipe, Kind::Replace];
+    (0..).map(|seed| Plan::of_seed(seed, false)).filter(move |plan| {
+        let is_small = (2..=5).contains(&plan.settings.replicas) && plan.updates() >= 8;
+        is_small
+            && !plan.is_end_to_end()
+            && !plan.faults.iter().any(|fault| unknown.contains(&fault.kind))
+    })
+}
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn simulation_recording_conforms_to_the_model() {
-    for seed in RECORDED {
+    for plan in recordable().take(4) {
+        let seed = plan.seed;
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("recorded-{seed}"));
         let _ = std::fs::remove_dir_all(&directory); // It need not be there.
-        let plan = Plan::of_seed(seed, false);
         let outcome = recorded(&plan, None, false, &directory);
         assert_eq!(outcome, run(&plan, None, false), "seed {seed}");
         let verdict = trace::check_directory(&directory, &[]).expect("it is a trace");
@@ -258,8 +265,8 @@ fn simulation_recording_conforms_to_the_model() {
 fn recorded_seeded_bug_is_rejected_at_its_step() {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("recorded-bug");
     let _ = std::fs::remove_dir_all(&directory); // It need not be there.
-    let plan = Plan::of_seed(RECORDED[0], false);
-    recorded(&plan, Some(slip("never discards records")), false, &directory);
+    let plan = recordable().next().unwrap();
+    recorded(&plan, Some(mutation("never discards records")), false, &directory);
     let recording = trace::record_directory(&directory, &[]).expect("it is a trace");
     let [why] = &recording.violated[..] else { panic!("{:?}", recording.violated) };
     assert!(why.contains("is refused: the handlers compute a different result"), "{why}");
@@ -273,11 +280,11 @@ fn recorded_seeded_bug_is_rejected_at_its_step() {
     assert!(is.starts_with("discards all up to ["), "{is}");
 }
 
-/// Records the run of the first seed, and changes each of its files.
+/// Records the first of these runs, and changes each of its files.
 fn changed(name: &str, change: impl Fn(&str, String) -> String) -> std::path::PathBuf {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let _ = std::fs::remove_dir_all(&directory); // It need not be there.
-    recorded(&Plan::of_seed(RECORDED[0], false), None, false, &directory);
+    recorded(&recordable().next().unwrap(), None, false, &directory);
     for file in std::fs::read_dir(&directory).expect("it was just written") {
         let path = file.expect("it can be listed").path();
         let text = std::fs::read_to_string(&path).expect("a trace is text");

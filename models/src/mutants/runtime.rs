@@ -98,4 +98,6 @@ pub enum Mutation {
     Disk(DiskMutation),
     /// A bug of a client.
     Client(ClientMutation),
+    /// A repaired bug of the runtime, which has a switch in its code.
+    Runtime(chinwag::testing::seeded::SeededBug),
 }

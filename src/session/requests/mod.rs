@@ -45,6 +45,9 @@ pub(super) struct Requests<S: Service> {
     /// During a keyed update: the identifier of the session's next request.
     own_id: Option<RequestId>,
     completions: VecDeque<Completion<S>>,
+    /// The number of restarts, which only a seeded bug needs.
+    #[cfg(feature = "mutants")]
+    loans: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -74,6 +77,8 @@ enum Task<S: Service> {
 impl<S: Service> Requests<S> {
     pub fn new(setup: &ClientSetup, seen: Timestamp) -> Self {
         Self {
+            #[cfg(feature = "mutants")]
+            loans: 0,
             dispatcher: Dispatcher::new(setup, seen),
             open: BTreeMap::new(),
             deadlines: BTreeSet::new(),
@@ -436,6 +441,11 @@ impl<S: Service> Requests<S> {
         let mut next = self.next_id();
         next.front_end = client;
         next.serial.incarnation += 1;
+        #[cfg(feature = "mutants")]
+        if crate::testing::seeded::SeededBug::CountsLoans.is_active() {
+            self.loans += 1;
+            next.serial = crate::protocol::Serial { incarnation: 0, number: self.loans };
+        }
         self.dispatcher.restart(next, cx.replicas.membership().zero());
     }
 

@@ -106,8 +106,8 @@ impl Checker for FullChecker {
         FullClient::new(&self.plan, &self.config, client, driver)
     }
 
-    fn any_op(&self) -> Op {
-        operation(self.plan.serves).get(0)
+    fn any_op(&self) -> Option<Op> {
+        Some(operation(self.plan.serves).get(0))
     }
 
     fn on_step(&mut self, step: HostStep<'_, Application>) {
@@ -319,7 +319,7 @@ impl FullChecker {
     }
 
     fn rules(&self) -> &'static Rules {
-        match self.config.slip {
+        match self.config.mutation {
             Some(Mutation::Rules(mutant)) => mutant.rules,
             _ => &STANDARD,
         }

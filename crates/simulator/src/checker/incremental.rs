@@ -74,8 +74,8 @@ impl Checker for IncrementalChecker {
         }
     }
 
-    fn any_op(&self) -> Entry {
-        entry(self.plan.serves, 0)
+    fn any_op(&self) -> Option<Entry> {
+        Some(entry(self.plan.serves, 0))
     }
 
     fn workload(&self, client: u16, driver: Driver<Ledger>) -> IncrementalClient {

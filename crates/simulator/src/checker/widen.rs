@@ -26,7 +26,7 @@ impl<S: Service> Wide<S> {
         let change = |c: &Change<S>| change(c, entries);
         Self {
             state: state(step.state, membership),
-            messages: Messages { received, sent, unreadable: 0 },
+            messages: Messages { received, sent, ..Messages::default() },
             written: step.written.iter().map(|batch| batch.iter().map(change).collect()).collect(),
         }
     }

@@ -9,6 +9,9 @@ impl<C: Checker> Cluster<C> {
         let node = &mut self.nodes[id.index()];
         let messages = node.messages.take();
         let unreadable = messages.unreadable;
+        for feature in &messages.features {
+            self.counts.add(*feature);
+        }
         if node.suspect.is_some() || node.awaits_copy {
             return unreadable;
         }
@@ -42,22 +45,15 @@ impl<C: Checker> Cluster<C> {
         }
     }
 
-    /// Compares the digests of replicas with equal value timestamps, as `chinwag doctor` does.
+    /// Compares the values of all replicas by their digests, as `chinwag doctor` does.
     pub fn compare_values(&mut self) {
-        let checked = self.nodes.iter().filter(|node| node.suspect.is_none() && !node.awaits_copy);
-        let hosts =
-            checked.filter_map(|node| node.host.as_ref()).filter(|host| !host.awaits_data());
-        let replicas = hosts.map(|host| &host.state().replica);
-        let digests: Vec<_> = replicas
-            .map(|replica| {
-                (replica.value_ts(), ValueDigest::of(replica.value(), replica.value_ts()))
-            })
-            .collect();
-        let is_alarm = digests.iter().any(|(ts, digest)| {
-            digest.is_err() || digests.iter().any(|other| other.0 == *ts && other.1 != *digest)
-        });
-        if is_alarm {
-            self.fail("replicas with equal value timestamps have equal digests");
+        let replicas =
+            self.nodes.iter().filter_map(|node| Some(&node.host.as_ref()?.state().replica));
+        let digests: Result<Vec<_>, _> =
+            replicas.map(|replica| ValueDigest::of(replica.value(), replica.value_ts())).collect();
+        self.counts.add(Feature::DataComparison);
+        if !digests.is_ok_and(|digests| digests.windows(2).all(|pair| pair[0] == pair[1])) {
+            self.fail("all replicas end with equal data");
         }
     }
 

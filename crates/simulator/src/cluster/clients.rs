@@ -140,7 +140,7 @@ impl<C: Checker> Cluster<C> {
         let process = &mut self.clients[usize::from(client)];
         process.roam();
         process.is_reconfigured |= is_reconfigured;
-        let keeps = self.config.client_slip() == Some(ClientMutation::ReusesIncarnation);
+        let keeps = self.config.client_mutation() == Some(ClientMutation::ReusesIncarnation);
         process.incarnation += u32::from(!keeps);
         self.log(|| format!("client {client} continues in another process"));
         self.open_session(client);
@@ -166,7 +166,7 @@ impl<C: Checker> Cluster<C> {
         let told = driver.take_told();
         let wake_at = driver.wake_at().map(|at| at.as_micros() as u64);
         for (ClientId(other), message) in told {
-            let Ok(encoded) = self.config.codec(is_reconfigured).datagrams(me, &message) else {
+            let Ok(encoded) = self.codec(is_reconfigured).datagrams(me, &message) else {
                 return self.fail("every message to a client can be sent");
             };
             let to = self.clients[other as usize].address;
@@ -185,7 +185,7 @@ impl<C: Checker> Cluster<C> {
         if self.story.is_none() {
             return;
         }
-        let codec = self.config.codec(self.clients[client].is_reconfigured);
+        let codec = self.codec(self.clients[client].is_reconfigured);
         if let Ok((_, Packet::Message(message))) = codec.decode::<C::Service>(bytes) {
             self.log(|| format!("client {client} {does} {message:?}"));
         }
@@ -207,7 +207,7 @@ impl<C: Checker> Cluster<C> {
             return;
         }
         self.log_message(index, "receives", bytes);
-        let codec = self.config.codec(self.clients[index].is_reconfigured);
+        let codec = self.codec(self.clients[index].is_reconfigured);
         match codec.decode::<C::Service>(bytes) {
             Err(_) => self.counts.unreadable += 1,
             Ok((Sender::FrontEnd(from), Packet::Message(Message::Tell { body, .. }))) => {

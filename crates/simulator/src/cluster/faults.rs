@@ -90,11 +90,18 @@ impl<C: Checker> Cluster<C> {
             }
             Kind::Partition | Kind::OneWay | Kind::Clog => self.part(fault, until),
             Kind::Checkpoint => self.checkpoint(id),
-            Kind::Backup => {
+            Kind::CopyDisk => {
                 node.backup = node.disk().map(|disk| disk.lose_power(64, || true));
             }
-            Kind::Restore | Kind::Wipe => self.swap_disk(id, kind),
+            Kind::SwapDisk | Kind::Wipe => self.swap_disk(id, kind),
             Kind::Sever | Kind::Roam | Kind::Vanish | Kind::Return | Kind::Renew => {}
+            Kind::OldCopy
+            | Kind::Backup
+            | Kind::Restore
+            | Kind::Upgrade
+            | Kind::KillGateway
+            | Kind::Resubscribe
+            | Kind::BlockedUpdate => unreachable!("an end-to-end run begins these faults itself"),
         }
     }
 
@@ -120,8 +127,8 @@ impl<C: Checker> Cluster<C> {
             Kind::Renew => self.renew(fault.target, false),
             Kind::Return => {
                 self.vanished[client] = false;
-                let slip = Some(ClientMutation::ReusesRequestNumbers);
-                if self.config.client_slip() == slip && self.workloads[client].is_idle() {
+                let mutation = Some(ClientMutation::ReusesRequestNumbers);
+                if self.config.client_mutation() == mutation && self.workloads[client].is_idle() {
                     self.open_session(fault.target);
                 }
                 self.wake_client(client, self.now);
@@ -131,7 +138,7 @@ impl<C: Checker> Cluster<C> {
     }
 
     /// Kills the process. Its files keep all written bytes, whether they were synced or not.
-    pub(super) fn stop(&mut self, id: ReplicaId, until: u64) {
+    pub(crate) fn stop(&mut self, id: ReplicaId, until: u64) {
         let node = &mut self.nodes[id.index()];
         let Some(host) = node.host.take() else { return };
         let mut disk = host.into_storage().file.disk().clone();
@@ -147,14 +154,14 @@ impl<C: Checker> Cluster<C> {
     fn claim_false_dependencies(&mut self, id: ReplicaId, more: u64) {
         let is_reconfigured = self.nodes[id.index()].is_reconfigured;
         let membership = self.config.membership(is_reconfigured);
-        let codec = self.config.codec(is_reconfigured);
+        let codec = self.codec(is_reconfigured);
         let Some(host) = self.nodes[id.index()].host.as_ref() else { return };
         if !membership.is_writable(id) {
             return;
         }
         let front_end = ClientId(u64::MAX - self.counts.events);
         let serial = Serial::default();
-        let op = self.checker.any_op();
+        let Some(op) = self.checker.any_op() else { return };
         // Otherwise, blocked updates could create that many records first, and the false claim would become
         // true.
         let ahead = INBOX_MAX as u64 + more;
@@ -169,7 +176,7 @@ impl<C: Checker> Cluster<C> {
     }
 
     fn part(&mut self, fault: Fault, until: u64) {
-        let everyone = self.everyone();
+        let everyone = self.everyone() + self.external_machines();
         match fault.kind {
             Kind::Partition => {
                 let side = |place: Endpoint| fault.amount >> (place % 16) & 1;
@@ -186,12 +193,13 @@ impl<C: Checker> Cluster<C> {
 
     fn checkpoint(&mut self, id: ReplicaId) {
         let node = &mut self.nodes[id.index()];
+        let _program = version::enter(node.version);
         let Some(host) = node.host.as_mut() else { return };
         let done = host.checkpoint();
         // A checkpoint is always written and synced.
         if done.is_ok() {
             let disk = host.storage_mut().file.disk();
-            let mutations = matches!(self.config.slip, Some(Mutation::Storage(_)));
+            let mutations = matches!(self.config.mutation, Some(Mutation::Storage(_)));
             disk.dirty = disk.dirty && mutations;
             disk.truly_dirty = disk.truly_dirty && (mutations || disk.lies);
         }
@@ -207,8 +215,11 @@ impl<C: Checker> Cluster<C> {
     fn swap_disk(&mut self, id: ReplicaId, kind: Kind) {
         let node = &mut self.nodes[id.index()];
         let (disk, first) = match kind {
-            Kind::Restore => (node.backup.clone(), None),
-            _ => (Some(SimDisk { slip: self.disk_slip(), ..SimDisk::default() }), Some(u64::MAX)),
+            Kind::SwapDisk => (node.backup.clone(), None),
+            _ => (
+                Some(SimDisk { mutation: self.disk_mutation(), ..SimDisk::default() }),
+                Some(u64::MAX),
+            ),
         };
         // Without a backup there is nothing to restore, and the host stays.
         let Some(disk) = disk else { return };
@@ -230,8 +241,12 @@ impl<C: Checker> Cluster<C> {
         self.due(id, self.now);
     }
 
-    pub(super) fn disk_slip(&self) -> Option<DiskMutation> {
-        if let Some(Mutation::Disk(slip)) = self.config.slip { Some(slip) } else { None }
+    pub(super) fn disk_mutation(&self) -> Option<DiskMutation> {
+        if let Some(Mutation::Disk(mutation)) = self.config.mutation {
+            Some(mutation)
+        } else {
+            None
+        }
     }
 
     pub(super) fn over(&mut self, id: ReplicaId, kind: Kind) {

@@ -56,8 +56,12 @@ impl<C: Checker> Cluster<C> {
             Process::Client(client) => self.renew(client, true),
             Process::Replica(id, _) if self.config.membership(true).is_newcomer(id) => {
                 self.nodes[id.index()].is_reconfigured = true;
-                let slip = self.disk_slip();
-                self.start(id, SimDisk { slip, ..SimDisk::default() }, Some(u64::from(id.0) + 1));
+                let mutation = self.disk_mutation();
+                self.start(
+                    id,
+                    SimDisk { mutation, ..SimDisk::default() },
+                    Some(u64::from(id.0) + 1),
+                );
             }
             Process::Replica(id, power_lost) => {
                 self.log(|| format!("rm{} gets the changed configuration", id.0));

@@ -17,7 +17,10 @@ impl<C: Checker> Cluster<C> {
                 | HostError::VotesLost { .. }
         );
         match (error, node.suspect) {
-            _ if is_loss && self.has_foreign_disk => self.nodes[id.index()].host = None,
+            _ if is_loss && self.has_foreign_disk => {
+                self.nodes[id.index()].host = None;
+                self.has_external_event = true;
+            }
             (_, Some(suspect)) if is_loss => self.refused(id, suspect),
             (_, None) if is_loss => {
                 self.fail("a replica without data loss is never refused");
@@ -75,6 +78,21 @@ impl<C: Checker> Cluster<C> {
         self.has_foreign_disk = true;
         let first = disk.is_none().then_some(u64::MAX);
         self.start(id, disk.unwrap_or_default(), first);
+    }
+
+    /// Kills a replica, and starts it with this disk after some time. Returns its previous disk. From now on,
+    /// a replica that detects lost data stops, and the run continues.
+    pub(crate) fn exchange_disk(
+        &mut self,
+        id: ReplicaId,
+        disk: SimDisk,
+        after_ms: u64,
+    ) -> Option<SimDisk> {
+        let until = self.now + after_ms * 1_000;
+        self.has_foreign_disk = true;
+        self.stop(id, until);
+        self.at(until, Scheduled::Start(id));
+        self.nodes[id.index()].disk.replace(disk)
     }
 
     /// Starts a host on this disk.

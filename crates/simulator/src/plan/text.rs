@@ -2,7 +2,6 @@
 
 use crate::{
     fault::{Fault, Kind},
-    generate,
     plan::{
         Action, BANK, CLIENTS_MAX, INTEREST, LINES_MAX, MILLISECONDS_MAX, Operation, PLAN_BEGINS,
         Plan, Settings,
@@ -29,12 +28,40 @@ const LEVELS: &[(DurabilityLevel, &str)] = &[
     (DurabilityLevel::Os, "os"),
 ];
 
+/// The actions without an argument.
+const ACTIONS: &[(Action, &str)] = &[
+    (Action::Update, "update"),
+    (Action::Independent, "independent"),
+    (Action::Query, "query"),
+    (Action::KeyedUpdate, "keyed-update"),
+    (Action::ReusedKey, "reused-key"),
+    (Action::ForgedUpdate, "forged-update"),
+    (Action::FreshQuery, "fresh-query"),
+    (Action::NewSession, "new-session"),
+];
+
 impl Plan {
-    /// Reads the text form.
+    /// Reads the text form. Without further lines, three replicas serve one client over a perfect network.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let mut plan = generate::plan(0, false);
-        plan.operations = Vec::new();
-        plan.faults = Vec::new();
+        let settings = Settings {
+            replicas: 3,
+            writable: 3,
+            clients: 1,
+            copies: 1,
+            ack_replicas: 1,
+            faults_end_ms: 12_000,
+            late_ms: 240_000,
+            delay_ms: 1,
+            ..Settings::default()
+        };
+        let mut plan = Self {
+            seed: 0,
+            settings,
+            serves: ServiceKind::Transcript,
+            level: DurabilityLevel::Fsync,
+            operations: Vec::new(),
+            faults: Vec::new(),
+        };
         if text.lines().count() > LINES_MAX {
             return Err(format!("more than {LINES_MAX} lines: leave some out"));
         }
@@ -65,11 +92,9 @@ impl Plan {
             ["seed", value] => self.seed = whole(value, u64::MAX)?,
             ["do", at, client, rest @ ..] => {
                 let what = match rest {
-                    ["update"] => Action::Update,
-                    ["independent"] => Action::Independent,
-                    ["query"] => Action::Query,
+                    [name] => known(ACTIONS, name)?,
                     ["tell", to] => Action::Tell(whole(to, u64::from(CLIENTS_MAX) - 1)? as u16),
-                    _ => return Err("a client does update, independent, query or tell N".into()),
+                    _ => return Err("an operation is one word, or `tell N`".into()),
                 };
                 let client = whole(client, u64::from(CLIENTS_MAX) - 1)? as u16;
                 self.operations.push(Operation {
@@ -130,10 +155,13 @@ impl fmt::Display for Plan {
         }
         for Operation { at_ms, client, action: what } in &self.operations {
             let what = match what {
-                Action::Update => "update".to_owned(),
-                Action::Independent => "independent".to_owned(),
-                Action::Query => "query".to_owned(),
                 Action::Tell(to) => format!("tell {to}"),
+                action => ACTIONS
+                    .iter()
+                    .find(|(known, _)| known == action)
+                    .expect("all are there")
+                    .1
+                    .into(),
             };
             writeln!(f, "do {at_ms} {client} {what}")?;
         }

@@ -12,17 +12,15 @@ use chinwag::{
 use chinwag_models::model::ServiceKind;
 use chinwag_simulator::{
     Plan,
-    checker::{Checker, Workload},
+    checker::Unchecked,
     cluster::{Cluster, clients::ClientProcess, node_address},
     disk::SimDisk,
-    driver::Driver,
-    node::{ClusterConfig, SimHost},
-    plan::{Action, Settings},
+    node::SimHost,
+    plan::Settings,
 };
 use std::{
     cell::{RefCell, RefMut},
     io,
-    marker::PhantomData,
     net::SocketAddr,
     rc::Rc,
     time::Duration,
@@ -259,43 +257,5 @@ impl<S: Service> Transport for Socket<S> {
                 return Ok(None);
             }
         }
-    }
-}
-
-/// Leaves all checks to the test, and has no clients of a plan.
-struct Unchecked<S>(PhantomData<S>);
-
-enum NoWorkload {}
-
-impl<S: Service> Checker for Unchecked<S> {
-    type Service = S;
-    type Workload = NoWorkload;
-
-    fn new(_: &Plan, _: &ClusterConfig) -> Self {
-        Self(PhantomData)
-    }
-
-    fn workload(&self, _: u16, _: Driver<S>) -> NoWorkload {
-        unreachable!("the plan has no clients")
-    }
-
-    fn any_op(&self) -> S::Op {
-        unreachable!("the plan has no faults")
-    }
-}
-
-impl<S: Service> Workload<S> for NoWorkload {
-    fn driver(&mut self) -> &mut Driver<S> {
-        match *self {}
-    }
-
-    fn poll(&mut self, _: Duration) {}
-
-    fn ask(&mut self, _: Duration, _: Action) {}
-
-    fn renew(&mut self, _: Duration, _: ClientSetup, _: &ClusterConfig) {}
-
-    fn left(&self) -> usize {
-        0
     }
 }

@@ -9,15 +9,32 @@ use chinwag_simulator::{
 };
 
 /// The seeded bug of this name.
-pub fn slip(name: &str) -> Mutation {
+pub fn mutation(name: &str) -> Mutation {
     let found = mutations::all().into_iter().find(|(known, ..)| *known == name);
     found.expect("the table has it").1
 }
 
 /// Returns the property that the plan violates with this bug, if any.
 pub fn violation(plan: &Plan, name: &str) -> Option<String> {
-    match run(plan, Some(slip(name)), false).end {
+    match run(plan, Some(mutation(name)), false).end {
         End::Violated(what) => Some(what),
         End::Passed | End::DetectedLoss | End::UndetectableLoss => None,
     }
+}
+
+/// How many seeds [`find`] tries.
+const SEEDS_MAX: u64 = 1_000;
+
+/// Returns the first random plan from the seed `hint` on that violates this property with this bug.
+///
+/// Every change of a schedule changes the seeds that find a bug. A good hint only saves time, and the output
+/// names the best one.
+pub fn find(name: &str, hint: u64, property: &str) -> Plan {
+    let mut plans = (hint..hint + SEEDS_MAX).map(|seed| Plan::of_seed(seed, false));
+    let found =
+        plans.find(|plan| violation(plan, name).is_some_and(|what| what.starts_with(property)));
+    let plan = found
+        .unwrap_or_else(|| panic!("no seed from {hint} shows that `{name}` violates `{property}`"));
+    println!("seed {} finds `{name}`", plan.seed);
+    plan
 }

@@ -58,6 +58,7 @@ impl Workload<Application> for FullClient {
             Action::Independent => ClientAction::Independent(self.tags.remove(0)),
             Action::Query => ClientAction::Query,
             Action::Tell(to) => ClientAction::Tell(to.into()),
+            _ => unreachable!("only an end-to-end run has this action"),
         };
         self.client.script.push(line);
         self.poll(now);

@@ -3,7 +3,7 @@
 use crate::{
     checker::Workload,
     driver::Driver,
-    ledger::{Entry, Ledger, Tags, entry},
+    ledger::{Entry, Ledger, Reading, Tags, entry},
     node::ClusterConfig,
     plan::Action,
 };
@@ -58,7 +58,7 @@ impl IncrementalClient {
                     self.stamped.add(op.tag);
                 }
             }
-            Event::Answered { answer, .. } => {
+            Event::Answered { answer: Reading { applied: answer, .. }, .. } => {
                 let Some((must, place)) = self.must.pop_front() else { return };
                 if !must.within(&answer) {
                     self.broken = Some("a client sees all dependencies of its session");
@@ -114,13 +114,14 @@ impl Workload<Ledger> for IncrementalClient {
             Action::Query => {
                 self.must.push_back((self.dependencies(&self.own), self.history.len()));
                 self.history.push(Happening::Read(None));
-                Request::Query(())
+                Request::Query(0)
             }
             Action::Tell(to) => {
                 // Outstanding requests are included later.
                 let body = self.dependencies(&self.own).bytes().to_vec();
                 Request::Tell { to: ClientId(to.into()), body }
             }
+            _ => unreachable!("only an end-to-end run has this action"),
         };
         self.driver.request(now, request);
         self.poll(now);
@@ -130,7 +131,7 @@ impl Workload<Ledger> for IncrementalClient {
         let left = self.driver.renew(setup, config);
         let in_transit = left.iter().filter_map(|request| match request {
             Request::Update(op) | Request::Independent(op) => Some(op.tag),
-            Request::Query(()) | Request::Tell { .. } => None,
+            Request::Query(_) | Request::Tell { .. } => None,
         });
         let in_transit: Vec<_> = in_transit.collect();
         for happening in &mut self.history {

@@ -1,0 +1,113 @@
+//! A deployed session with a simulated socket.
+
+use super::Replicas;
+use crate::{cluster::clients::ClientProcess, ledger::Ledger, mutations::Mutation};
+use chinwag::{
+    ClientError,
+    http::{ANSWER_TIMEOUT, Reusable},
+    protocol::ClientId,
+    session::{ClientSetup, Operation, OperationId, Output, Session},
+};
+use std::{net::SocketAddr, time::Duration};
+
+/// The result of an operation of a session.
+pub(super) type Completed = Result<Output<Ledger>, ClientError>;
+
+/// A session that runs one operation at a time. As in a program, it reads its socket and its clock only
+/// during an operation.
+pub(super) struct Connection {
+    pub session: Session<Ledger>,
+    id: ClientId,
+    address: SocketAddr,
+    running: Option<OperationId>,
+    /// The error of an operation that could not begin.
+    rejected: Option<ClientError>,
+    /// The time of the last input.
+    now: Duration,
+}
+
+impl Connection {
+    /// Opens a new session on this machine.
+    pub fn open(cluster: &mut Replicas, machine: u16) -> Self {
+        let (id, address) = cluster.open_socket(machine);
+        let setup = ClientProcess::new(machine).setup(&cluster.plan, &cluster.config);
+        let setup = ClientSetup { front_end: id, give_up_after: ANSWER_TIMEOUT, ..setup };
+        let mut session = Session::new(setup, cluster.config.membership.zero());
+        if let Some(Mutation::Rules(mutant)) = cluster.config.mutation {
+            session = session.with_rules(mutant.rules);
+        }
+        session.build_on_latest(true);
+        let now = Duration::from_micros(cluster.now);
+        Self { session, id, address, running: None, rejected: None, now }
+    }
+
+    /// Begins an operation, whose result comes from [`Connection::poll`].
+    pub fn submit(&mut self, cluster: &mut Replicas, operation: Operation<Ledger>) {
+        self.now = Duration::from_micros(cluster.now);
+        if matches!(operation, Operation::CatchUp(_) | Operation::Synchronize)
+            || self.session.expects_datagrams()
+        {
+            self.receive(cluster);
+        }
+        match self.session.submit(self.now, operation) {
+            Ok(id) => self.running = Some(id),
+            Err(error) => self.rejected = Some(error),
+        }
+    }
+
+    /// Handles the datagrams and timers, and returns the result of the operation if it has ended.
+    pub fn poll(&mut self, cluster: &mut Replicas) -> Option<Completed> {
+        if let Some(error) = self.rejected.take() {
+            return Some(Err(error));
+        }
+        let running = self.running?;
+        self.receive(cluster);
+        if self.session.next_deadline().is_some_and(|deadline| deadline <= self.now) {
+            self.session.handle_timeout(self.now);
+        }
+        while let Some(transmit) = self.session.poll_transmit() {
+            cluster.send(self.address, transmit.to, transmit.bytes);
+        }
+        let completion = self.session.poll_completion()?;
+        assert_eq!(completion.id, running, "a session completes only the submitted operation");
+        self.running = None;
+        Some(completion.result)
+    }
+
+    /// Handles the datagrams that wait in the socket.
+    fn receive(&mut self, cluster: &mut Replicas) {
+        self.now = Duration::from_micros(cluster.now);
+        while let Some(bytes) = cluster.receive(self.address) {
+            self.session.handle_datagram(self.now, &bytes);
+        }
+    }
+
+    /// Gives up the running operation, as dropping its future does.
+    pub fn cancel(&mut self, cluster: &Replicas) {
+        self.now = Duration::from_micros(cluster.now);
+        self.rejected = None;
+        if let Some(running) = self.running.take() {
+            self.session.cancel(self.now, running);
+            self.session.poll_completion().expect("a cancelled operation ends at once");
+        }
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.running.is_none() && self.rejected.is_none()
+    }
+
+    pub fn next_deadline(&self) -> Option<u64> {
+        let deadline = self.running.and(self.session.next_deadline())?;
+        u64::try_from(deadline.as_nanos().div_ceil(1_000)).ok()
+    }
+
+    pub fn close(self, cluster: &mut Replicas) {
+        cluster.external_clients.remove(&self.address);
+    }
+}
+
+impl Reusable for Connection {
+    fn restart(&mut self) {
+        self.session.restart(self.now, self.id);
+    }
+}

@@ -1,0 +1,269 @@
+//! A server of the HTTP API without HTTP. The deployed pool and requests make every decision, and this module
+//! only waits where the server awaits.
+
+use super::{
+    Replicas,
+    connection::{Completed, Connection},
+};
+use crate::{
+    ledger::{Entry, Ledger},
+    outcome::Feature,
+};
+use chinwag::{
+    Order, ReplicaId, SessionError, SessionToken,
+    http::{
+        ApiRequest, Pool, Preparation, SharedCatchUp, TokenSource, parse_idempotency_key,
+        reveals_data,
+    },
+    session::{Operation, Output},
+};
+use std::time::Duration;
+
+/// An HTTP request.
+#[derive(Clone, Debug)]
+pub(super) struct Request {
+    /// The header `Chinwag-Session`.
+    pub tokens: Vec<String>,
+    pub body: Body,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Body {
+    /// An update, with the header `Idempotency-Key` if it has one.
+    Update {
+        entry: Entry,
+        key: Option<String>,
+    },
+    Query {
+        query: u32,
+        is_fresh: bool,
+    },
+}
+
+/// An HTTP response.
+#[derive(Debug)]
+pub(super) enum Response {
+    /// The result of the cluster, and the header `Chinwag-Session` if it has one.
+    Completed(Completed, Option<SessionToken>),
+    /// Status 428, with a token for the repetition.
+    SessionRequired(SessionToken),
+    InvalidToken(SessionError),
+    /// The connection ended without a response.
+    Reset,
+}
+
+pub(super) struct Gateway {
+    number: u16,
+    pool: Pool<Connection>,
+    catch_ups: [SharedCatchUp; SharedCatchUp::KINDS],
+    /// In the order of their arrival.
+    exchanges: Vec<Exchange>,
+    responses: Vec<(u16, Response)>,
+}
+
+/// A request in progress, with its borrowed session.
+struct Exchange {
+    /// The user, unless it has closed the connection.
+    user: Option<u16>,
+    connection: Connection,
+    /// `None` when the request has become an operation of the session.
+    request: Option<ApiRequest<Ledger>>,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy)]
+enum Stage {
+    /// Waits until no other request catches up for this order.
+    AwaitsCatchUp {
+        order: Option<Order>,
+        arrived: Duration,
+    },
+    CatchesUp {
+        order: Option<Order>,
+        begun: Duration,
+    },
+    Synchronizes,
+    Prepared,
+    Executes {
+        is_update: bool,
+    },
+}
+
+impl Gateway {
+    pub fn new(number: u16, cluster: &Replicas) -> Self {
+        Self {
+            number,
+            pool: Pool::new(cluster.config.membership.zero()),
+            catch_ups: Default::default(),
+            exchanges: Vec::new(),
+            responses: Vec::new(),
+        }
+    }
+
+    /// Begins to serve a request. Its response comes from [`Gateway::poll`].
+    pub fn accept(&mut self, cluster: &mut Replicas, user: u16, request: &Request) {
+        let mut connection = self.borrow(cluster);
+        for token in &request.tokens {
+            let merged = token.parse().and_then(|token| connection.session.merge_token(&token));
+            if let Err(error) = merged {
+                self.pool.give_back(connection);
+                return self.responses.push((user, Response::InvalidToken(error)));
+            }
+        }
+        let tokens =
+            if request.tokens.is_empty() { TokenSource::None } else { TokenSource::Header };
+        let request = match request.body.clone() {
+            Body::Update { entry, key } => {
+                let parse = |text: String| parse_idempotency_key(&text, "", &entry, None);
+                let key = key.map(parse).transpose().expect("users send valid keys");
+                ApiRequest::Update { op: entry, key, tokens }
+            }
+            Body::Query { query, is_fresh } => ApiRequest::Query { query, is_fresh, tokens },
+        };
+        let stage = match request.preparation() {
+            None => Stage::Prepared,
+            Some(Preparation::CatchUp(order)) => {
+                Stage::AwaitsCatchUp { order, arrived: Duration::from_micros(cluster.now) }
+            }
+            Some(Preparation::Synchronize) => {
+                connection.submit(cluster, Operation::Synchronize);
+                Stage::Synchronizes
+            }
+        };
+        self.exchanges.push(Exchange {
+            user: Some(user),
+            connection,
+            request: Some(request),
+            stage,
+        });
+    }
+
+    fn borrow(&mut self, cluster: &mut Replicas) -> Connection {
+        if let Some(connection) = self.pool.lend() {
+            cluster.counts.add(Feature::PooledSession);
+            return connection;
+        }
+        let mut connection = Connection::open(cluster, self.number);
+        // Every second server runs inside a replica.
+        if self.number.is_multiple_of(2) {
+            connection.session.prefer(ReplicaId(self.number % cluster.config.membership.replicas));
+        }
+        connection
+    }
+
+    /// Handles a user that closes its connection. An update that was sent continues, and other requests end.
+    pub fn disconnect(&mut self, cluster: &mut Replicas, user: u16) {
+        self.responses.retain(|(to, _)| *to != user);
+        let Some(index) = self.exchanges.iter().position(|exchange| exchange.user == Some(user))
+        else {
+            return;
+        };
+        self.exchanges[index].user = None;
+        if !matches!(self.exchanges[index].stage, Stage::Executes { is_update: true }) {
+            let mut connection = self.exchanges.remove(index).connection;
+            connection.cancel(cluster);
+            cluster.counts.add(Feature::CancelledRequest);
+            self.pool.give_back(connection);
+        }
+    }
+
+    /// Kills the process, and starts another one.
+    pub fn restart(&mut self, cluster: &mut Replicas) {
+        let mut old = std::mem::replace(self, Self::new(self.number, cluster));
+        for exchange in old.exchanges {
+            self.responses.extend(exchange.user.map(|user| (user, Response::Reset)));
+            exchange.connection.close(cluster);
+        }
+        while let Some(connection) = old.pool.lend() {
+            connection.close(cluster);
+        }
+    }
+
+    /// Advances all requests, and returns the responses with their users.
+    pub fn poll(&mut self, cluster: &mut Replicas) -> Vec<(u16, Response)> {
+        let mut index = 0;
+        while index < self.exchanges.len() {
+            let was_catching_up = matches!(self.exchanges[index].stage, Stage::CatchesUp { .. });
+            if let Some(response) = self.advance(cluster, index) {
+                let Exchange { user, connection, .. } = self.exchanges.remove(index);
+                self.responses.extend(user.map(|user| (user, response)));
+                self.pool.give_back(connection);
+                index = 0;
+            } else if was_catching_up
+                && !matches!(self.exchanges[index].stage, Stage::CatchesUp { .. })
+            {
+                // Earlier requests can have waited for this result.
+                index = 0;
+            } else {
+                index += 1;
+            }
+        }
+        std::mem::take(&mut self.responses)
+    }
+
+    /// Advances one request until it has to wait. Returns its response, if it has ended.
+    fn advance(&mut self, cluster: &mut Replicas, index: usize) -> Option<Response> {
+        let now = Duration::from_micros(cluster.now);
+        loop {
+            if let Stage::AwaitsCatchUp { order, .. } = self.exchanges[index].stage
+                && self.is_catching_up(order)
+            {
+                return None;
+            }
+            let Exchange { connection, request, stage, .. } = &mut self.exchanges[index];
+            let prepared = match *stage {
+                Stage::AwaitsCatchUp { order, arrived } => {
+                    let shared = &self.catch_ups[SharedCatchUp::index(order)];
+                    let Some(result) = shared.result_for(arrived) else {
+                        connection.submit(cluster, Operation::CatchUp(order));
+                        *stage = Stage::CatchesUp { order, begun: now };
+                        continue;
+                    };
+                    cluster.counts.add(Feature::SharedCatchUp);
+                    result.map(|context| connection.session.adopt(&context))
+                }
+                Stage::CatchesUp { order, begun } => {
+                    let result = connection.poll(cluster)?.map(|output| match output {
+                        Output::CaughtUp(context) => context,
+                        other => panic!("catching up ends with {other:?}"),
+                    });
+                    self.catch_ups[SharedCatchUp::index(order)].record(begun, result.clone());
+                    result.map(|context| connection.session.adopt(&context))
+                }
+                Stage::Synchronizes => connection.poll(cluster)?.map(drop),
+                Stage::Prepared => {
+                    let request = request.take().expect("a request is executed once");
+                    let is_update = matches!(request, ApiRequest::Update { .. });
+                    let Some(operation) = request.into_operation() else {
+                        return Some(Response::SessionRequired(connection.session.token()));
+                    };
+                    connection.submit(cluster, operation);
+                    *stage = Stage::Executes { is_update };
+                    continue;
+                }
+                Stage::Executes { .. } => {
+                    let result = connection.poll(cluster)?;
+                    let token = reveals_data(&result).then(|| connection.session.token());
+                    return Some(Response::Completed(result, token));
+                }
+            };
+            if let Err(error) = prepared {
+                return Some(Response::Completed(Err(error), None));
+            }
+            *stage = Stage::Prepared;
+        }
+    }
+
+    fn is_catching_up(&self, kind: Option<Order>) -> bool {
+        let holds_lock = |stage| matches!(stage, Stage::CatchesUp { order, .. } if order == kind);
+        self.exchanges.iter().any(|exchange| holds_lock(exchange.stage))
+    }
+
+    pub fn is_busy(&self) -> bool {
+        !self.exchanges.is_empty()
+    }
+
+    pub fn next_deadline(&self) -> Option<u64> {
+        self.exchanges.iter().filter_map(|exchange| exchange.connection.next_deadline()).min()
+    }
+}

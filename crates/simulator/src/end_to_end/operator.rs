@@ -1,0 +1,303 @@
+//! The operator of a cluster: upgrades replicas, takes and restores backups, starts old copies of directories
+//! by mistake, and repairs the damage as `docs/recovery.md` advises.
+
+use super::{
+    Replicas,
+    oracle::{Oracle, updates_of},
+};
+use crate::{
+    cluster::node_address,
+    disk::SimDisk,
+    fault::{Fault, Kind},
+    ledger::{Ledger, Tags},
+    outcome::Feature,
+    plan::Plan,
+    random::Random,
+    version,
+};
+use chinwag::{
+    ReplicaId, RequestId,
+    protocol::{ClientId, Message, Sender, Serial, Update},
+    storage::Backup,
+    wire::{Conflict, IncomingTransfer, Packet},
+};
+use std::{net::SocketAddr, time::Duration};
+
+/// How long the operator waits for a backup, in microseconds.
+const BACKUP_TIMEOUT: u64 = 8_000_000;
+
+/// The time of the run's start in microseconds since 1970, from which a restored cluster counts its updates.
+const EPOCH: u64 = 1_800_000_000_000_000;
+
+pub(super) struct Operator {
+    random: Random,
+    /// The latest backup, and the updates in it.
+    backup: Option<(Backup, Tags)>,
+    download: Option<Download>,
+    /// The replica that has started from an old copy since the last restore.
+    old_copy: Option<OldCopy>,
+    /// Whether only a restore can make the replicas equal again.
+    must_restore: bool,
+}
+
+struct OldCopy {
+    replica: ReplicaId,
+    /// The newest directory of the replica, until the operator puts it back.
+    newest: Option<SimDisk>,
+}
+
+/// A backup in transfer.
+struct Download {
+    source: ReplicaId,
+    client: ClientId,
+    address: SocketAddr,
+    transfer: IncomingTransfer,
+    deadline: u64,
+    /// Whether the cluster is restored from this backup.
+    is_for_restore: bool,
+}
+
+impl Operator {
+    pub fn new(plan: &Plan) -> Self {
+        let random = Random::of(&[plan.seed, 0x09e2]);
+        Self { random, backup: None, download: None, old_copy: None, must_restore: false }
+    }
+
+    /// Returns whether the fault could begin.
+    pub fn begin_fault(
+        &mut self,
+        cluster: &mut Replicas,
+        oracle: &mut Oracle,
+        fault: Fault,
+    ) -> bool {
+        let id = ReplicaId(fault.target);
+        match fault.kind {
+            Kind::Upgrade => upgrade(cluster, id, fault.duration_ms),
+            Kind::Backup if self.download.is_none() => {
+                self.begin_backup(cluster, id);
+                true
+            }
+            Kind::Restore => self.restore(cluster, oracle, fault.duration_ms),
+            Kind::OldCopy => self.start_old_copy(cluster, oracle, id),
+            Kind::BlockedUpdate => send_blocked_update(cluster, oracle, id),
+            _ => false,
+        }
+    }
+
+    /// Upgrades the remaining replicas, if an upgrade has begun.
+    pub fn finish_upgrade(&mut self, cluster: &mut Replicas) {
+        if newest_version(cluster) > 1 {
+            for id in cluster.config.membership.members() {
+                upgrade(cluster, id, self.random.between(1, 1_000));
+            }
+        }
+    }
+
+    pub fn poll(&mut self, cluster: &mut Replicas, oracle: &mut Oracle) {
+        for id in cluster.config.membership.members() {
+            let node = &cluster.nodes[id.index()];
+            if node.host.is_none() && node.disk.is_none() && !self.must_restore {
+                self.on_refused(cluster, oracle, id);
+            }
+        }
+        if self.must_restore && self.download.is_none() {
+            let running =
+                cluster.nodes.iter().filter(|node| node.host.is_some() || node.disk.is_some());
+            let running: Vec<_> = running.map(|node| node.id).collect();
+            if running.is_empty() {
+                return cluster.fail("only a replica that has lost state stops");
+            }
+            let source = self.random.pick(&running);
+            self.begin_backup(cluster, source);
+        }
+        self.continue_backup(cluster, oracle);
+    }
+
+    /// Decides on a restore if `chinwag doctor` would advise one.
+    pub fn resolve_conflicts(&mut self, cluster: &mut Replicas, oracle: &mut Oracle) {
+        let hosts = cluster.nodes.iter().filter_map(|node| node.host.as_ref());
+        let mut conflicts = hosts.flat_map(|host| host.status().conflicts);
+        if !self.must_restore && conflicts.any(|(_, conflict)| conflict == Conflict::OtherHistory) {
+            oracle.expect(!oracle.is_causal(), "only an old copy causes different histories");
+            self.must_restore = self.old_copy.is_some();
+        }
+    }
+
+    pub fn is_idle(&self) -> bool {
+        !self.must_restore && self.download.is_none()
+    }
+
+    pub fn next_deadline(&self) -> Option<u64> {
+        let download = self.download.as_ref()?;
+        Some(download.deadline.min(download.transfer.ask_at().as_micros() as u64))
+    }
+
+    fn start_old_copy(
+        &mut self,
+        cluster: &mut Replicas,
+        oracle: &mut Oracle,
+        id: ReplicaId,
+    ) -> bool {
+        let node = &mut cluster.nodes[id.index()];
+        if self.old_copy.is_some() || node.host.is_none() {
+            return false;
+        }
+        let Some(copy) = node.backup.take() else { return false };
+        cluster.stop(id, cluster.now + 1_000);
+        oracle.on_old_copy(&held_by_running_replicas(cluster));
+        cluster.counts.add(Feature::OldCopy);
+        let newest = cluster.exchange_disk(id, copy, 1);
+        self.old_copy = Some(OldCopy { replica: id, newest });
+        true
+    }
+
+    /// Handles a replica that has stopped because it has lost state.
+    fn on_refused(&mut self, cluster: &mut Replicas, oracle: &mut Oracle, id: ReplicaId) {
+        let Some(old_copy) = self.old_copy.as_mut().filter(|old_copy| old_copy.replica == id)
+        else {
+            return cluster.fail("a replica without data loss is never refused");
+        };
+        cluster.counts.add(Feature::RefusedOldCopy);
+        match old_copy.newest.take() {
+            Some(newest) => {
+                oracle.on_old_copy(&held_by_running_replicas(cluster));
+                cluster.exchange_disk(id, newest, self.random.between(1, 1_000));
+            }
+            // Peers have taken updates or confirmations from the copy, so now both directories lack some.
+            None => self.must_restore = true,
+        }
+    }
+
+    fn begin_backup(&mut self, cluster: &mut Replicas, source: ReplicaId) {
+        let (client, address) = cluster.open_socket(0);
+        self.download = Some(Download {
+            source,
+            client,
+            address,
+            transfer: IncomingTransfer::default(),
+            deadline: cluster.now + BACKUP_TIMEOUT,
+            is_for_restore: self.must_restore,
+        });
+    }
+
+    fn continue_backup(&mut self, cluster: &mut Replicas, oracle: &mut Oracle) {
+        let Some(download) = &mut self.download else { return };
+        let _program = version::enter(newest_version(cluster));
+        let snapshot = download.poll(cluster);
+        if snapshot.is_none() && cluster.now < download.deadline {
+            return;
+        }
+        let Download { source, address, is_for_restore, .. } = *download;
+        self.download = None;
+        cluster.external_clients.remove(&address);
+        cluster.has_external_event = true;
+        let Some(snapshot) = snapshot else { return };
+        let identity = cluster.config.identity_of::<Ledger>(source, false);
+        let backup = Backup::received::<Ledger>(&identity, snapshot).expect("a backup can be read");
+        let updates = updates_of(&backup.replica::<Ledger>().expect("a backup can be read"));
+        cluster.log(|| format!("the backup of rm{} has {updates:?}", source.0));
+        cluster.counts.add(Feature::Backup);
+        self.backup = Some((backup, updates));
+        if is_for_restore {
+            self.restore(cluster, oracle, 1_000);
+        }
+    }
+
+    /// Stops all replicas, and starts each within this time on a new directory from the latest backup.
+    fn restore(&mut self, cluster: &mut Replicas, oracle: &mut Oracle, within_ms: u64) -> bool {
+        let Some((backup, updates)) = &self.backup else { return false };
+        cluster.log(|| "the cluster is restored".into());
+        let newest = newest_version(cluster);
+        let _program = version::enter(newest);
+        for id in cluster.config.membership.members() {
+            let after_ms = self.random.between(1, within_ms.max(1));
+            let identity = cluster.config.identity_of::<Ledger>(id, false);
+            let directory = self.random.below(u64::MAX);
+            let start = EPOCH + cluster.now + u64::from(id.0);
+            let disk =
+                backup.restore_on::<Ledger, _>(SimDisk::default(), &identity, directory, start);
+            cluster.nodes[id.index()].version = newest;
+            cluster.nodes[id.index()].backup = None;
+            cluster.exchange_disk(id, disk.expect("a backup can be restored"), after_ms);
+        }
+        oracle.on_restore(updates);
+        cluster.counts.add(Feature::Restore);
+        if let Some(download) = self.download.take() {
+            cluster.external_clients.remove(&download.address);
+        }
+        self.old_copy = None;
+        self.must_restore = false;
+        true
+    }
+}
+
+impl Download {
+    /// Handles the chunks that have arrived, and asks for more. Returns the complete snapshot.
+    fn poll(&mut self, cluster: &mut Replicas) -> Option<Vec<u8>> {
+        let now = Duration::from_micros(cluster.now);
+        let codec = cluster.codec(false).of_service::<Ledger>();
+        while let Some(bytes) = cluster.receive(self.address) {
+            if let Ok((_, Packet::BackupChunk(chunk))) = codec.decode::<Ledger>(&bytes)
+                && let Some(snapshot) = self.transfer.take(now, &chunk)
+            {
+                return Some(snapshot);
+            }
+        }
+        while let Some(request) = self.transfer.ask(now) {
+            let bytes = codec
+                .encode(Sender::FrontEnd(self.client), &Packet::<Ledger>::BackupRequest(request));
+            cluster.send(
+                self.address,
+                node_address(self.source),
+                bytes.expect("the request is short"),
+            );
+        }
+        None
+    }
+}
+
+fn newest_version(cluster: &Replicas) -> u32 {
+    cluster.nodes.iter().map(|node| node.version).max().unwrap_or(1)
+}
+
+/// Restarts a replica with the next version of the service. Returns whether it had the first one.
+fn upgrade(cluster: &mut Replicas, id: ReplicaId, down_ms: u64) -> bool {
+    if cluster.nodes[id.index()].version > 1 {
+        return false;
+    }
+    cluster.stop(id, cluster.now + down_ms * 1_000);
+    cluster.nodes[id.index()].version = 2;
+    true
+}
+
+fn held_by_running_replicas(cluster: &Replicas) -> Tags {
+    let mut held = Tags::default();
+    for host in cluster.nodes.iter().filter_map(|node| node.host.as_ref()) {
+        held.merge(&updates_of(&host.state().replica));
+    }
+    held
+}
+
+/// Sends an update that depends on updates which another replica will never make, as any holder of a client
+/// key can. It stays blocked, but must stop nothing else.
+fn send_blocked_update(cluster: &mut Replicas, oracle: &mut Oracle, id: ReplicaId) -> bool {
+    let membership = cluster.config.membership;
+    if membership.writable < 2 {
+        return false;
+    }
+    let (front_end, address) = cluster.open_socket(0);
+    let other = ReplicaId((id.0 + 1) % membership.writable);
+    let serial = Serial::default();
+    let update = Update::<Ledger> {
+        id: RequestId { front_end, serial },
+        acknowledged: serial,
+        prev: membership.zero().with(other, 2 * EPOCH),
+        op: oracle.new_blocked_update(),
+    };
+    let codec = cluster.codec(false).of_service::<Ledger>();
+    let bytes =
+        codec.encode(Sender::FrontEnd(front_end), &Packet::Message(Message::Update(update)));
+    cluster.send(address, node_address(id), bytes.expect("the update is short"));
+    cluster.external_clients.remove(&address);
+    true
+}

@@ -1,0 +1,103 @@
+//! A subscriber over the network, which resumes from its position in other processes.
+
+use super::{Replicas, connection::Connection, oracle::Oracle};
+use crate::{ledger::Tags, outcome::Feature, plan::GATEWAYS_MAX};
+use chinwag::{
+    ClientError,
+    session::Operation,
+    subscription::{NotificationKind, Position, Since},
+};
+
+/// The pause after an error, in microseconds.
+const RETRY_PAUSE: u64 = 500_000;
+
+pub(super) struct Subscriber {
+    number: u16,
+    connection: Connection,
+    position: Option<Position>,
+    /// The last answer, if there was one.
+    seen: Option<Tags>,
+    /// The subscriber does nothing before this time.
+    paused_until: u64,
+}
+
+impl Subscriber {
+    pub fn new(number: u16, cluster: &mut Replicas) -> Self {
+        let connection = subscribe(cluster, number, Since::Now);
+        Self { number, connection, position: None, seen: None, paused_until: 0 }
+    }
+
+    /// Ends the process. Another one continues from the last position after a pause.
+    pub fn restart(&mut self, cluster: &mut Replicas, pause_ms: u64) {
+        let since = self.position.clone().map_or(Since::Now, Since::Position);
+        if self.position.is_some() {
+            cluster.counts.add(Feature::ResumedSubscription);
+        }
+        let connection = subscribe(cluster, self.number, since);
+        std::mem::replace(&mut self.connection, connection).close(cluster);
+        self.paused_until = cluster.now + pause_ms * 1_000;
+    }
+
+    pub fn poll(&mut self, cluster: &mut Replicas, oracle: &mut Oracle) {
+        while cluster.now >= self.paused_until {
+            if self.connection.is_idle() {
+                self.connection.submit(cluster, Operation::AwaitNotification);
+            }
+            let Some(result) = self.connection.poll(cluster) else { return };
+            let result = result.map(|_| self.connection.session.take_notification());
+            cluster.log(|| format!("subscriber {} gets {result:?}", self.number));
+            match result {
+                Ok(Some(notification)) => {
+                    oracle.check_notification(
+                        self.number.into(),
+                        self.seen.as_ref(),
+                        &notification,
+                    );
+                    match notification.kind {
+                        NotificationKind::Changed => cluster.counts.add(Feature::Notification),
+                        NotificationKind::TooOld => cluster.counts.add(Feature::PositionTooOld),
+                        NotificationKind::Started | NotificationKind::Progress => {}
+                    }
+                    if let Some(answer) = notification.answer {
+                        self.seen = Some(answer.applied);
+                    }
+                    self.position = Some(notification.position);
+                }
+                Err(ClientError::Refused(reason)) if reason.ends_session() => {
+                    oracle.on_session_refused();
+                    self.position = None;
+                    self.seen = None;
+                    self.restart(cluster, RETRY_PAUSE / 1_000);
+                }
+                Err(_) => self.paused_until = cluster.now + RETRY_PAUSE,
+                Ok(None) => panic!("the wait for a notification ends without one"),
+            }
+        }
+    }
+
+    pub fn has_seen(&self, applied: &Tags) -> bool {
+        self.seen.as_ref().is_some_and(|seen| applied.within(seen))
+    }
+
+    pub fn next_deadline(&self) -> Option<u64> {
+        if self.connection.is_idle() {
+            Some(self.paused_until)
+        } else {
+            self.connection.next_deadline()
+        }
+    }
+
+    pub fn close(self, cluster: &mut Replicas) {
+        self.connection.close(cluster);
+    }
+}
+
+/// Subscribes on a machine of its own, with the subscriber's number as the query.
+fn subscribe(cluster: &mut Replicas, number: u16, since: Since) -> Connection {
+    let mut connection = Connection::open(cluster, GATEWAYS_MAX + number);
+    connection
+        .session
+        .subscribe(&number.into(), since)
+        .expect("the cluster has issued the position");
+    connection
+}

@@ -1,0 +1,258 @@
+//! A user of the HTTP API. It keeps its session tokens and repeats keyed updates, as `docs/http.md` advises.
+
+use super::{
+    Replicas,
+    gateway::{Body, Gateway, Request, Response},
+    oracle::{OWN_RESULT, Oracle},
+};
+use crate::{
+    ledger::Tags,
+    outcome::Feature,
+    plan::{Action, Plan},
+    random::Random,
+};
+use chinwag::{ClientError, SessionError, SessionToken, session::Output};
+use std::collections::VecDeque;
+
+/// How often a user sends an update with an idempotency key before it gives up.
+const ATTEMPTS_MAX: u32 = 5;
+
+/// The pause before a repetition, in microseconds.
+const RETRY_PAUSE: u64 = 20_000;
+
+/// The tokens of a user, and the updates that it knows from the responses with these tokens.
+#[derive(Clone, Default)]
+pub(super) struct UserSession {
+    tokens: Vec<String>,
+    known: Tags,
+}
+
+/// A user that sends one request after the other.
+pub(super) struct User {
+    number: u16,
+    random: Random,
+    session: UserSession,
+    queue: VecDeque<Action>,
+    /// Whether the last update, which must succeed, is still to be sent.
+    has_probe: bool,
+    call: Option<Call>,
+    /// The number in the last idempotency key.
+    key_number: u64,
+    gateway: usize,
+}
+
+/// A request with its repetitions.
+struct Call {
+    request: Request,
+    /// The updates that an answer must reflect.
+    required: Tags,
+    purpose: Purpose,
+    attempts: u32,
+    is_sent: bool,
+    /// When the user sends the request or, if it is sent, closes the connection.
+    deadline: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Ordinary,
+    Forgery,
+    /// Shows that the cluster accepts updates after the faults, and is repeated until it does.
+    Probe,
+}
+
+impl User {
+    pub fn new(number: u16, plan: &Plan) -> Self {
+        Self {
+            number,
+            random: Random::of(&[plan.seed, number.into(), 0x05e2]),
+            session: UserSession::default(),
+            queue: VecDeque::new(),
+            has_probe: false,
+            call: None,
+            key_number: 0,
+            gateway: usize::from(number) % plan.settings.gateways as usize,
+        }
+    }
+
+    pub fn session(&self) -> &UserSession {
+        &self.session
+    }
+
+    /// Takes the tokens of another user.
+    pub fn join(&mut self, other: &UserSession) {
+        self.session.tokens.extend(other.tokens.iter().cloned());
+        self.session.tokens.sort_unstable();
+        self.session.tokens.dedup();
+        self.session.known.merge(&other.known);
+    }
+
+    pub fn enqueue(&mut self, action: Action) {
+        self.queue.push_back(action);
+    }
+
+    pub fn enqueue_probe(&mut self) {
+        self.has_probe = true;
+    }
+
+    /// Returns the number of requests without a result.
+    pub fn left(&self) -> usize {
+        self.queue.len() + usize::from(self.has_probe) + usize::from(self.call.is_some())
+    }
+
+    pub fn next_deadline(&self) -> Option<u64> {
+        self.call.as_ref().map(|call| call.deadline)
+    }
+
+    /// Gives up a late request, and sends the next one.
+    pub fn poll(&mut self, cluster: &mut Replicas, gateways: &mut [Gateway], oracle: &mut Oracle) {
+        let now = cluster.now;
+        if self.call.as_ref().is_some_and(|call| call.is_sent && call.deadline <= now) {
+            gateways[self.gateway].disconnect(cluster, self.number);
+            self.on_response(cluster, oracle, Response::Reset);
+        }
+        while self.call.is_none() {
+            if let Some(action) = self.queue.pop_front() {
+                self.call = self.prepare(action, oracle);
+            } else if std::mem::take(&mut self.has_probe) {
+                // The session can depend on lost updates.
+                self.session = UserSession::default();
+                let call = self.prepare(Action::KeyedUpdate, oracle);
+                self.call = call.map(|call| Call { purpose: Purpose::Probe, ..call });
+            } else {
+                return;
+            }
+        }
+        let Some(call) = self.call.as_mut().filter(|call| !call.is_sent && call.deadline <= now)
+        else {
+            return;
+        };
+        if call.attempts > 0 || self.random.chance(200) {
+            self.gateway = (self.gateway + 1) % gateways.len();
+        }
+        let round_trip_ms = 2 * cluster.plan.settings.delay_ms;
+        let timeout_ms = match call.purpose {
+            Purpose::Probe => 2_000,
+            _ => self.random.pick(&[round_trip_ms, 3 * round_trip_ms + 250, 2_000, 2_000, 30_000]),
+        };
+        call.attempts += 1;
+        call.is_sent = true;
+        call.deadline = now + timeout_ms * 1_000;
+        cluster.log(|| {
+            format!("user {} asks gateway {}: {:?}", self.number, self.gateway, call.request)
+        });
+        gateways[self.gateway].accept(cluster, self.number, &call.request);
+    }
+
+    fn prepare(&mut self, action: Action, oracle: &mut Oracle) -> Option<Call> {
+        let mut tokens = self.session.tokens.clone();
+        let mut required = self.session.known.clone();
+        let mut purpose = Purpose::Ordinary;
+        let body = match action {
+            Action::Update | Action::Independent => {
+                Body::Update { entry: oracle.new_update(&required), key: None }
+            }
+            Action::KeyedUpdate | Action::ReusedKey => {
+                self.key_number += u64::from(action == Action::KeyedUpdate);
+                let key = format!("user-{};n={}", self.number, self.key_number);
+                Body::Update { entry: oracle.new_update(&required), key: Some(key) }
+            }
+            Action::ForgedUpdate => {
+                forge(tokens.first_mut()?);
+                purpose = Purpose::Forgery;
+                Body::Update { entry: oracle.new_update(&required), key: None }
+            }
+            Action::Query => Body::Query { query: oracle.new_query(), is_fresh: false },
+            Action::FreshQuery => {
+                required.merge(&oracle.acknowledged_ordered_updates());
+                Body::Query { query: oracle.new_query(), is_fresh: true }
+            }
+            Action::NewSession => {
+                self.session = UserSession::default();
+                return None;
+            }
+            Action::Tell(_) => return None,
+        };
+        let request = Request { tokens, body };
+        Some(Call { request, required, purpose, attempts: 0, is_sent: false, deadline: 0 })
+    }
+
+    pub fn on_response(&mut self, cluster: &mut Replicas, oracle: &mut Oracle, response: Response) {
+        cluster.log(|| format!("user {} gets {response:?}", self.number));
+        let mut call = self.call.take().expect("a response follows a request");
+        let is_refused = match &response {
+            Response::Completed(Err(ClientError::Refused(reason)), _) => reason.ends_session(),
+            other => matches!(other, Response::InvalidToken(SessionError::NotIssued)),
+        };
+        match response {
+            Response::Completed(result, Some(token)) => {
+                return self.on_result(cluster, oracle, &call, result.ok(), &token);
+            }
+            _ if is_refused && call.purpose == Purpose::Forgery => {
+                cluster.counts.add(Feature::ForgedToken);
+            }
+            _ if is_refused => {
+                oracle.on_session_refused();
+                cluster.counts.add(Feature::LostSession);
+                self.session = UserSession::default();
+                self.has_probe |= call.purpose == Purpose::Probe;
+                return;
+            }
+            Response::SessionRequired(token) => {
+                cluster.counts.add(Feature::SessionRequired);
+                call.request.tokens = vec![token.to_string()];
+            }
+            Response::Completed(Err(ClientError::Refused(_)), None) => {
+                if let Body::Update { entry, key: None } = &call.request.body {
+                    oracle.on_refused(entry.tag);
+                }
+            }
+            Response::Completed(..) | Response::InvalidToken(_) | Response::Reset => {}
+        }
+        let has_key = matches!(call.request.body, Body::Update { key: Some(_), .. });
+        if has_key && call.attempts < ATTEMPTS_MAX {
+            self.call = Some(Call { is_sent: false, deadline: cluster.now + RETRY_PAUSE, ..call });
+        } else {
+            self.has_probe |= call.purpose == Purpose::Probe;
+        }
+    }
+
+    /// Handles a response with a token. A declined update has no output.
+    fn on_result(
+        &mut self,
+        cluster: &mut Replicas,
+        oracle: &mut Oracle,
+        call: &Call,
+        output: Option<Output<crate::ledger::Ledger>>,
+        token: &SessionToken,
+    ) {
+        let mut known = Tags::default();
+        match (&call.request.body, output) {
+            (Body::Update { entry, .. }, Some(Output::Acknowledged(_))) => {
+                oracle.on_acknowledged(entry);
+                known.add(entry.tag);
+                if call.attempts > 2 || call.attempts == 2 && !self.session.tokens.is_empty() {
+                    cluster.counts.add(Feature::RepeatedKey);
+                }
+            }
+            (Body::Query { query, is_fresh }, Some(Output::Answer { answer, .. })) => {
+                oracle.check_answer(*query, &answer, &call.required);
+                known = answer.applied;
+                if *is_fresh {
+                    cluster.counts.add(Feature::FreshRead);
+                }
+            }
+            (Body::Update { .. }, None) => {}
+            _ => oracle.expect(false, OWN_RESULT),
+        }
+        if call.purpose != Purpose::Forgery {
+            self.session.tokens.retain(|old| !call.request.tokens.contains(old));
+            self.join(&UserSession { tokens: vec![token.to_string()], known });
+        }
+    }
+}
+
+/// Raises the last count in a token, whose highest byte is at the end of the text.
+fn forge(token: &mut String) {
+    token.replace_range(token.len() - 2.., "7f");
+}

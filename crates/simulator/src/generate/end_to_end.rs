@@ -1,0 +1,129 @@
+//! Generates the plans of end-to-end runs.
+
+use super::{BANK, SMALL_MS, faults, late_ms, log_limit};
+use crate::{
+    fault::{Fault, Kind},
+    plan::{Action, GATEWAYS_MAX, Operation, Plan, Settings},
+    random::Random,
+};
+use chinwag::wire::DurabilityLevel;
+use chinwag_models::model::ServiceKind;
+
+pub(super) fn plan(seed: u64) -> Plan {
+    let random = &mut Random::of(&[seed, 0xe2e]);
+    let replicas = random.pick(&[1, 2, 2, 3, 3, 3, 3, 4, 5]);
+    let writable = if replicas > 2 && random.chance(150) { replicas - 1 } else { replicas };
+    let mut settings = Settings {
+        replicas,
+        writable,
+        clients: random.between(2, 5),
+        copies: random.pick(&[1, 1, 1, 2]),
+        batch: random.pick(&[0, 0, 0, 1, 4]),
+        ack_replicas: if random.chance(100) { random.between(1, writable) } else { 1 },
+        faults_end_ms: SMALL_MS,
+        loss: random.pick(&[0, 0, 20, 100, 300]),
+        duplicate: random.pick(&[0, 0, 50, 300]),
+        late: random.pick(&[0, 0, 0, 5]),
+        late_ms: late_ms(random),
+        outlier: random.pick(&[0, 0, 20, 200]),
+        delay_ms: random.pick(&[1, 5, 20, 20, 100, 100, 400, 1_000]),
+        reject_missing: random.chance(100).into(),
+        gateways: random.between(1, GATEWAYS_MAX.into()),
+        subscribers: random.below(3),
+        ..Settings::default()
+    };
+    if random.chance(300) {
+        settings.log_records_max = log_limit(random, &settings);
+    }
+    // The values of registers and sets depend on the dependencies of their updates.
+    let serves = random.pick(&[
+        ServiceKind::Registers,
+        ServiceKind::Registers,
+        ServiceKind::Set,
+        ServiceKind::Counter,
+        BANK,
+    ]);
+    // A fresh read is an ordered update, and these need this level.
+    let level = DurabilityLevel::Fsync;
+    let operations = operations(random, &settings);
+    let mut faults = faults(random, &settings, level, SMALL_MS);
+    faults.retain(|fault| !fault.kind.needs_checker() && fault.kind != Kind::CopyDisk);
+    add_faults(random, &settings, &mut faults);
+    faults.sort_by_key(|fault| fault.at_ms);
+    Plan { seed, settings, serves, level, operations, faults }
+}
+
+/// Each run chooses first which actions it has, as it does for faults.
+fn operations(random: &mut Random, settings: &Settings) -> Vec<Operation> {
+    let mut actions = vec![Action::Update, Action::KeyedUpdate, Action::KeyedUpdate, Action::Query];
+    for action in [Action::FreshQuery, Action::ReusedKey, Action::ForgedUpdate, Action::Tell(0)] {
+        if random.chance(400) {
+            actions.push(action);
+        }
+    }
+    // Some programs keep their session, and others make a new client for each request.
+    let new_sessions = random.pick(&[0, 100, 900]);
+    let mut operations = Vec::new();
+    for _ in 0..random.between(20, 100) {
+        let at_ms = random.below(SMALL_MS);
+        let client = random.below(settings.clients) as u16;
+        let action = match random.pick(&actions) {
+            Action::Tell(_) => Action::Tell((client + 1) % settings.clients as u16),
+            action => action,
+        };
+        if random.chance(new_sessions) {
+            operations.push(Operation { at_ms, client, action: Action::NewSession });
+        }
+        operations.push(Operation { at_ms, client, action });
+    }
+    operations.sort_by_key(|operation| operation.at_ms);
+    operations
+}
+
+fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>) {
+    let any = |random: &mut Random, kind| Fault {
+        at_ms: random.between(1_000, SMALL_MS),
+        kind,
+        target: random.below(settings.replicas) as u16,
+        amount: 0,
+        duration_ms: random.pick(&[10, 300, 2_000]),
+    };
+    for (kind, permille) in [
+        (Kind::KillGateway, 400),
+        (Kind::Resubscribe, 600),
+        (Kind::BlockedUpdate, 200),
+        (Kind::CrashStart, 150),
+        (Kind::Upgrade, 250),
+    ] {
+        let count = if random.chance(permille) { random.between(1, 4) } else { 0 };
+        for _ in 0..count {
+            let amount = if kind == Kind::CrashStart { random.between(1, 12) } else { 0 };
+            faults.push(Fault { amount, ..any(random, kind) });
+        }
+    }
+    for (saving, using) in [(Kind::Backup, Kind::Restore), (Kind::CopyDisk, Kind::OldCopy)] {
+        if !random.chance(250) {
+            continue;
+        }
+        let saved = Fault { at_ms: random.between(1_000, SMALL_MS / 2), ..any(random, saving) };
+        let used =
+            Fault { at_ms: saved.at_ms + random.between(200, SMALL_MS / 3), kind: using, ..saved };
+        faults.extend([saved, used]);
+        if using == Kind::Restore && random.chance(300) {
+            faults.push(Fault { at_ms: used.at_ms + random.between(1, 3_000), ..used });
+        }
+        if using == Kind::OldCopy && random.chance(600) {
+            // Without its peers, the copy soon accepts updates. Every second process outside the cluster
+            // stays on its side.
+            let amount = 1 << used.target | 0x5555 << settings.replicas & 0xffff;
+            let duration_ms = random.between(1_000, 5_000);
+            faults.push(Fault {
+                at_ms: used.at_ms - 1,
+                kind: Kind::Partition,
+                amount,
+                duration_ms,
+                ..used
+            });
+        }
+    }
+}
