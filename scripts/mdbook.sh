@@ -21,7 +21,7 @@ mdbook="$(command -v mdbook || echo "$tools/bin/mdbook")"
 if [[ ! -x $mdbook ]]; then
   [[ ${1:-} == --install ]] || skip "there is no mdbook; scripts/mdbook.sh --install gets it"
   { command -v micromamba >/dev/null && micromamba create -qy -p "$PWD/$tools" -c conda-forge "mdbook=$version"; } ||
-    command cargo install mdbook --version "$version" --locked --quiet --debug --no-default-features --features search \
+    cargo install mdbook --version "$version" --locked --quiet --debug --no-default-features --features search \
       --root "$tools" --target-dir "$tools/target" || skip "mdbook cannot be installed here"
   rm -rf "$tools/target"
 fi
