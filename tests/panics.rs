@@ -768,6 +768,18 @@ fn overflows_break_no_guarantee_in_random_schedules() {
 }
 
 #[test]
+fn log_drains_after_a_corrected_program_applies_failed_records() {
+    let update = |session, to, amount| Step::Update { session, to: vec![to], amount };
+    let mut steps = vec![update(1, 2, 1), update(1, 0, 130), update(0, 0, 130), update(0, 0, 1)];
+    steps.extend(
+        [(0, 1), (0, 2), (2, 0), (2, 1), (1, 0)].map(|(from, to)| Step::Gossip { from, to }),
+    );
+    steps.push(Step::Checkpoint(0));
+
+    play(&STANDARD, steps).unwrap();
+}
+
+#[test]
 fn random_schedules_find_a_covered_failed_record() {
     let rules = mutants::rules_of("applies dependents of a failed record");
     let config = Config { failure_persistence: None, max_shrink_iters: 0, ..Config::default() };

@@ -122,6 +122,10 @@ impl ReplicaManager {
         fx: &mut Effects<S>,
     ) {
         fx.start_timers.push(Timer::Gossip { to });
+        // A corrected service applies failed records during the recovery, and no message need follow it.
+        if state.replica.has_applied_late() {
+            self.collect(state, fx);
+        }
         if self.has_reason(state, to) {
             self.gossip(state, to, fx);
         }
