@@ -290,7 +290,8 @@ proptest! {
 
     #[test]
     fn changes_take_effect_in_program_order(updates in vec(vec(a_step(), 0..16), 1..6)) {
-        let (mut tree, mut plain) = (Tree::default(), PlainTree::new());
+        let mut tree = Tree::default();
+        let mut plain = PlainTree::new();
 
         for (number, steps) in (0..).zip(updates) {
             for step in steps {
@@ -326,7 +327,8 @@ proptest! {
 
     #[test]
     fn embedded_store_keeps_program_order(ops in vec(a_store_op(), 1..12)) {
-        let (mut together, mut apart) = (Store::default(), Store::default());
+        let mut together = Store::default();
+        let mut apart = Store::default();
 
         for (number, op) in (0..).zip(&ops) {
             in_update(number / 4, op, |update| together.apply(update));
@@ -338,7 +340,8 @@ proptest! {
 
     #[test]
     fn embedded_set_keeps_program_order(ops in vec((any::<bool>(), "[ab]"), 1..12)) {
-        let (mut set, mut plain) = (OrSet::default(), BTreeSet::new());
+        let mut set = OrSet::default();
+        let mut plain = BTreeSet::new();
 
         for (number, (adds, element)) in (0..).zip(ops) {
             let op = if adds { OrSetOp::Add } else { OrSetOp::Remove }(element.clone());

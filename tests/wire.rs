@@ -82,14 +82,16 @@ proptest! {
         ours.truncate(12);
         ours.extend(&bytes[..bytes.len().min(1_188)]);
         for (kind, version) in (0..30).flat_map(|kind| [1, 2, 0x31, 0x32, 0x33].map(|v| (kind, v))) {
-            (ours[2], ours[3]) = (version, kind);
+            ours[2] = version;
+            ours[3] = kind;
             let _ = codec().decode::<Store>(&ours);
         }
     }
 
     #[test]
     fn a_host_withstands_damaged_datagrams(datagrams in vec(damaged(), 1..20)) {
-        let (mut host, from) = (host(), ([127, 0, 0, 1], 7).into());
+        let mut host = host();
+        let from = ([127, 0, 0, 1], 7).into();
         for (i, bytes) in datagrams.iter().enumerate() {
             let now = Duration::from_millis(60 * i as u64);
             let outcome = host.handle(now, Input::Datagram { from, bytes })
