@@ -12,8 +12,8 @@ use tokio::sync::Notify;
 /// All addresses of a token can hold this multiple of the free amount, which is three quarters of all.
 const TOKEN_FACTOR: usize = 3;
 
-/// The holder of a share: the name of a token, and an address. An *anonymous* client has no name, because the server
-/// has not accepted a request of it.
+/// The holder of a share: the name of a token, and an address. An *anonymous* client has no name, because the
+/// server has not accepted a request of it.
 pub type Client = (Option<Arc<str>>, IpAddr);
 
 /// Returns the anonymous client here. IPv6 addresses count by their network, because one machine can use

@@ -138,8 +138,8 @@ impl<S: Service> ApiRequest<S> {
 
     /// Returns the operation for the prepared session.
     ///
-    /// Returns `None` for a key without a token in the header. The token fixes the dependencies of the update.
-    /// If each server chose them, a repetition would be another update.
+    /// Returns `None` for a key without a token in the header. The token fixes the dependencies of the
+    /// update. If each server chose them, a repetition would be another update.
     pub fn into_operation(self) -> Option<Operation<S>> {
         match self {
             Self::Query { query, .. } => Some(Operation::Query(query)),

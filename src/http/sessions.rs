@@ -1,7 +1,7 @@
 //! A pool of sessions with the cluster, from which each HTTP request borrows one.
 //!
-//! An HTTP request names the updates that its client has seen, in tokens, so any session can serve it. `pool.rs`
-//! makes the decisions, and this module does the waiting.
+//! An HTTP request names the updates that its client has seen, in tokens, so any session can serve it.
+//! `pool.rs` makes the decisions, and this module does the waiting.
 
 use crate::{
     client::{AsyncClient, AsyncConnection, ConnectError},

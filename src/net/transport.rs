@@ -1,5 +1,5 @@
-//! The interface to the network and the clock. [`udp`](crate::server::event_loop) implements it with sockets, and the
-//! simulator with virtual time.
+//! The interface to the network and the clock. [`udp`](crate::server::event_loop) implements it with sockets,
+//! and the simulator with virtual time.
 
 use crate::wire::LinkError;
 use std::{io, net::SocketAddr, time::Duration};

@@ -17,7 +17,8 @@ pub struct Membership {
     pub epoch: u16,
 }
 
-/// Maximum number of replicas in a cluster in which replicas can be replaced: the bits of [`Membership::absent`].
+/// Maximum number of replicas in a cluster in which replicas can be replaced: the bits of
+/// [`Membership::absent`].
 pub const REPLACEABLE_MAX: u16 = 16;
 
 impl Membership {

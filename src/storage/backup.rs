@@ -243,7 +243,8 @@ impl Backup {
         FileStorage::restore(directory, identity, &snapshot).map_err(BackupError::Storage)
     }
 
-    /// Does [`Backup::restore`] on any empty disk, and returns the disk. No other directory has this `number`.
+    /// Does [`Backup::restore`] on any empty disk, and returns the disk. No other directory has this
+    /// `number`.
     pub fn restore_on<S: Service, D: Disk>(
         &self,
         disk: D,

@@ -121,8 +121,8 @@ impl fmt::Display for ServiceTypes {
 /// # Law
 ///
 /// `apply` never fails, is deterministic, and concurrent updates commute. Two replicas that apply the same
-/// updates in different orders, both respecting causality, must then give the same answers. The commutativity test
-/// checks this.
+/// updates in different orders, both respecting causality, must then give the same answers. The commutativity
+/// test checks this.
 ///
 /// Services that break the law diverge. An example is an account that refuses withdrawals by itself:
 /// [`NaiveAccount`](crate::services::NaiveAccount). Operations that cannot commute need another

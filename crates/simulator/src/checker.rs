@@ -127,8 +127,8 @@ pub trait Checker {
         false
     }
 
-    /// Returns the violated property, if any. `vanished` clients need no answer. `checked` omits replicas that
-    /// may have lost state, and contains all replicas at the end.
+    /// Returns the violated property, if any. `vanished` clients need no answer. `checked` omits replicas
+    /// that may have lost state, and contains all replicas at the end.
     fn violation(
         &mut self,
         _callers: &[Self::Workload],

@@ -82,7 +82,8 @@ pub struct Cluster<C: Checker> {
     pub external_clients: BTreeMap<SocketAddr, VecDeque<(SocketAddr, Vec<u8>)>>,
     /// The number of sockets that [`Cluster::open_socket`] has opened.
     sockets: u16,
-    /// Whether one of these clients has got a datagram, or a replica has stopped for good. The reader resets it.
+    /// Whether one of these clients has got a datagram, or a replica has stopped for good. The reader resets
+    /// it.
     pub(crate) has_external_event: bool,
     /// Whether the owner has exchanged a disk itself. It then also checks which replicas stop.
     has_foreign_disk: bool,

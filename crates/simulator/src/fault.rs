@@ -4,8 +4,8 @@
 /// The kind of a fault. Each kind documents the numbers of [`Fault`] that it uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// `target` loses power at the `amount`-th step of its disk from now, or at once if `amount` is 0. It restarts
-    /// after `duration_ms`.
+    /// `target` loses power at the `amount`-th step of its disk from now, or at once if `amount` is 0. It
+    /// restarts after `duration_ms`.
     Crash,
     /// The process of `target` is killed between two steps, and its disk loses nothing. It restarts after
     /// `duration_ms`.
@@ -24,7 +24,8 @@ pub enum Kind {
     Jump,
     /// `target`'s clock runs at `amount` thousandths of the true speed from now on.
     Drift,
-    /// The nodes in the set `amount` (one bit for each) and the others cannot reach each other, for `duration_ms`.
+    /// The nodes in the set `amount` (one bit for each) and the others cannot reach each other, for
+    /// `duration_ms`.
     Partition,
     /// Node `amount` receives nothing from `target`, for `duration_ms`. The other direction still works.
     OneWay,
@@ -40,8 +41,8 @@ pub enum Kind {
     /// `target` loses power, and restarts with an empty disk. It gets its own disk back after it has detected
     /// the loss.
     Wipe,
-    /// `target` and node `amount` cannot reach each other until all other faults have ended and the replicas have
-    /// converged.
+    /// `target` and node `amount` cannot reach each other until all other faults have ended and the replicas
+    /// have converged.
     Sever,
     /// Client `target` changes its address.
     Roam,
@@ -49,24 +50,24 @@ pub enum Kind {
     Vanish,
     /// Client `target` continues its session, if it had vanished.
     Return,
-    /// `target` loses power now, and again at the `amount`-th step of its disk after the restart. This is during
-    /// the recovery if that takes as many steps. It restarts after `duration_ms`, both times.
+    /// `target` loses power now, and again at the `amount`-th step of its disk after the restart. This is
+    /// during the recovery if that takes as many steps. It restarts after `duration_ms`, both times.
     CrashStart,
-    /// A client sends `target` an update with false dependencies: `amount` more updates of `target` than can exist
-    /// when the update arrives.
+    /// A client sends `target` an update with false dependencies: `amount` more updates of `target` than can
+    /// exist when the update arrives.
     FalseDependencies,
-    /// The process of client `target` ends, and another one continues the session with the next incarnation. The
-    /// outstanding requests are abandoned.
+    /// The process of client `target` ends, and another one continues the session with the next incarnation.
+    /// The outstanding requests are abandoned.
     Renew,
-    /// `target` is lost permanently and replaced by a new replica with the highest number: within `duration_ms`,
-    /// every process restarts with the changed configuration. If `amount` is odd, the old replica continues
-    /// until it learns of its replacement. Half of `amount`, if not zero, is the step of the disk at which
-    /// power is lost while each one records it.
+    /// `target` is lost permanently and replaced by a new replica with the highest number: within
+    /// `duration_ms`, every process restarts with the changed configuration. If `amount` is odd, the old
+    /// replica continues until it learns of its replacement. Half of `amount`, if not zero, is the step of
+    /// the disk at which power is lost while each one records it.
     Replace,
     /// A [`Kind::Crash`] of the replica that leads the vote on ordered updates at this moment.
     CrashLeader,
-    /// `target` restarts with the saved copy of its disk. Unlike with [`Kind::SwapDisk`], all faults continue,
-    /// so the copy can accept updates before it meets a peer.
+    /// `target` restarts with the saved copy of its disk. Unlike with [`Kind::SwapDisk`], all faults
+    /// continue, so the copy can accept updates before it meets a peer.
     OldCopy,
     /// The operator takes a backup of `target` over the network.
     Backup,

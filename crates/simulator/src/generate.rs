@@ -149,7 +149,8 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
     plan
 }
 
-/// Returns the longest delay of late copies. Minutes are rare, because idle replicas cost as much as busy ones.
+/// Returns the longest delay of late copies. Minutes are rare, because idle replicas cost as much as busy
+/// ones.
 fn late_ms(random: &mut Random) -> u64 {
     if random.chance(100) { 240_000 } else { 20_000 }
 }
@@ -286,7 +287,8 @@ fn severed(seed: u64, settings: &Settings, length: u64) -> Vec<Fault> {
     faults
 }
 
-/// Generates returning clients, crashes during recovery and false dependencies, each in a quarter of the runs.
+/// Generates returning clients, crashes during recovery and false dependencies, each in a quarter of the
+/// runs.
 fn special_faults(seed: u64, settings: &Settings, level: DurabilityLevel) -> Vec<Fault> {
     let mut random = Random::of(&[seed, settings.large, 0x1a7e]);
     let length = settings.faults_end_ms;

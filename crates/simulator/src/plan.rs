@@ -1,5 +1,5 @@
-//! The complete description of a run. It is generated from a seed, and has a text form that can be read again. A
-//! reduced failing run is also a plan.
+//! The complete description of a run. It is generated from a seed, and has a text form that can be read
+//! again. A reduced failing run is also a plan.
 
 mod text;
 
@@ -102,7 +102,8 @@ settings! {
     log_records_max: 0..=100_000;
     /// 1: replicas refuse updates with missing dependencies; 0: they record them.
     reject_missing: 0..=1;
-    /// The number of HTTP servers. If it is not zero, the run is end-to-end, and its clients use the HTTP API.
+    /// The number of HTTP servers. If it is not zero, the run is end-to-end, and its clients use the HTTP
+    /// API.
     gateways: 0..=3;
     /// The number of subscribers in an end-to-end run.
     subscribers: 0..=3;
@@ -159,7 +160,8 @@ impl Plan {
         self.operations.iter().filter(|operation| operation.action.is_update()).count()
     }
 
-    /// Returns whether the clients use the HTTP API, and only their observations and the final data are checked.
+    /// Returns whether the clients use the HTTP API, and only their observations and the final data are
+    /// checked.
     pub fn is_end_to_end(&self) -> bool {
         self.settings.gateways > 0
     }

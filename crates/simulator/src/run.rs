@@ -63,7 +63,8 @@ impl<C: Checker> Simulation for Cluster<C> {
     }
 }
 
-/// Runs a plan, with or without a seeded bug. If `logs_events` is set, the result contains the events as text.
+/// Runs a plan, with or without a seeded bug. If `logs_events` is set, the result contains the events as
+/// text.
 pub fn run(plan: &Plan, mutation: Option<Mutation>, logs_events: bool) -> RunResult {
     let _bug = match mutation {
         Some(Mutation::Runtime(bug)) => Some(bug.activate()),

@@ -81,8 +81,8 @@ const FINDS: &[(&str, u64, &str)] = &[
     ),
 ];
 
-/// The purpose of the special kinds of faults: the kind, the bug, the seed at which the search begins, and the
-/// violated property.
+/// The purpose of the special kinds of faults: the kind, the bug, the seed at which the search begins, and
+/// the violated property.
 const SPECIAL: [(Kind, &str, u64, &str); 5] = [
     (Kind::CrashStart, "storage: recovers by rewriting", 22, "written data can be read back"),
     (Kind::Return, "client: reuses request numbers", 11, "every request"),

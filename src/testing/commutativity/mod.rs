@@ -1,9 +1,9 @@
 //! Tests the law of a [`Service`]: concurrent updates commute, so replicas that execute the same updates in
 //! different causal orders answer alike.
 //!
-//! [`CommutativityTest`] needs nothing but a list of operations and queries. It does not run the protocol, which has its
-//! own properties: `pairs.rs` makes timestamps for short histories, and [`history`] has a small stand-in for
-//! replicas.
+//! [`CommutativityTest`] needs nothing but a list of operations and queries. It does not run the protocol,
+//! which has its own properties: `pairs.rs` makes timestamps for short histories, and [`history`] has a small
+//! stand-in for replicas.
 
 pub mod history;
 mod pairs;
@@ -14,7 +14,8 @@ use pairs::CommonPrefix;
 use quickcheck::{Arbitrary, Gen};
 use std::{any::type_name, collections::BTreeSet, env, fmt, rc::Rc, time::SystemTime};
 
-/// Random histories, unless the environment variable `QUICKCHECK_TESTS` or [`CommutativityTest::histories`] says otherwise.
+/// Random histories, unless the environment variable `QUICKCHECK_TESTS` or [`CommutativityTest::histories`]
+/// says otherwise.
 pub const HISTORIES: u64 = 1000;
 
 /// Updates before a pair of concurrent ones, unless [`CommutativityTest::updates_before`] says otherwise.

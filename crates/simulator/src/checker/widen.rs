@@ -1,5 +1,5 @@
-//! Translates the steps of hosts from before a replacement into the longer timestamps after it. So the checker
-//! sees one cluster, in which the new replica's entry always existed and was zero.
+//! Translates the steps of hosts from before a replacement into the longer timestamps after it. So the
+//! checker sees one cluster, in which the new replica's entry always existed and was zero.
 
 use crate::{checker::HostStep, node::Messages};
 use chinwag::{
