@@ -57,7 +57,10 @@ impl Mutant {
     /// Returns the model in which this bug is studied. Single steps are checked only for bugs that no other
     /// property finds, because they would otherwise end the search before the consequences of a bug show.
     pub fn adapt_model(&self, model: &Model) -> Model {
-        let step_properties = matches!(self.expected, Expected::Killed { by, .. } if properties::is_step_property(by));
+        let step_properties = match self.expected {
+            Expected::Killed { by, .. } => properties::is_step_property(by),
+            Expected::Equivalent(_) => false,
+        };
         Model { step_properties, ..model.clone() }
     }
 }

@@ -220,7 +220,7 @@ impl<S: Service> CommutativityTest<S> {
         } else {
             Err(Counterexample(format!(
                 "it stores timestamps, and `Service::resize_timestamps` leaves some at their old length. \
-                 Pass the call on to every `Timestamp`, and to every type of `chinwag::services::data`, in the \
+                 Pass the call on to every `Timestamp`, and to every type of `chinwag::data`, in the \
                  value\n  after the call: {resized:?}\n  expected: {wide:?}"
             )))
         }
@@ -254,7 +254,7 @@ fn compare<S: Service>(
             let ids: BTreeSet<_> = records[0].iter().map(|record| record.id).collect();
             let hint = if ids.len() < records[0].len() {
                 "\nHere, two replicas recorded the same update with different timestamps. A service \
-                     that stores timestamps, or uses `chinwag::services::data`, needs `Service::merge_duplicate`"
+                     that stores timestamps, or uses `chinwag::data`, needs `Service::merge_duplicate`"
             } else {
                 ""
             };
