@@ -88,7 +88,12 @@ impl<D: Storage> Bench<D> {
     }
 
     fn take(&mut self, bytes: &[u8]) {
-        let input = Input::Datagram { from: address(9), bytes };
+        self.take_from(address(9), bytes);
+    }
+
+    /// A host with a data directory accepts a peer at once only at its configured address.
+    fn take_from(&mut self, from: SocketAddr, bytes: &[u8]) {
+        let input = Input::Datagram { from, bytes };
         let output = self.host.handle(self.clock.now(), input).unwrap();
         self.sent.extend(output.datagrams);
     }
@@ -216,7 +221,7 @@ fn blocked_queries_and_their_age_are_reported() {
         ["chinwag_queries", "chinwag_query_held_back_seconds_sum", "chinwag_query_held_back_o"];
     let moved = bench.moved(&names, |bench| {
         for bytes in gossip.iter() {
-            bench.take(bytes);
+            bench.take_from(address(1), bytes);
         }
     });
     let held = (2 * SECOND + 2 * SAMPLE_INTERVAL).as_secs_f64();
@@ -406,7 +411,7 @@ fn clock_jumps_cause_only_delays() {
     peer.take(&update(6));
     peer.pass(SECOND);
     for bytes in peer.to(address(0)).iter() {
-        bench.take(bytes);
+        bench.take_from(address(1), bytes);
     }
     assert_eq!(bench.to(address(9)).len(), 2, "gossip is taken, and both queries are answered");
     bench.clock.0.set(3_602 * SECOND);
