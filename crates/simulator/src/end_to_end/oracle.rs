@@ -58,7 +58,10 @@ impl Oracle {
     /// Returns the next update of a user that knows these updates.
     pub fn new_update(&mut self, known: &Tags) -> Entry {
         self.dependencies.push(known.clone());
-        entry(self.serves, self.dependencies.len() as u32 - 1)
+        let tag = self.dependencies.len() as u32 - 1;
+        // Every ninth operation writes the same register. Only there do dependencies decide the value.
+        let step = if self.serves == ServiceKind::Registers { 9 } else { 1 };
+        Entry { tag, ..entry(self.serves, step * tag) }
     }
 
     /// Returns the next causal update, which may stay blocked forever.

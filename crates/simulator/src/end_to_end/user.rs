@@ -17,6 +17,9 @@ use std::collections::VecDeque;
 /// How often a user sends an update with an idempotency key before it gives up.
 const ATTEMPTS_MAX: u32 = 5;
 
+/// The share of the responses to keyed updates that their user never gets, in thousandths.
+const LOST_PERMILLE: u64 = 250;
+
 /// The pause before a repetition, in microseconds.
 const RETRY_PAUSE: u64 = 20_000;
 
@@ -180,6 +183,9 @@ impl User {
     pub fn on_response(&mut self, cluster: &mut Replicas, oracle: &mut Oracle, response: Response) {
         cluster.log(|| format!("user {} gets {response:?}", self.number));
         let mut call = self.call.take().expect("a response follows a request");
+        let has_key = matches!(call.request.body, Body::Update { key: Some(_), .. });
+        let is_lost = has_key && !cluster.network.is_healed && self.random.chance(LOST_PERMILLE);
+        let response = if is_lost { Response::Reset } else { response };
         let is_refused = match &response {
             Response::Completed(Err(ClientError::Refused(reason)), _) => reason.ends_session(),
             other => matches!(other, Response::InvalidToken(SessionError::NotIssued)),
@@ -209,7 +215,6 @@ impl User {
             }
             Response::Completed(..) | Response::InvalidToken(_) | Response::Reset => {}
         }
-        let has_key = matches!(call.request.body, Body::Update { key: Some(_), .. });
         if has_key && call.attempts < ATTEMPTS_MAX {
             self.call = Some(Call { is_sent: false, deadline: cluster.now + RETRY_PAUSE, ..call });
         } else {

@@ -101,6 +101,12 @@ fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>)
             faults.push(Fault { amount, ..any(random, kind) });
         }
     }
+    if random.chance(400) {
+        // A user that repeats an update at another gateway then reaches other replicas.
+        let fault = any(random, Kind::Partition);
+        let amount = isolating(fault.target, settings);
+        faults.push(Fault { amount, duration_ms: random.between(1_000, 5_000), ..fault });
+    }
     for (saving, using) in [(Kind::Backup, Kind::Restore), (Kind::CopyDisk, Kind::OldCopy)] {
         if !random.chance(250) {
             continue;
@@ -113,9 +119,8 @@ fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>)
             faults.push(Fault { at_ms: used.at_ms + random.between(1, 3_000), ..used });
         }
         if using == Kind::OldCopy && random.chance(600) {
-            // Without its peers, the copy soon accepts updates. Every second process outside the cluster
-            // stays on its side.
-            let amount = 1 << used.target | 0x5555 << settings.replicas & 0xffff;
+            // Without its peers, the copy soon accepts updates.
+            let amount = isolating(used.target, settings);
             let duration_ms = random.between(1_000, 5_000);
             faults.push(Fault {
                 at_ms: used.at_ms - 1,
@@ -126,4 +131,9 @@ fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>)
             });
         }
     }
+}
+
+/// Returns the side of a partition that has this replica and every second process outside the cluster.
+fn isolating(replica: u16, settings: &Settings) -> u64 {
+    1 << replica | 0x5555 << settings.replicas & 0xffff
 }
