@@ -456,6 +456,27 @@ impl Peers {
     }
 }
 
+/// Returns whether a packet shows that the data directory of its sender takes part in this cluster.
+///
+/// A datagram from before a restore can arrive after it. If its directory were recorded, the restored peer
+/// would be refused forever. So after a restore, only a packet with the new numbers counts. The agreement on
+/// these numbers records all directories before a replica serves.
+fn takes_part<S: Service>(packet: &Packet<S>, state: &ManagerState<S>) -> bool {
+    use crate::protocol::Message;
+    let Some(restore) = state.replica.restore() else {
+        return matches!(packet, Packet::Message(_));
+    };
+    let is_new = |ts: &Timestamp| ts.entries().any(|(_, count)| count >= restore.start);
+    match packet {
+        Packet::Message(Message::Gossip(gossip)) => is_new(&gossip.ts),
+        Packet::Message(Message::Pull { replica_ts }) => is_new(replica_ts),
+        Packet::Restored(offer) => {
+            !restore.agreed && offer.backup == restore.backup && offer.start >= restore.start
+        }
+        _ => false,
+    }
+}
+
 impl Peer {
     /// Returns how many of this peer's own updates a timestamp counts: zero for a read-only peer.
     fn count_in(&self, ts: &Timestamp) -> u64 {
@@ -470,7 +491,15 @@ impl Peer {
         observer: &mut impl Observer<S>,
     ) -> Verdict {
         let Arrival { envelope: Envelope { now, from, .. }, instance, packet, .. } = *arrival;
-        let takes_part = matches!(packet, Packet::Message(_));
+        let takes_part = takes_part(packet, state);
+        // An empty directory in the place of a restored one must still be told that it is refused.
+        let is_empty =
+            matches!(packet, Packet::Heartbeat { replica_ts } if replica_ts.weight() == 0);
+        let is_restored = state.replica.restore().is_some();
+        if is_restored && !takes_part && !is_empty && !self.identity.may_be(instance) {
+            // The datagram can be from before the restore, and a rejection would stop the restored peer.
+            return Verdict::Dropped(DropReason::Unconfirmed);
+        }
         if self.identity.is_current(instance, from, takes_part) {
             if matches!(packet, Packet::HeartbeatReply(_))
                 && let Some(rival) = self.identity.on_reply()
