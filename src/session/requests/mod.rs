@@ -40,6 +40,8 @@ pub(super) struct Requests<S: Service> {
     queue: VecDeque<(OperationId, Task<S>)>,
     /// The catch-up of the first operation in the queue.
     catch_up: Option<CatchUp>,
+    /// For each open fence, the updates that the session sees when the fence succeeds.
+    after_fences: BTreeMap<OperationId, Timestamp>,
     /// Whether the first update of a session that has seen nothing catches up.
     builds_on_latest: bool,
     /// During a keyed update: the identifier of the session's next request.
@@ -84,6 +86,7 @@ impl<S: Service> Requests<S> {
             deadlines: BTreeSet::new(),
             queue: VecDeque::new(),
             catch_up: None,
+            after_fences: BTreeMap::new(),
             builds_on_latest: false,
             own_id: None,
             completions: VecDeque::new(),
@@ -352,12 +355,17 @@ impl<S: Service> Requests<S> {
                 self.complete(id, Ok(Output::CaughtUp(self.context(cx.replicas, cx.trust))));
             }
             Task::Synchronize => {
-                if !self.poll_catch_up(cx, None)? {
-                    return Ok(Some(task));
+                let Some(applied) = self.find_latest(cx, None)? else { return Ok(Some(task)) };
+                let fence = required_fence::<S>(cx.replicas)?;
+                // The numbers of a restored cluster would hide that the session has seen lost updates. So the
+                // fence has only the earlier dependencies, for which a replica can refuse it.
+                if fence.is_none() || self.seen().weight() == 0 {
+                    self.dispatcher.observe(&applied);
                 }
-                if let Some(fence) = required_fence::<S>(cx.replicas)? {
+                if let Some(fence) = fence {
                     self.check_op(cx.setup.codec, &fence)?;
                     self.register(id, Kind::Fence, Some(cx.deadline()));
+                    self.after_fences.insert(id, applied);
                     return self.run(cx, id, Task::Send(Request::Update(fence)));
                 }
                 self.complete(id, Ok(Output::Done));
@@ -384,12 +392,22 @@ impl<S: Service> Requests<S> {
         cx: &mut Context<'_>,
         order: Option<Order>,
     ) -> Result<bool, ClientError> {
-        let catch_up = self.catch_up.get_or_insert_with(|| CatchUp::begin(cx, order));
-        let Some((replica, applied)) = catch_up.poll(cx)? else { return Ok(false) };
-        self.catch_up = None;
+        let Some(applied) = self.find_latest(cx, order)? else { return Ok(false) };
         self.dispatcher.observe(&applied);
-        cx.replicas.set_first_choice(Some(replica));
         Ok(true)
+    }
+
+    /// Selects the replica for the next request. Returns the updates that it has applied, once they are known.
+    fn find_latest(
+        &mut self,
+        cx: &mut Context<'_>,
+        order: Option<Order>,
+    ) -> Result<Option<Timestamp>, ClientError> {
+        let catch_up = self.catch_up.get_or_insert_with(|| CatchUp::begin(cx, order));
+        let Some((replica, applied)) = catch_up.poll(cx)? else { return Ok(None) };
+        self.catch_up = None;
+        cx.replicas.set_first_choice(Some(replica));
+        Ok(Some(applied))
     }
 
     /// Returns the operations whose time is over, or for which waiting is useless.
@@ -463,6 +481,9 @@ impl<S: Service> Requests<S> {
             }
             (_, result) => result,
         };
+        if let Some(applied) = self.after_fences.remove(&id).filter(|_| result.is_ok()) {
+            self.dispatcher.observe(&applied);
+        }
         self.completions.push_back(Completion { id, result, sent_to });
     }
 
