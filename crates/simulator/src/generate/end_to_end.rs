@@ -45,10 +45,14 @@ pub(super) fn plan(seed: u64) -> Plan {
     ]);
     // A fresh read is an ordered update, and these need this level.
     let level = DurabilityLevel::Fsync;
-    let operations = operations(random, &settings);
+    let mut operations = operations(random, &settings);
     let mut faults = faults(random, &settings, level, SMALL_MS);
     faults.retain(|fault| !fault.kind.needs_checker() && fault.kind != Kind::CopyDisk);
     add_faults(random, &settings, &mut faults);
+    if faults.iter().any(|fault| fault.kind == Kind::Restore) {
+        // A token from after a restore hides that another one has lost updates: see `docs/backup.md`.
+        operations.retain(|operation| !matches!(operation.action, Action::Tell(_)));
+    }
     faults.sort_by_key(|fault| fault.at_ms);
     Plan { seed, settings, serves, level, operations, faults }
 }
