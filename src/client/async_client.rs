@@ -80,7 +80,9 @@ impl<S: Service> AsyncClient<S> {
     /// the session repeats after an unknown outcome. If the future is dropped, the updates stay in progress.
     ///
     /// Errors: an update was not acknowledged in time, and later ones may not have been either. They stay in
-    /// progress. [`ClientError::PostFailed`] reports updates that the replicas refused.
+    /// progress. [`ClientError::PostFailed`] reports updates that the replicas refused, but only once: to
+    /// the next update, query, `post` or `flush` of any clone. If each task must learn of its own failures,
+    /// use [`AsyncClient::update`], or connect a client for each task.
     pub async fn flush(&self) -> Result<(), ClientError> {
         self.connection.flush().await
     }

@@ -88,13 +88,12 @@ impl<S: Service> Server<S> {
 
     fn read(path: &Path, start: ServerOptions) -> Result<Self, ServerError> {
         let config = Config::read(path).map_err(|error| invalid(error.to_string()))?;
-        if config.service != S::name() {
-            let found = &config.service;
-            let expected = S::name();
-            let why = format!("{}: service: {found:?}, and this is {expected:?}", path.display());
-            return Err(invalid(why));
-        }
-        Self::start(config, start)
+        Self::start(config, start).map_err(|error| match error {
+            ServerError::Io(error) => {
+                io::Error::new(error.kind(), format!("{}: {error}", path.display())).into()
+            }
+            error => error,
+        })
     }
 
     /// Opens the replica that this configuration describes.
@@ -102,6 +101,10 @@ impl<S: Service> Server<S> {
     /// Errors of the kinds [`InvalidInput`](io::ErrorKind::InvalidInput) and
     /// [`InvalidData`](io::ErrorKind::InvalidData) mean that the operator must correct the configuration.
     pub fn start(config: Config, start: ServerOptions) -> Result<Self, ServerError> {
+        if config.service != S::name() {
+            let why = format!("service: {:?}, and this is {:?}", config.service, S::name());
+            return Err(invalid(why));
+        }
         let Some(replica) = &config.replica else {
             let why = "replica: missing; a replica needs `id` and `data_dir`, here or as --id and --data-dir";
             return Err(invalid(why.into()));

@@ -106,7 +106,7 @@ impl Service for BankAccount {
 ///
 /// ```
 /// # use chinwag::{*, services::{NaiveAccount, NaiveOp}};
-/// # let id = |number| RequestId { front_end: ClientId(0), serial: Serial { incarnation: 0, number } };
+/// # let id = |number| RequestId::in_model(0, number);
 /// # let (prev, ts) = (Timestamp::zero(1), Timestamp::zero(1));
 /// let run = |ops: [NaiveOp; 2]| {
 ///     let mut account = NaiveAccount::default();

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 ///
 /// ```
 /// # use chinwag::{*, services::{BulletinBoard, Post}};
-/// # let id = |number| RequestId { front_end: ClientId(0), serial: Serial { incarnation: 0, number } };
+/// # let id = |number| RequestId::in_model(0, number);
 /// # let [nothing, ts1, ts2] = [[0], [1], [2]].map(Timestamp::from_iter);
 /// let mut board = BulletinBoard::default();
 /// let [lost, found] = [Post::new("Lost: my dog"), Post::reply(id(1), "It is here")];

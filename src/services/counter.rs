@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 ///
 /// ```
 /// # use chinwag::{*, services::Counter};
-/// # let id = |number| RequestId { front_end: ClientId(0), serial: Serial { incarnation: 0, number } };
+/// # let id = |number| RequestId::in_model(0, number);
 /// # let (prev, ts) = (Timestamp::zero(1), Timestamp::zero(1));
 /// let mut visits = Counter::default();
 /// visits.apply(AppliedUpdate { op: &5, id: id(1), prev: &prev, ts: &ts });

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 ///
 /// ```
 /// # use chinwag::{*, services::{OrSet, OrSetOp}};
-/// # let id = |number| RequestId { front_end: ClientId(0), serial: Serial { incarnation: 0, number } };
+/// # let id = |number| RequestId::in_model(0, number);
 /// let [nothing, ts1, ts2, ts3] = [[0, 0], [1, 0], [0, 1], [2, 0]].map(Timestamp::from_iter);
 /// let (add, remove) = (OrSetOp::Add("milk".into()), OrSetOp::Remove("milk".into()));
 ///

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 ///
 /// ```
 /// # use chinwag::{*, services::Transcript};
-/// # let id = |number| RequestId { front_end: ClientId(0), serial: Serial { incarnation: 0, number } };
+/// # let id = |number| RequestId::in_model(0, number);
 /// # let (prev, ts) = (Timestamp::zero(1), Timestamp::zero(1));
 /// let mut transcript = Transcript::default();
 /// transcript.apply(AppliedUpdate { op: &7, id: id(1), prev: &prev, ts: &ts });

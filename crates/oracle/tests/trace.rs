@@ -81,8 +81,8 @@ fn a_recorded_run_is_accepted() {
     let oracle = oracle();
     let trace = recorded(&oracle);
     let events: usize = trace.iter().map(|(_, events)| events.len()).sum();
-    // The trace has 184 events of replicas. The checker also counts the seven updates that clients sent.
-    assert_eq!((events, oracle.accepts(GROUP, &trace)), (184, Ok(191)));
+    // The trace has 149 events of replicas. The checker also counts the six updates that clients sent.
+    assert_eq!((events, oracle.accepts(GROUP, &trace)), (149, Ok(155)));
 }
 
 #[test]

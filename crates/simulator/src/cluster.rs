@@ -264,7 +264,12 @@ impl<C: Checker> Cluster<C> {
             };
             let Status { replica_ts, value_ts, log, pending, conflicts, .. } = &status;
             let readiness = status.readiness();
-            self.log(|| format!("rm{index} is {readiness:?}: received {replica_ts:?}, applied {value_ts:?}, {log} records, {pending} blocked, conflicts {conflicts:?}"));
+            self.log(|| {
+                format!(
+                    "rm{index} is {readiness:?}: received {replica_ts:?}, applied {value_ts:?}, \
+                     {log} records, {pending} blocked, conflicts {conflicts:?}"
+                )
+            });
         }
         self.log(|| format!("VIOLATED: {what}"));
         self.end.get_or_insert(End::Violated(what));

@@ -9,7 +9,7 @@ use support::{find, mutation, violation};
 fn set_of_three(rest: &str) -> Plan {
     let text = format!(
         "seed 7\nservice set\ndurability fsync\nreplicas 3\nwritable 3\nclients 2\ncopies 1\n\
-         batch 0\nack_replicas 1\nfragment 0\ncalm_ms 9000\nloss 0\nduplicate 0\nlate 0\ncorrupt 0\n\
+         batch 0\nack_replicas 1\nfragment 0\nfaults_end_ms 9000\nloss 0\nduplicate 0\nlate 0\ncorrupt 0\n\
          outlier 0\ndelay_ms 5\nlarge 0\ndo 1000 0 update\ndo 1100 0 query\ndo 1200 1 update\n\
          do 1300 0 tell 1\ndo 5500 0 update\ndo 5600 1 query\ndo 5700 1 update\ndo 6000 0 query\n{rest}\n"
     );

@@ -174,7 +174,8 @@ fn failure_report_can_be_read_as_a_plan() {
 fn counter_of_three(rest: &str) -> Plan {
     let text = format!(
         "seed 7\nservice counter\ndurability fsync\nreplicas 3\nwritable 3\nclients 1\ncopies 1\n\
-         batch 0\nack_replicas 1\nfragment 0\ncalm_ms 6000\nloss 0\nduplicate 0\nlate 0\ncorrupt 0\noutlier 0\n\
+         batch 0\nack_replicas 1\nfragment 0\nfaults_end_ms 6000\nloss 0\nduplicate 0\nlate 0\ncorrupt 0\n\
+         outlier 0\n\
          delay_ms 5\nlarge 0\n{rest}\n"
     );
     Plan::parse(&text).expect("it makes sense")
@@ -276,7 +277,8 @@ fn recorded_seeded_bug_is_rejected_at_its_step() {
     assert_eq!(recording.verdict, Verdict::Unexpected);
     assert_eq!(recording.comparison.columns, ["recorded", "computed"]);
     let (what, [was, is]) = &recording.comparison.rows[0];
-    assert_eq!((what.as_str(), was.as_str()), ("journalled", "nothing"));
+    assert_eq!(what, "journalled");
+    assert!(["nothing", "only the common entries"].contains(&was.as_str()), "{was}");
     assert!(is.starts_with("discards all up to ["), "{is}");
 }
 

@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, ops::Bound};
 ///
 /// ```
 /// # use chinwag::{*, services::{Store, StoreOp, StoreQuery, StoreAnswer, StoreValue}};
-/// # let id = |number| RequestId { front_end: ClientId(0), serial: Serial { incarnation: 0, number } };
+/// # let id = |number| RequestId::in_model(0, number);
 /// # let put = |value: &str| StoreOp::Put { key: "door".into(), value: value.into() };
 /// # let get = StoreQuery::Get("door".into());
 /// # let values = |v: &[&str]| StoreAnswer::Values(v.iter().map(|v| StoreValue::from(*v)).collect());

@@ -397,7 +397,8 @@ impl<S: Service> Requests<S> {
         Ok(true)
     }
 
-    /// Selects the replica for the next request. Returns the updates that it has applied, once they are known.
+    /// Selects the replica for the next request. Returns the updates that it has applied, once they are
+    /// known.
     fn find_latest(
         &mut self,
         cx: &mut Context<'_>,
