@@ -12,6 +12,8 @@ use crate::{
 };
 use std::{io, marker::PhantomData, net::SocketAddr, thread, time::Duration};
 
+type ChannelConnection<S, T> = Connection<S, Channel<T>, SystemClock>;
+
 /// How long a client waits for the result of a request, unless its builder sets another time.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -126,7 +128,7 @@ impl<C> ClientBuilder<C> {
         self,
         addresses: Addresses,
         socket: T,
-    ) -> Result<(Connection<S, Channel<T>, SystemClock>, ClientId), ConnectError> {
+    ) -> Result<(ChannelConnection<S, T>, ClientId), ConnectError> {
         let Self { config, timeout, token, client_id, seen, mut keys, .. } = self;
         let remote = addresses.known().find(|address| !address.ip().is_loopback());
         if let (Some(address), None) = (remote, &config.key_file) {

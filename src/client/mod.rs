@@ -2,6 +2,9 @@
 //!
 //! They move bytes and time for a [`Session`](crate::session::Session), which makes all decisions.
 
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
 #[cfg(feature = "tokio")]
 mod async_client;
 #[cfg(feature = "tokio")]

@@ -3,6 +3,9 @@
 //! A replica that has peers of both IPv4 and IPv6 must listen at `[::]`: a socket at one address reaches
 //! only that address's kind. Of a name with several addresses, the first is used.
 
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
 mod channel;
 mod client;
 pub(crate) mod interval;

@@ -15,6 +15,9 @@
 //! | commit | [`Host::commit`] | `journal` |
 //! | send | `send` | `outbox` |
 
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
 mod admission;
 mod clients;
 mod config;

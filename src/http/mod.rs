@@ -3,6 +3,9 @@
 //! The server is a client of its cluster: each request borrows a session of `sessions`, and any replica can
 //! answer it. So the API of a replica and that of a gateway are the same program.
 
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
 mod access;
 mod admission;
 mod api;

@@ -1,5 +1,8 @@
 //! Sockets, names, and encryption.
 
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
 mod ports;
 
 pub use crypto::{

@@ -1,5 +1,8 @@
 //! A whole replica in one value: storage, socket, metrics and pages, as the configuration describes them.
 
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
 pub(crate) mod event_loop;
 #[cfg(feature = "http")]
 mod http;

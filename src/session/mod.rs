@@ -9,6 +9,9 @@
 //! | `Trust` | the secret of the cluster, and the tokens that are not verified yet |
 //! | `Outbox` | the datagrams to send, and the transfers of long messages |
 
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
 mod error;
 mod operation;
 mod outbox;

@@ -1,5 +1,8 @@
 //! The data directory of a replica, which survives a power failure.
 
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
 mod backup;
 pub(crate) mod digests;
 pub(crate) mod disk;

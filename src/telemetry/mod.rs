@@ -1,5 +1,8 @@
 //! The sources of information for operators: logs, metrics, pages and recorded runs.
 
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
 mod timed_storage;
 
 pub use observer::{HEALTHY_WITHIN, Health, SAMPLE_INTERVAL, Telemetry};

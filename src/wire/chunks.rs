@@ -253,7 +253,7 @@ impl IncomingTransfer {
         if is_new_loss {
             self.limit_window((self.window / 2).max(WINDOW_MIN));
             self.halved_at = Some(now);
-            self.tries = self.tries + 1;
+            self.tries += 1;
             if !std::mem::take(&mut self.is_measured) {
                 self.wait = (self.wait * 2).min(CHUNK_RETRY_INTERVAL_MAX);
             }

@@ -1,5 +1,8 @@
 //! Encoding of datagrams. Data that does not fit into one is sent in chunks.
 
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
 pub(crate) mod chunks;
 mod cluster_id;
 pub(crate) mod codec;

@@ -71,7 +71,7 @@ fn lost_replies_leave_nothing_behind() {
     let ann = cluster.client(rm(0));
 
     for n in 0..10 {
-        cluster.update(ann, &format!("a{n}"));
+        cluster.update(ann, format!("a{n}"));
         cluster.deliver_where(|p| p.is("update"));
         cluster.take_where(|p| p.is("update reply"));
         cluster.retry(ann);

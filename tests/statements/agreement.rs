@@ -139,7 +139,7 @@ fn timestamps_are_unique() {
     let clients = [0, 1, 0].map(|n| cluster.client(rm(n)));
 
     let mut stamps: Vec<_> =
-        clients.iter().map(|client| cluster.post(*client, &format!("by {client}"))).collect();
+        clients.iter().map(|client| cluster.post(*client, format!("by {client}"))).collect();
 
     stamps.sort_by(chinwag::Timestamp::total_cmp);
     assert_eq!(stamps, [ts([0, 1]), ts([1, 0]), ts([2, 0])]);
@@ -326,7 +326,7 @@ fn one_reachable_replica_is_enough() {
     cluster.crash(rm(2));
 
     for n in 1..=3 {
-        cluster.post(ann, &format!("a{n}"));
+        cluster.post(ann, format!("a{n}"));
         assert_eq!(cluster.ask(ann).map(|answer| answer.len()), Some(n));
     }
 }
@@ -372,7 +372,7 @@ fn acknowledgements_travel_with_updates_and_need_no_clock() {
     let ann = cluster.client(rm(0));
 
     for n in 1..=20 {
-        cluster.post(ann, &format!("a{n}"));
+        cluster.post(ann, format!("a{n}"));
         cluster.settle();
         assert_eq!(cluster.replica(rm(0)).executed().len(), 1, "after {n} updates");
     }

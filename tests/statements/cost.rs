@@ -10,7 +10,7 @@ fn load(replicas: u16, batch: u32, loaded: u16, batches: u32) -> (Cluster, usize
     let clients: Vec<_> = (0..loaded).map(|n| cluster.client(rm(n))).collect();
     for n in 0..batch * batches {
         for client in &clients {
-            cluster.post(*client, &format!("{client}.{n}"));
+            cluster.post(*client, format!("{client}.{n}"));
             cluster.deliver_all();
         }
     }
@@ -85,7 +85,7 @@ fn delays(batch: u32) -> Vec<usize> {
     let ann = cluster.client(rm(0));
     let mut arrived = Vec::new();
     for n in 0..20 {
-        cluster.post(ann, &format!("{n}"));
+        cluster.post(ann, format!("{n}"));
         cluster.deliver_all();
         arrived.resize(cluster.ran(rm(1)).len(), n);
     }

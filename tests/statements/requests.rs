@@ -69,7 +69,7 @@ fn a_client_may_send_each_request_to_another_replica() {
 
     for n in 0..3 {
         cluster.turn_to(ann, rm(n));
-        cluster.post(ann, &format!("at {n}"));
+        cluster.post(ann, format!("at {n}"));
     }
 
     assert_eq!(cluster.clients[ann].state.ts, ts([1, 1, 1]));
@@ -173,7 +173,7 @@ fn all_replicas_receive_all_updates_despite_losses() {
     let mut cluster = Cluster::of(3);
     let clients = [0, 1, 2].map(|n| cluster.client(rm(n)));
     for (n, client) in clients.into_iter().enumerate() {
-        cluster.post(client, &format!("from {n}"));
+        cluster.post(client, format!("from {n}"));
     }
     for _ in 0..5 {
         for (from, to) in pairs(cluster.membership) {
@@ -225,7 +225,7 @@ fn a_client_stays_with_its_replica() {
     let ann = cluster.client(rm(1));
 
     for n in 1..=3 {
-        assert_eq!(cluster.post(ann, &format!("a{n}")), ts([0, n, 0]));
+        assert_eq!(cluster.post(ann, format!("a{n}")), ts([0, n, 0]));
     }
 
     assert_eq!(cluster.clients[ann].state.contact, rm(1));
@@ -256,7 +256,7 @@ fn an_update_returns_to_its_client_at_once() {
     let ann = cluster.client(rm(0));
 
     for n in 1..=3 {
-        cluster.update(ann, &format!("a{n}"));
+        cluster.update(ann, format!("a{n}"));
     }
 
     assert!(cluster.events.is_empty(), "nothing has been answered");

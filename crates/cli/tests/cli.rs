@@ -33,7 +33,7 @@ impl One {
 
     /// Returns a configuration for a path to the counter's replica that loses every update.
     fn behind_loss_of_updates(&self) -> String {
-        let config = Config::read(&self.0.path(0)).unwrap();
+        let config = Config::read(self.0.path(0)).unwrap();
         let replica: SocketAddr = config.replicas[0].parse().unwrap();
         let relay = UdpSocket::bind("127.0.0.1:0").unwrap();
         let path = self.path("lossy.toml");

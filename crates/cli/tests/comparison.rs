@@ -142,7 +142,7 @@ impl Site {
 
     /// Sends an update without dependencies, as soon as the replica accepts updates.
     fn update(&self, id: u16, op: Op) {
-        let config = chinwag::Config::read(&self.config(id)).unwrap();
+        let config = chinwag::Config::read(self.config(id)).unwrap();
         let mut client = processes::connect::<Stock<1>>(&config, processes::TIMEOUT);
         wait_until("the replica is ready", || {
             client

@@ -40,7 +40,7 @@ impl SequentialSpec for Number {
             Op::IncreaseFrom(expected) => (self.value == expected).then_some(expected + 1),
         };
         self.value = next.unwrap_or(self.value);
-        self.position = self.position + 1;
+        self.position += 1;
         (next.is_some(), self.position)
     }
 }

@@ -44,7 +44,7 @@ fn elements(cluster: &Cluster, session: &str, file: &str, at: &str) -> BTreeSet<
 
 /// Adds the new replica to the configuration of the clients.
 fn take_in(cluster: &mut Cluster) {
-    let config = Config::read(&cluster.path(NEWCOMER)).unwrap();
+    let config = Config::read(cluster.path(NEWCOMER)).unwrap();
     cluster.config = Config { replica: None, ..config };
 }
 
@@ -120,7 +120,7 @@ fn update_that_is_blocked_forever_stops_no_other() {
     add(&cluster, "ann", "before.toml", "0", "lost");
     cluster.kill(0);
     for id in [1, 2] {
-        let mut config = Config::read(&cluster.path(id)).unwrap();
+        let mut config = Config::read(cluster.path(id)).unwrap();
         config.replica.as_mut().unwrap().log_records_max = 50.try_into().ok();
         fs::write(cluster.path(id), toml_of(&config)).unwrap();
         cluster.run(id, false);
@@ -231,7 +231,7 @@ fn replaced(cluster: &mut Cluster) -> String {
     wait_until_members_agree(cluster);
 
     // The lost replica does not start with the new configuration.
-    let own = Config::read(&cluster.path(NEWCOMER)).unwrap();
+    let own = Config::read(cluster.path(NEWCOMER)).unwrap();
     let replica = own.replica.map(|replica| chinwag::config::ReplicaConfig { id: 0, ..replica });
     fs::write(cluster.path(0), toml_of(&Config { replica, ..cluster.config.clone() })).unwrap();
     let (code, why) = ends(cluster, "rm0.toml", false);

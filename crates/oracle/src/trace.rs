@@ -89,7 +89,7 @@ impl Oracle {
             for ((manager, events), next) in trace.iter().zip(&mut next) {
                 while *next < events.len() && checker.step(manager, *next, &events[*next])? {
                     went_on = true;
-                    *next = *next + 1;
+                    *next += 1;
                 }
             }
             let left = trace.iter().zip(&next).filter(|((_, events), next)| **next < events.len());

@@ -88,8 +88,8 @@ fn forged_token_is_refused() {
 #[test]
 fn restore_ends_the_sessions_that_saw_later_updates() {
     let plan = plan(
-        "do 1000 0 update\nfault 2000 backup 1 0 0\ndo 3000 0 update\nfault 4000 restore 0 0 300\n\
-         do 6000 0 query",
+        "do 1000 0 update\nfault 2000 backup 1 0 0\ndo 3000 0 update\ndo 3300 0 query\n\
+         fault 4000 restore 0 0 300\ndo 6000 0 query",
     );
 
     assert_passes_with(&plan, &[Feature::Backup, Feature::Restore, Feature::LostSession]);

@@ -232,10 +232,10 @@ impl ReplicaStep<'_> {
                 _ => (&self.before.known_by_peer[to.index()], limits.gossip_records),
             };
             let mut known = known.clone();
-            if !matches!(self.input, Input::Message(_, Message::Pull { .. })) {
-                if let Some(claimed) = self.before.claimed.get(&to) {
-                    known.merge(claimed);
-                }
+            if !matches!(self.input, Input::Message(_, Message::Pull { .. }))
+                && let Some(claimed) = self.before.claimed.get(&to)
+            {
+                known.merge(claimed);
             }
             known.merge(replica.discarded());
             let lacking = replica.log().filter(|r| r.key().seq > known.get(r.origin)).count();

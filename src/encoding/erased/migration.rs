@@ -21,6 +21,9 @@ impl<S: Service> Migrations<S> {
     }
 }
 
+/// The migration of a value, and that of an operation.
+type MigrationFunctions = (fn(ErasedService) -> ErasedService, fn(ErasedOp) -> ErasedOp);
+
 /// The migration from one version to the next one.
 struct Step {
     old: ServiceTable,
@@ -111,9 +114,7 @@ impl Earlier {
     }
 
     /// Returns the migrations of the value and of an operation, for each version after the earlier one.
-    pub fn migrations(
-        &self,
-    ) -> impl Iterator<Item = (fn(ErasedService) -> ErasedService, fn(ErasedOp) -> ErasedOp)> {
+    pub fn migrations(&self) -> impl Iterator<Item = MigrationFunctions> {
         self.steps.iter().map(|step| (step.value, step.op))
     }
 

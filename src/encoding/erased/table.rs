@@ -141,11 +141,12 @@ impl ServiceTable {
     }
 }
 
+type TakenObject<'a> = Taken<'a, Arc<dyn Object>>;
 type Deserialized = Result<Arc<dyn Object>, erased_serde::Error>;
 
 /// The functions that read one type of a service.
 pub(super) struct Reader {
-    pub take: fn(&[u8], Origin) -> Taken<'_, Arc<dyn Object>>,
+    pub take: fn(&[u8], Origin) -> TakenObject<'_>,
     pub deserialize: fn(&mut dyn erased_serde::Deserializer<'_>) -> Deserialized,
 }
 

@@ -372,7 +372,8 @@ mod tests {
 
     #[test]
     fn limits_refuse_new_updates_but_no_duplicates() {
-        let limits: [(Refusal, fn(&mut Fixture)); 3] = [
+        type ReachLimit = fn(&mut Fixture);
+        let limits: [(Refusal, ReachLimit); 3] = [
             (Refusal::DiskFull, |host| host.parts.journal.storage_mut().is_full = true),
             (Refusal::LogFull, |host| {
                 host.admission.set_log_capacity(1);

@@ -158,8 +158,8 @@ mod tests {
             let Ok(replica) = snapshot::decode::<Counter>(&altered) else { continue };
             let foreign = replica.log().any(|record| record.origin.0 >= GROUP.writable);
             assert!(!(foreign && replica.is_sound(3)), "byte {place} as {byte}");
-            read = read + 1;
-            sound = sound + usize::from(replica.is_sound(3));
+            read += 1;
+            sound += usize::from(replica.is_sound(3));
             strangers += usize::from(foreign);
         }
         assert!(read > sound && sound > 0 && strangers > 0, "{read} {sound} {strangers}");

@@ -152,7 +152,7 @@ impl ReplicaManager {
         }
         let view = replica.votes().view;
         let Phase::Leader { count, barrier, .. } = &mut state.sequencer.phase else { return };
-        *count = *count + 1;
+        *count += 1;
         *barrier = None;
         let ballot = Ballot { view, count: *count };
         self.propose(state, Arc::new(Proposal { ballot, records }), fx);

@@ -257,7 +257,8 @@ impl<S: Service> Dispatcher<S> {
                 }
             }
             (Sender::Replica(replica), &Message::Refused { id, reason }) => {
-                if !self.on_refusal(cx, replica, id, reason) {
+                let may_try_next = self.on_refusal(cx, replica, id, reason);
+                if !may_try_next {
                     return;
                 }
             }

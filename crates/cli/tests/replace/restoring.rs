@@ -238,7 +238,7 @@ fn copy_of_a_live_directory_seeds_a_different_cluster() {
     super::copy(&data_dir(&cluster, 0), &copy);
 
     let replicas = vec![chinwag::net::free_addresses(1).unwrap()[0].to_string()];
-    let mut own = Config::read(&cluster.path(0)).unwrap();
+    let mut own = Config::read(cluster.path(0)).unwrap();
     own.replica.as_mut().unwrap().data_dir = "staging".into();
     let config = Config { cluster: "staging".into(), replicas, writable_replicas: None, ..own };
     fs::write(cluster.directory.path().join("staging.toml"), toml_of(&config)).unwrap();

@@ -63,7 +63,7 @@ pub fn each<T>(
                 continue;
             }
         }
-        at = at + 1;
+        at += 1;
         is_first = false;
     }
 }
