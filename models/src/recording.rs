@@ -1,6 +1,6 @@
 //! A run that was recorded step by step, and its builder. It can be viewed, but not continued.
 //!
-//! Paths of models, scenarios and traces of real replicas all use [`RunBuilder`]. They supply the texts,
+//! Paths of models, scenarios and traces of real replicas all use `RunBuilder`. They supply the texts,
 //! because this module knows no types of the protocol.
 
 use crate::{

@@ -27,7 +27,7 @@ pub(crate) const LOOKUP_POLL: Duration = Duration::from_millis(10);
 /// How long a new client waits for the addresses of further names once it has one address.
 pub const FURTHER_NAMES_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Looks names up, now and every [`RESOLVE_INTERVAL`], and reports the addresses. Reports literal addresses
+/// Looks names up, now and every `RESOLVE_INTERVAL`, and reports the addresses. Reports literal addresses
 /// once.
 ///
 /// An IPv4 socket (`is_ipv6` is false) gets only addresses that it can reach.

@@ -64,7 +64,7 @@ pub enum Change<S: Service> {
 /// The data with its log and timestamps.
 ///
 /// The fields are private, because [`Replica::commit`] is the only way to change them.
-/// `V` differs from `S` only while a snapshot is written or read: see [`Replica::with_value`].
+/// `V` differs from `S` only while a snapshot is written or read: see `Replica::with_value`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[derive_where(Eq, Hash; S: Hashable, V)]
 #[serde(bound = "V: Datum")]

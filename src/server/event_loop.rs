@@ -45,7 +45,7 @@ pub enum ServerError {
 
 /// The host of the replica that a configuration describes.
 ///
-/// Every peer's address must be set, or resolved while serving: see [`resolve`].
+/// Every peer's address must be set, or resolved while serving: see `net::resolve`.
 pub fn open<S: Service, D: Storage, O: Observer<S>>(
     config: &Config,
     storage: D,

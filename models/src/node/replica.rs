@@ -69,7 +69,7 @@ pub struct ReplicaNodeState {
 }
 
 impl ReplicaNodeState {
-    /// Compares a reply to an ordered update with the log. Returns the violated bits of [`broken`].
+    /// Compares a reply to an ordered update with the log. Returns the bits of the violated step properties.
     pub fn check_outcome(&self, sent: &Message<Application>) -> u32 {
         let Message::UpdateReply { id, ts, decided } = sent else { return 0 };
         match self
