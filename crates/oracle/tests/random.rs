@@ -309,7 +309,7 @@ fn each_strategy_finds_execution_in_key_order() {
 fn each_strategy_finds_narrow_comparisons() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     for bits in [8, 16, 32] {
-        let rules = rules_of(&format!("compares {bits} bits"));
+        let rules = rules_of(&format!("compares only {bits} bits of a count"));
         for steps in [uniform(), by_kind(), runs()] {
             assert!(hunt(&oracle, clusters(), steps, rules).is_some(), "{bits} bits");
         }

@@ -163,7 +163,7 @@ impl Process {
     fn start(directory: &Path, id: u16, is_first: bool) -> Self {
         let mut command = Command::new(env::current_exe().expect("this test has a file"));
         command
-            .args(["--exact", "tests::udp_trace::serves_until_it_is_killed", "--ignored"])
+            .args(["--exact", "udp_trace::serves_until_it_is_killed", "--ignored"])
             .stdout(Stdio::null());
         command.env(PROCESS, format!("{id} {is_first}")).env(DIRECTORY, directory);
         Self(command.spawn().expect("it starts"))
