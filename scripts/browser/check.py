@@ -27,7 +27,7 @@ def a_counterexample_is_opened_from_the_famous_runs(page, explorer):
     assert re.search(r"their counterexamples \(\d+\); .*they have no counterexample \(\d+\); ", heads), heads
     equal(page.evaluate("document.querySelectorAll('#famous-list h3 + ul')[1].querySelectorAll('a').length"), 0)
     page.evaluate("""{ const search = document.getElementById('famous-search');
-        search.value = 'single pass'; search.dispatchEvent(new Event('input')); }""")
+        search.value = 'scans blocked updates only once'; search.dispatchEvent(new Event('input')); }""")
     # The model's counterexample, and the scenario that finds it too.
     equal(page.evaluate("document.querySelectorAll('#famous-list a').length"), 2)
     page.evaluate("document.querySelector('#famous-list a').click()")

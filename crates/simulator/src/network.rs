@@ -161,6 +161,9 @@ impl Network {
             // are dropped here.
             match codec.decode::<S>(&changed) {
                 Ok(_) => self.stats.checksum += 1,
+                // A replica would refuse this copy and accept its duplicate. A client relies on the secure
+                // channel, which the simulator lacks, to deliver only one of them.
+                Err(chinwag::wire::DecodeError::Data) if !arrivals.is_empty() => {}
                 Err(_) => arrivals.push((at, changed)),
             }
         } else {
