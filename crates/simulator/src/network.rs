@@ -2,6 +2,7 @@
 //! datagrams.
 
 use crate::{plan::Settings, random::Random};
+use chinwag::wire::DecodeError;
 use chinwag::{
     Service,
     wire::{Codec, DATAGRAM_BYTES_MAX},
@@ -163,7 +164,9 @@ impl Network {
                 Ok(_) => self.stats.checksum += 1,
                 // A replica would refuse this copy and accept its duplicate. A client relies on the secure
                 // channel, which the simulator lacks, to deliver only one of them.
-                Err(chinwag::wire::DecodeError::Data) if !arrivals.is_empty() => {}
+                Err(
+                    DecodeError::Data | DecodeError::Types { .. } | DecodeError::ServiceVersion,
+                ) if !arrivals.is_empty() => {}
                 Err(_) => arrivals.push((at, changed)),
             }
         } else {

@@ -492,11 +492,14 @@ impl Peer {
     ) -> Verdict {
         let Arrival { envelope: Envelope { now, from, .. }, instance, packet, .. } = *arrival;
         let takes_part = takes_part(packet, state);
-        // An empty directory in the place of a restored one must still be told that it is refused.
-        let is_empty =
-            matches!(packet, Packet::Heartbeat { replica_ts } if replica_ts.weight() == 0);
+        // A directory that is empty, or restored alone, must still be told that it is refused.
+        let is_newer = match packet {
+            Packet::Heartbeat { replica_ts } => replica_ts.weight() == 0,
+            Packet::Restored(offer) => !offer.agreed,
+            _ => false,
+        };
         let is_restored = state.replica.restore().is_some();
-        if is_restored && !takes_part && !is_empty && !self.identity.may_be(instance) {
+        if is_restored && !takes_part && !is_newer && !self.identity.may_be(instance) {
             // The datagram can be from before the restore, and a rejection would stop the restored peer.
             return Verdict::Dropped(DropReason::Unconfirmed);
         }
