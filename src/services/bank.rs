@@ -110,7 +110,7 @@ impl Service for BankAccount {
 /// # let (prev, ts) = (Timestamp::zero(1), Timestamp::zero(1));
 /// let run = |ops: [NaiveOp; 2]| {
 ///     let mut account = NaiveAccount::default();
-///     for op in ops {
+///     for op in &ops {
 ///         account.apply(AppliedUpdate { op, id: id(1), prev: &prev, ts: &ts });
 ///     }
 ///     account.answer(&())
