@@ -2,7 +2,6 @@
 //! datagrams.
 
 use crate::{plan::Settings, random::Random};
-use chinwag::wire::DecodeError;
 use chinwag::{
     Service,
     wire::{Codec, DATAGRAM_BYTES_MAX},
@@ -162,11 +161,9 @@ impl Network {
             // are dropped here.
             match codec.decode::<S>(&changed) {
                 Ok(_) => self.stats.checksum += 1,
-                // A replica would refuse this copy and accept its duplicate. A client relies on the secure
+                // A replica could refuse this copy and accept its duplicate. A client relies on the secure
                 // channel, which the simulator lacks, to deliver only one of them.
-                Err(
-                    DecodeError::Data | DecodeError::Types { .. } | DecodeError::ServiceVersion,
-                ) if !arrivals.is_empty() => {}
+                Err(_) if !arrivals.is_empty() => {}
                 Err(_) => arrivals.push((at, changed)),
             }
         } else {
