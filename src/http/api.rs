@@ -45,6 +45,9 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a client can accept no bytes of a response. Then the connection ends.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long the server discards the rest of a refused request, so that its client can read the response.
+const LINGER: Duration = Duration::from_secs(5);
+
 /// Maximum size of the head of a request, in bytes. It leaves room for many session tokens.
 const HEAD_BYTES_MAX: usize = 256 << 10;
 
@@ -116,7 +119,7 @@ impl Api {
             http,
             connections_max: connections_max(self.descriptors_each),
             send_timeout: SEND_TIMEOUT,
-            linger: Duration::ZERO,
+            linger: LINGER,
             memory: Arc::clone(&self.memory),
             credentials: Some(Arc::clone(&self.credentials)),
         };

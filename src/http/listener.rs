@@ -155,18 +155,18 @@ impl Listener {
             }
             return;
         }
-        self.serve_requests(&mut socket, ends, &connection).await;
-        if !self.linger.is_zero() {
+        if self.serve_requests(&mut socket, ends, &connection).await {
             let _ = timeout(self.linger, socket.drain()).await;
         }
     }
 
+    /// Returns whether the connection has ended with a response, which the client may not have read yet.
     async fn serve_requests(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin,
         (from, to): (ConnectInfo<SocketAddr>, LocalAddress),
         connection: &Arc<Connection>,
-    ) {
+    ) -> bool {
         let router = TowerToHyperService::new(self.router.clone());
         let service = service_fn(|mut request: Request<Incoming>| {
             request.extensions_mut().insert(from);
@@ -174,7 +174,8 @@ impl Listener {
             request.extensions_mut().insert(Arc::clone(connection));
             connection.during_request(router.call(request))
         });
-        // Ignore errors, because they affect only this connection, and its client can retry.
-        let _ = self.http.serve_connection(TokioIo::new(stream), service).await;
+        // Errors are not logged, because they affect only this connection, and its client can retry.
+        let result = self.http.serve_connection(TokioIo::new(stream), service).await;
+        result.err().is_none_or(|error| error.is_parse())
     }
 }
