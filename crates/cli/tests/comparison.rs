@@ -131,7 +131,7 @@ impl Site {
     }
 
     fn start<const VERSION: u32>(&mut self, id: u16) {
-        self.run(id, Server::<Stock<VERSION>>::open(self.config(id)).unwrap());
+        self.run(id, processes::reopen::<Stock<VERSION>>(&self.config(id)));
     }
 
     fn stop(&mut self, id: u16) {

@@ -156,7 +156,7 @@ fn old_position_gets_the_current_state() {
     }
 
     site.stop();
-    let subscriptions = site.run(Server::<Store>::open(site.path(0)).unwrap());
+    let subscriptions = site.run(crate::common::processes::reopen::<Store>(&site.path(0)));
     let mut values = subscriptions.subscribe(query, Since::Position(position)).unwrap();
     let state = next(&mut values);
     client.update(put(0)).unwrap();

@@ -1,7 +1,7 @@
 //! Child processes, a cluster of them on loopback, and functions that run the program's commands.
 
 use chinwag::{
-    Client, Config, ReplicaId, Route, Service, config::ReplicaConfig, net,
+    Client, Config, ReplicaId, Route, Server, ServerError, Service, config::ReplicaConfig, net,
     storage::DurabilityConfig, wire::Status,
 };
 use rustix::process::{Pid, Signal, kill_process};
@@ -9,9 +9,9 @@ use serde_json::Value;
 use std::{
     collections::BTreeMap,
     fs,
-    io::{BufRead, BufReader},
+    io::{BufRead, BufReader, ErrorKind},
     net::SocketAddr,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Output, Stdio},
     thread,
     time::{Duration, Instant},
@@ -32,6 +32,22 @@ pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
         assert!(Instant::now() < end, "not within {TIMEOUT:?}: {what}");
         thread::sleep(Duration::from_millis(2));
     }
+}
+
+/// Opens a replica that has run in this process before.
+///
+/// Its port can still be in use, because a child that another test starts has copies of all sockets until it
+/// runs its program.
+pub fn reopen<S: Service>(config: &Path) -> Server<S> {
+    let mut server = None;
+    wait_until("the port is free", || {
+        match Server::open(config) {
+            Err(ServerError::Io(error)) if error.kind() == ErrorKind::AddrInUse => {}
+            opened => server = Some(opened.unwrap()),
+        }
+        server.is_some()
+    });
+    server.unwrap()
 }
 
 /// A child process, which is killed when this value is dropped.

@@ -3,7 +3,7 @@
 use super::Site;
 use crate::common::processes::{Cluster, Process, TIMEOUT, wait_until};
 use chinwag::{
-    Client, ClientError, ReplicaId, Route, Server, Service,
+    Client, ClientError, ReplicaId, Route, Service,
     services::{Counter, Store, StoreOp, StoreQuery},
     subscription::{Notification, NotificationKind, Since},
 };
@@ -107,7 +107,7 @@ fn long_backlog_becomes_the_current_answer() {
     site.stop();
     let config = fs::read_to_string(site.path(0)).unwrap();
     fs::write(site.path(0), format!("value_bytes_max = 20000\n{config}")).unwrap();
-    site.run(Server::<Store>::open(site.path(0)).unwrap());
+    site.run(crate::common::processes::reopen::<Store>(&site.path(0)));
     let query = StoreQuery::Get("key".into());
     let mut client = subscribed(site.client::<Store>(), &query);
     let put = |text: &str| StoreOp::Put { key: "key".into(), value: text.repeat(20_000) };
