@@ -16,21 +16,21 @@ from explorer import Explorer, at, equal
 SINGLE_PASS = "#model=counter&bug=scans+blocked+updates+only+once&find=nothing+stays+blocked+once+its+dependencies+are+met"
 
 
-def a_counterexample_is_opened_from_the_famous_runs(page, explorer):
+def a_counterexample_is_opened_from_the_example_runs(page, explorer):
     page.open(explorer.base)
     at(page, 0)
     page.press("f")
-    page.wait("document.querySelector('#famous[open]')")
+    page.wait("document.querySelector('#examples[open]')")
     # Harmless seeded bugs have no counterexample, and so no link.
-    heads = page.evaluate("[...document.querySelectorAll('#famous-list h3')].map((h) => h.textContent).join('; ')")
+    heads = page.evaluate("[...document.querySelectorAll('#examples-list h3')].map((h) => h.textContent).join('; ')")
     # The exact numbers do not matter here.
     assert re.search(r"their counterexamples \(\d+\); .*they have no counterexample \(\d+\); ", heads), heads
-    equal(page.evaluate("document.querySelectorAll('#famous-list h3 + ul')[1].querySelectorAll('a').length"), 0)
-    page.evaluate("""{ const search = document.getElementById('famous-search');
+    equal(page.evaluate("document.querySelectorAll('#examples-list h3 + ul')[1].querySelectorAll('a').length"), 0)
+    page.evaluate("""{ const search = document.getElementById('examples-search');
         search.value = 'scans blocked updates only once'; search.dispatchEvent(new Event('input')); }""")
     # The model's counterexample, and the scenario that finds it too.
-    equal(page.evaluate("document.querySelectorAll('#famous-list a').length"), 2)
-    page.evaluate("document.querySelector('#famous-list a').click()")
+    equal(page.evaluate("document.querySelectorAll('#examples-list a').length"), 2)
+    page.evaluate("document.querySelector('#examples-list a').click()")
     page.wait("document.querySelector('.violated')")
     said = page.evaluate("document.querySelector('.violated').innerText")
     assert "nothing stays blocked once its dependencies are met" in said and "rm1 still blocks update c" in said, said
@@ -166,11 +166,11 @@ def a_scenario_is_walked_through(page, explorer):
 
 def a_scenario_shows_a_seeded_bug(page, explorer):
     page.press("f")
-    page.wait("document.querySelector('#famous[open]')")
-    page.evaluate("""{ const search = document.getElementById('famous-search');
+    page.wait("document.querySelector('#examples[open]')")
+    page.evaluate("""{ const search = document.getElementById('examples-search');
         search.value = 'c03_unblocked_at_once, with'; search.dispatchEvent(new Event('input')); }""")
-    equal(page.evaluate("document.querySelectorAll('#famous-list a').length"), 1)
-    page.evaluate("document.querySelector('#famous-list a').click()")
+    equal(page.evaluate("document.querySelectorAll('#examples-list a').length"), 1)
+    page.evaluate("document.querySelector('#examples-list a').click()")
     page.wait("document.querySelector('.violated')?.innerText.includes('nothing stays blocked once its dependencies are met')")
     equal(page.evaluate("document.getElementById('bug').value"), "scans blocked updates only once")
     # The explanation and the diagram both name the values.
@@ -288,18 +288,18 @@ def a_path_is_saved_as_a_scenario_and_opened_again(page, explorer, program):
     assert "\nreplaces\n" in file["text"], file
 
 
-def every_famous_run_leads_where_it_says(explorer):
-    famous = json.loads(explorer.ask("GET", "/api/catalogue")[1])
-    for mutant in famous["mutants"]:
+def every_example_run_leads_where_it_says(explorer):
+    examples = json.loads(explorer.ask("GET", "/api/catalogue")[1])
+    for mutant in examples["mutants"]:
         if mutant["by"]:
             place = {"model": mutant["model"], "mutant": mutant["name"], "until": mutant["by"]}
             state = explorer.post("/api/state", explorer.post("/api/find", place)["place"])
             assert mutant["by"] in state["violated"] and state["found"] == mutant["by"], mutant
-    for witness in famous["witnesses"]:
+    for witness in examples["witnesses"]:
         place = {"model": witness["model"], "until": witness["name"]}
         state = explorer.post("/api/state", explorer.post("/api/find", place)["place"])
         assert witness["name"] in state["seen"] and not state["violated"], witness
-    for scenario in famous["scenarios"]:
+    for scenario in examples["scenarios"]:
         state = explorer.post("/api/run", {"run": scenario["run"]})
         refutes = scenario["run"] == "c25_conditional_updates_diverge"
         assert bool(state["violated"]) == refutes and state["length"] > 2, (scenario, state["violated"])
@@ -308,8 +308,8 @@ def every_famous_run_leads_where_it_says(explorer):
             differs = mutant["by"] == "the output differs"
             assert (state["beside"] if differs else mutant["by"] in state["violated"]), (mutant, state["violated"])
             assert differs or state["explain"], mutant
-    assert len(famous["scenarios"]) > 40, famous["scenarios"]
-    assert len(famous["mutants"]) > 50 and len(famous["witnesses"]) >= 10, famous
+    assert len(examples["scenarios"]) > 40, examples["scenarios"]
+    assert len(examples["mutants"]) > 50 and len(examples["witnesses"]) >= 10, examples
 
 
 def strangers_are_turned_away(explorer):
@@ -359,7 +359,7 @@ def main():
     page = Chromium(chromium)
     try:
         page.look(1280, 960)
-        for test in [a_counterexample_is_opened_from_the_famous_runs, what_each_step_changes_is_marked,
+        for test in [a_counterexample_is_opened_from_the_example_runs, what_each_step_changes_is_marked,
                      a_reload_and_a_sent_link_show_the_same, steps_are_grouped_searched_and_taken,
                      the_keyboard_is_documented_and_works, a_fair_continuation_is_walked_through,
                      a_scenario_is_walked_through, a_scenario_shows_a_seeded_bug,
@@ -370,7 +370,7 @@ def main():
         a_scenario_file_a_seed_and_a_trace_are_opened(page, [program, *others])
         files_are_saved(explorer)
         a_path_is_saved_as_a_scenario_and_opened_again(page, explorer, program)
-        every_famous_run_leads_where_it_says(explorer)
+        every_example_run_leads_where_it_says(explorer)
         strangers_are_turned_away(explorer)
         it_fits_a_phone_and_needs_nothing_from_elsewhere(page, explorer, pictures)
         equal(page.problems, [])

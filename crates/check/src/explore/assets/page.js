@@ -268,18 +268,18 @@ async function copyLink() {
   setTimeout(() => { $('copy').textContent = 'Copy link'; }, 1500);
 }
 
-function openFamous() {
-  $('famous').showModal();
-  $('famous-search').focus();
-  drawFamous();
+function openExamples() {
+  $('examples').showModal();
+  $('examples-search').focus();
+  drawExamples();
 }
 
-function drawFamous() {
-  const wanted = $('famous-search').value.toLowerCase();
+function drawExamples() {
+  const wanted = $('examples-search').value.toLowerCase();
   const fits = (name, about) => [name, about].join(' ').toLowerCase().includes(wanted);
   const line = (name, about, shown = name) => (fits(name, about) ? el('li', {}, shown, el('br'), about) : null);
   const link = (hash, name, about) =>
-    line(name, about, el('a', { href: hash, onclick: () => $('famous').close() }, name));
+    line(name, about, el('a', { href: hash, onclick: () => $('examples').close() }, name));
   const lists = [
     ['Seeded bugs and their counterexamples', catalogue.mutants.filter((m) => m.by).map((m) =>
       link(hashOf(start(m.model, m.name), m.by), m.name, `${m.assumption}; “${m.by}” in ${m.model}`))],
@@ -294,7 +294,7 @@ function drawFamous() {
     ['Models', catalogue.models.map((m) =>
       link(hashOf(start(m.model ?? m.name, null), m.refutes), m.name, m.refutes ? `${m.purpose}: refutes “${m.refutes}”` : m.purpose))],
   ];
-  $('famous-list').replaceChildren(...lists.flatMap(([title, links]) => {
+  $('examples-list').replaceChildren(...lists.flatMap(([title, links]) => {
     const fit = links.filter(Boolean);
     return fit.length ? [el('h3', {}, `${title} (${fit.length})`), el('ul', {}, ...fit)] : [];
   }));
@@ -311,7 +311,7 @@ const KEYS = [
   ['g', 'group the steps by participant or by kind', regroup, ['g']],
   ['v', 'jump to the nearest violation', jumpToViolation, ['v']],
   ['r', `random walk of ${RANDOM_STEPS} steps`, randomWalk, ['r']],
-  ['f', 'example runs', openFamous, ['f']],
+  ['f', 'example runs', openExamples, ['f']],
   ['s', 'save the diagram as SVG', () => save('svg'), ['s']],
   ['?', 'this help', () => $('help').showModal(), ['?']],
   ['Esc', 'close the search or a dialog', null, []],
@@ -344,7 +344,7 @@ function listen() {
   const clicks = {
     first: () => goTo(0), back: () => goTo(shown.at - 1), forward: () => goTo(shown.at + 1),
     last: () => goTo(shown.length), violation: jumpToViolation, random: randomWalk,
-    'famous-open': openFamous, 'help-open': () => $('help').showModal(), copy: copyLink,
+    'examples-open': openExamples, 'help-open': () => $('help').showModal(), copy: copyLink,
   };
   for (const [id, act] of Object.entries(clicks)) $(id).addEventListener('click', act);
   for (const button of document.querySelectorAll('[data-format]')) {
@@ -352,7 +352,7 @@ function listen() {
   }
   $('search').addEventListener('input', drawSteps);
   $('group').addEventListener('change', drawSteps);
-  $('famous-search').addEventListener('input', drawFamous);
+  $('examples-search').addEventListener('input', drawExamples);
   $('model').addEventListener('change', () => $('model').value && go(start($('model').value, here?.mutant ?? null)));
   $('bug').addEventListener('change', () => {
     const bug = $('bug').value || null;
