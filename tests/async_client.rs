@@ -95,6 +95,15 @@ impl Site {
         client.set_route(Route::Only(ReplicaId(replica)));
         client
     }
+
+    /// Returns a client whose session has seen updates that do not exist.
+    async fn refused_client(&self) -> AsyncClient<Counter> {
+        let unknown = self.config.membership().zero().with(ReplicaId(0), 9);
+        let builder = AsyncClient::<Counter>::builder(&self.config).seen(unknown).timeout(TIMEOUT);
+        let client = builder.connect().await.unwrap();
+        client.set_route(Route::Only(ReplicaId(0)));
+        client
+    }
 }
 
 /// Polls a future once, and drops it.
@@ -201,11 +210,7 @@ fn posted_updates_need_no_further_call() {
 #[test]
 fn refused_post_is_reported_once() {
     run(async |site| {
-        let unknown = site.config.membership().zero().with(ReplicaId(0), 9);
-        let connected =
-            AsyncClient::<Counter>::builder(&site.config).seen(unknown).timeout(TIMEOUT).connect();
-        let client = connected.await.unwrap();
-        client.set_route(Route::Only(ReplicaId(0)));
+        let client = site.refused_client().await;
 
         let posted = client.post(1).await.unwrap();
 
@@ -215,6 +220,25 @@ fn refused_post_is_reported_once() {
             "{error}"
         );
         client.flush().await.unwrap();
+    });
+}
+
+#[test]
+fn flush_reports_a_failure_that_a_clone_has_seen() {
+    run(async |site| {
+        let client = site.refused_client().await;
+        let clone = client.clone();
+        client.post(1).await.unwrap();
+
+        let of_clone = clone.query(()).await.map(drop);
+        let of_poster = client.flush().await;
+
+        for result in [of_clone, of_poster] {
+            assert!(matches!(result, Err(ClientError::PostFailed { .. })), "{result:?}");
+        }
+        for informed in [&client, &clone, &client.clone()] {
+            informed.flush().await.unwrap();
+        }
     });
 }
 
@@ -375,6 +399,26 @@ fn waiting_subscriber_delays_no_clone_and_loses_nothing() {
 
         let next = tokio::time::timeout(TIMEOUT, clone.next_notification()).await.unwrap();
         assert_eq!(next.unwrap().unwrap().answer, Some(5));
+    });
+}
+
+#[test]
+fn two_waiting_clones_get_one_notification_each() {
+    run(async |site| {
+        let client = site.client_of(0, 1).await;
+        client.subscribe(&(), Since::Now).unwrap();
+        client.next_notification().await.unwrap();
+        let mut first = Box::pin(client.next_notification());
+        let mut second = Box::pin(client.next_notification());
+        poll_once(&mut first);
+        poll_once(&mut second);
+
+        client.update(5).await.unwrap();
+        assert_eq!(first.await.unwrap().unwrap().answer, Some(5));
+        poll_once(&mut second);
+        client.update(1).await.unwrap();
+
+        assert_eq!(second.await.unwrap().unwrap().answer, Some(6));
     });
 }
 

@@ -7,7 +7,14 @@ use crate::{
     session::{Acknowledged, ClientError, Route},
     wire::{Notification, SessionError, SessionToken, Since, SubscribeError},
 };
-use std::{sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 /// An asynchronous client of a cluster: one session, with the requests and errors of
 /// [`Client`](crate::Client).
@@ -38,9 +45,25 @@ use std::{sync::Arc, time::Duration};
 ///
 /// Dropping the future of a request acts like a timeout. A query or an unsent update has no effect. An update
 /// that was sent may or may not take effect, and the session repeats it during its next calls.
-#[derive(Clone)]
 pub struct AsyncClient<S: Service> {
     connection: Arc<AsyncConnection<S>>,
+    /// The number of reports of failed posts that this clone has got, or that are older than it.
+    known_failures: AtomicU64,
+}
+
+impl<S: Service> Clone for AsyncClient<S> {
+    fn clone(&self) -> Self {
+        Self {
+            connection: Arc::clone(&self.connection),
+            known_failures: self.connection.failure_count().into(),
+        }
+    }
+}
+
+impl<S: Service> fmt::Debug for AsyncClient<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AsyncClient").field("service", &S::name()).finish_non_exhaustive()
+    }
 }
 
 impl<S: Service> AsyncClient<S> {
@@ -59,12 +82,12 @@ impl<S: Service> AsyncClient<S> {
     /// After [`ClientError::OutcomeUnknown`], the update can still take effect. After any other error, it has
     /// no effect.
     pub async fn update(&self, op: S::Op) -> Result<Acknowledged, ClientError> {
-        self.connection.update(op).await
+        self.noting_failure(self.connection.update(op).await)
     }
 
     /// Sends a query and waits for the answer, which reflects all updates that the session has seen.
     pub async fn query(&self, query: S::Query) -> Result<S::Answer, ClientError> {
-        self.connection.query(query).await
+        self.noting_failure(self.connection.query(query).await)
     }
 
     /// Changes the value without waiting for the acknowledgement, as [`Client::post`](crate::Client::post)
@@ -73,18 +96,19 @@ impl<S: Service> AsyncClient<S> {
     /// After the last clone is dropped, the end of the runtime waits for the posted updates as `flush` does.
     /// Failures are logged.
     pub async fn post(&self, op: S::Op) -> Result<RequestId, ClientError> {
-        self.connection.post(op).await
+        self.noting_failure(self.connection.post(op).await)
     }
 
     /// Waits until a replica has stored every update that any clone has posted before, and every update that
     /// the session repeats after an unknown outcome. If the future is dropped, the updates stay in progress.
     ///
     /// Errors: an update was not acknowledged in time, and later ones may not have been either. They stay in
-    /// progress. [`ClientError::PostFailed`] reports updates that the replicas refused, but only once: to
-    /// the next update, query, `post` or `flush` of any clone. If each task must learn of its own failures,
-    /// use [`AsyncClient::update`], or connect a client for each task.
+    /// progress. [`ClientError::PostFailed`] reports updates that the replicas refused. The next update,
+    /// query or `post` of any clone gets this error. The next `flush` of each other clone gets it as well.
     pub async fn flush(&self) -> Result<(), ClientError> {
-        self.connection.flush().await
+        self.noting_failure(self.connection.flush().await)?;
+        let known = self.known_failures.load(Ordering::Relaxed);
+        self.noting_failure(self.connection.last_failure_after(known).map_or(Ok(()), Err))
     }
 
     /// Makes the session see all updates that the reachable replicas hold now.
@@ -102,7 +126,7 @@ impl<S: Service> AsyncClient<S> {
     /// replicas, and a service with a [`fence`](Service::fence). Errors: [`ClientError::NoFence`], and those
     /// of an update, except that a missing reply is [`ClientError::NoMajority`].
     pub async fn synchronize(&self) -> Result<(), ClientError> {
-        self.connection.synchronize().await
+        self.noting_failure(self.connection.synchronize().await)
     }
 
     /// Returns a token with which another process can continue from the updates that this session has seen.
@@ -146,12 +170,21 @@ impl<S: Service> AsyncClient<S> {
     pub fn set_timeout(&self, timeout: Duration) {
         self.connection.set_timeout(timeout);
     }
+
+    /// Returns the result. If it reports a failed post, this clone does not report it again.
+    fn noting_failure<T>(&self, result: Result<T, ClientError>) -> Result<T, ClientError> {
+        if matches!(result, Err(ClientError::PostFailed { .. })) {
+            self.known_failures.store(self.connection.failure_count(), Ordering::Relaxed);
+        }
+        result
+    }
 }
 
 impl<S: Service> ClientBuilder<AsyncClient<S>> {
     /// Looks up the names of the replicas, and opens a socket.
     pub async fn connect(self) -> Result<AsyncClient<S>, ConnectError> {
-        Ok(AsyncClient { connection: Arc::new(AsyncConnection::connect(self).await?) })
+        let connection = Arc::new(AsyncConnection::connect(self).await?);
+        Ok(AsyncClient { connection, known_failures: AtomicU64::new(0) })
     }
 }
 

@@ -25,7 +25,10 @@ use std::{
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
     task::Poll,
     time::Duration,
 };
@@ -47,6 +50,9 @@ pub struct AsyncConnection<S: Service> {
     seed: ClientId,
     /// A copy outside the lock, because the child of a `fork` may find the lock held forever.
     process: Process,
+    /// The number of reports of failed posts to any clone. It is outside the locks for the same reason.
+    failure_count: AtomicU64,
+    last_failure: Mutex<Option<ClientError>>,
 }
 
 type TokioConnection<S> = Connection<S, Channel<Socket>, SystemClock>;
@@ -68,6 +74,8 @@ impl<S: Service> AsyncConnection<S> {
             changed: Notify::new(),
             seed,
             process: Process::current(),
+            failure_count: AtomicU64::new(0),
+            last_failure: Mutex::new(None),
         })
     }
 
@@ -203,7 +211,25 @@ impl<S: Service> AsyncConnection<S> {
         let barrier = self.lock_in_own_process()?.posted_barrier(open_max)?;
         let Some(barrier) = barrier else { return Ok(()) };
         barrier.wait_async().await;
-        barrier.finish(&mut self.lock().session)
+        let mut connection = self.lock();
+        let result = barrier.finish(&mut connection.session);
+        // Under the lock, so that a flush of another clone cannot end before the failure is kept.
+        if let Err(failure @ ClientError::PostFailed { .. }) = &result {
+            *self.last_failure.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(failure.clone());
+            self.failure_count.fetch_add(1, Ordering::SeqCst);
+        }
+        result
+    }
+
+    pub(super) fn failure_count(&self) -> u64 {
+        self.failure_count.load(Ordering::SeqCst)
+    }
+
+    /// Returns the last report of a failed post, if there were more than `known` reports.
+    pub(super) fn last_failure_after(&self, known: u64) -> Option<ClientError> {
+        let last = self.last_failure.lock().unwrap_or_else(PoisonError::into_inner);
+        last.clone().filter(|_| self.failure_count() > known)
     }
 
     /// Runs an operation of the session. Dropping the future cancels it.

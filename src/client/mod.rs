@@ -31,7 +31,7 @@ use crate::{
     session::{Acknowledged, ClientError, Route},
     wire::{Notification, SessionError, SessionToken, Since, SubscribeError},
 };
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
 /// The connection of a [`Client`].
 pub type UdpConnection<S> = Connection<S, Channel<UdpTransport>, SystemClock>;
@@ -53,6 +53,12 @@ pub type UdpConnection<S> = Connection<S, Channel<UdpTransport>, SystemClock>;
 /// ```
 pub struct Client<S: Service> {
     connection: UdpConnection<S>,
+}
+
+impl<S: Service> fmt::Debug for Client<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").field("service", &S::name()).finish_non_exhaustive()
+    }
 }
 
 impl<S: Service> Client<S> {
