@@ -88,7 +88,7 @@ impl Parts {
             Journal::open(TestStorage::default(), config.durability, Duration::ZERO).unwrap();
         let (machine, ..) =
             StateMachine::recover(config.node.clone(), saved, &mut observer).unwrap();
-        Self { machine, journal, outbox: Outbox::new(config, &[], None), observer }
+        Self { machine, journal, outbox: Outbox::new(config, &[]), observer }
     }
 
     /// Lets the protocol handle a message, and queues the changes.

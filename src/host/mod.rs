@@ -59,8 +59,9 @@ use crate::{
     },
     storage::Storage,
     wire::{
-        Chunk, DATA_PROBLEM_BYTES_MAX, DATAGRAM_BYTES_MAX, DecodeError, Direction, LinkError,
-        Packet, Progress, Readiness, RestoreOffer, Schema, Status, Topic, Transfer, payload,
+        Chunk, DATA_PROBLEM_BYTES_MAX, DATAGRAM_BYTES_MAX, DecodeError, Direction, InstanceId,
+        LinkError, Packet, Progress, Readiness, RestoreOffer, Schema, Status, Topic, Transfer,
+        payload,
     },
 };
 use admission::{Admission, Decision, Denial};
@@ -157,7 +158,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             peers: Peers::new(&config, &directories, now),
             clients: Clients::new(config.node.id, config.ack_replicas, now),
             admission: Admission::new(&config),
-            outbox: Outbox::new(&config, &directories, machine.secret()),
+            outbox: Outbox::new(&config, &directories),
             timers: Timers::new(config.node.id, config.gossip_interval),
             snapshots: Snapshots::default(),
             subscribers: Subscribers::new(
@@ -177,6 +178,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             // A replica without peers has completed its restore already.
             host.subscribers.follow(host.machine.node().rules(), host.machine.replica());
         }
+        host.update_issuer();
         host.pull_from_all();
         host.observer.stepped(&Step {
             input: StepInput::Started,
@@ -412,6 +414,12 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if bytes.len() <= DATAGRAM_BYTES_MAX {
             self.observer.datagram_received(payload::name(&packet), bytes.len());
         }
+        if matches!(packet, Packet::OfferRequest) {
+            // The request changes nothing, so every process gets an answer: also one that was restored alone.
+            let offer = lifecycle::offer_of(self.machine.replica());
+            self.outbox.queue_datagram(from, &Packet::Offer { to: InstanceId::of(bytes), offer });
+            return Ok(None);
+        }
         if let Sender::Replica(peer) = sender
             && let Some(why) = self.verify_peer(envelope, peer, &packet)?
         {
@@ -431,12 +439,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             (_, Packet::Message(message)) => return self.on_message(envelope, message),
             (_, Packet::Transfer(Direction::ToReplica | Direction::BetweenReplicas, transfer)) => {
                 return self.on_transfer(envelope, transfer);
-            }
-            // The state of this replica is not confirmed yet.
-            (_, Packet::Heartbeat { .. } | Packet::HeartbeatReply(_))
-                if self.lifecycle.is_restoring() =>
-            {
-                return Ok(Some(DropReason::Starting));
             }
             (Sender::Replica(peer), Packet::Heartbeat { replica_ts }) => {
                 self.peers.on_heartbeat(peer, &replica_ts, &self.machine, &mut self.outbox);
@@ -464,8 +466,14 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             {
                 self.on_snapshot_chunk(now, peer, &chunk)?;
             }
-            (Sender::Replica(peer), Packet::Restored(offer)) => {
-                self.on_restore_offer(peer, offer)?
+            (Sender::Replica(peer), Packet::Offer { offer, .. }) => {
+                if self.lifecycle.is_restoring() {
+                    self.on_restore_offer(peer, offer)?;
+                }
+            }
+            (_, Packet::RestoresRequest) => {
+                let restores = self.machine.replica().restores().to_vec();
+                self.outbox.queue_datagram(from, &Packet::Restores(restores));
             }
             (Sender::Replica(_), Packet::Replaced) => return Err(HostError::Replaced),
             (Sender::FrontEnd(client), Packet::BackupRequest(request)) => {
@@ -508,7 +516,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 | Packet::HeartbeatReply(_)
                 | Packet::SnapshotRequest(_)
                 | Packet::SnapshotChunk(_)
-                | Packet::Restored(_)
+                | Packet::OfferRequest
+                | Packet::Offer { .. }
+                | Packet::Restores(_)
                 | Packet::Replaced
                 | Packet::Rejected { .. }
                 | Packet::BackupRequest(_)
@@ -560,6 +570,20 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         packet: &Packet<S>,
     ) -> Handled {
         let Self { peers, machine, lifecycle, journal, outbox, observer, .. } = self;
+        let is_reply = match packet {
+            Packet::Offer { to, .. } | Packet::Rejected { to, .. }
+                if *to != outbox.codec().instance =>
+            {
+                return Ok(Some(DropReason::Unexpected));
+            }
+            Packet::Offer { .. } | Packet::Rejected { .. } | Packet::Replaced => true,
+            _ => false,
+        };
+        // Any other datagram can be from before the restore. If its directory were recorded, the restored
+        // peer would be refused forever.
+        if lifecycle.is_restoring() && !is_reply {
+            return Ok(Some(DropReason::Starting));
+        }
         let arrival = peers::Arrival::new(envelope, peer, packet);
         match peers.verify_identity(&arrival, machine.state(), lifecycle, outbox, observer)? {
             Verdict::Accepted => {}
@@ -683,7 +707,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Queues the heartbeats that are due, and the questions of a replica that starts.
     fn ask_peers(&mut self, now: Duration) {
-        let unconfirmed = self.lifecycle.ask(now, self.machine.replica(), &mut self.outbox);
+        let unconfirmed = self.lifecycle.ask(now, &mut self.outbox);
         self.peers.send_heartbeats(
             now,
             &unconfirmed,
@@ -709,12 +733,19 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             &mut self.journal,
             &mut self.observer,
         )? {
-            self.outbox.set_secret(self.machine.secret());
-            self.subscribers.set_issuer(self.machine.replica());
+            self.update_issuer();
             // Otherwise the peers would wait until their next question.
             self.peers.report_to_all(&self.machine, &mut self.outbox);
         }
         Ok(())
+    }
+
+    /// Lets further replies and positions name the secret and the timeline that are stored now.
+    fn update_issuer(&mut self) {
+        // Without its snapshot, a replacement does not know the timeline, and would refute valid tokens.
+        let secret = self.machine.secret().filter(|_| !self.lifecycle.is_copying());
+        self.outbox.set_issuer(secret, self.machine.replica().timeline());
+        self.subscribers.set_issuer(self.machine.replica());
     }
 
     fn on_snapshot_chunk(
@@ -729,6 +760,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             CopyProgress::Unreadable(why) => self.peers.on_unreadable(now, peer, &why),
             CopyProgress::Installed(timers) => {
                 self.subscribers.follow(self.machine.node().rules(), self.machine.replica());
+                self.update_issuer();
                 self.timers.cancel_all();
                 self.timers.start_due(now, timers);
             }
@@ -737,12 +769,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     fn on_restore_offer(&mut self, peer: ReplicaId, offer: RestoreOffer) -> Result<(), HostError> {
-        let Self { lifecycle, machine, journal, outbox, observer, .. } = self;
-        let was_restoring = lifecycle.is_restoring();
-        lifecycle.on_restore_offer(peer, offer, machine, journal, outbox, observer)?;
-        if was_restoring {
-            self.subscribers.follow(self.machine.node().rules(), self.machine.replica());
-        }
+        let Self { lifecycle, machine, journal, observer, .. } = self;
+        lifecycle.on_restore_offer(peer, offer, machine, journal, observer)?;
+        self.subscribers.follow(self.machine.node().rules(), self.machine.replica());
+        self.update_issuer();
         Ok(())
     }
 
@@ -877,8 +907,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{config::MissingDependencies, services::Counter};
-    use fixtures::{MS, TestStorage, address, config, update};
+    use crate::{config::MissingDependencies, services::Counter, storage::Durability, wire::Since};
+    use fixtures::{MEMBERS, MS, PEER, Parts, SECOND, TestStorage, address, config, update};
 
     /// Collects the reasons of the refusals in a trace.
     struct Trace(Vec<Refusal>);
@@ -912,5 +942,76 @@ mod tests {
         assert_eq!(codec.decode(&output.datagrams[0].1).unwrap().1, reply);
         assert_eq!(host.observer().1.dropped[&DropReason::MissingDependency], 1);
         assert_eq!(host.observer().0.0, [Refusal::Overloaded]);
+    }
+
+    fn open(config: HostConfig, storage: TestStorage) -> Host<Counter, TestStorage> {
+        Host::open(config, storage, (), Duration::ZERO).unwrap()
+    }
+
+    fn deliver(
+        host: &mut Host<Counter, TestStorage>,
+        sender: Sender,
+        packet: &Packet<Counter>,
+    ) -> Result<Output, HostError> {
+        let bytes = config().codec.encode(sender, packet).unwrap();
+        host.handle(MS, Input::Datagram { from: address(1), bytes: &bytes })
+    }
+
+    #[test]
+    fn subscriber_is_notified_only_after_the_sync() {
+        let config = HostConfig { durability: Durability::Interval(SECOND), ..config() };
+        let mut host = open(config, TestStorage::default());
+        let subscriptions = host.subscriptions(Waker::noop().clone());
+        let mut subscription = subscriptions.subscribe((), Since::Now).unwrap();
+        host.commit(Duration::ZERO).unwrap();
+        let mut next =
+            || subscription.wait(Duration::ZERO).and_then(|notification| notification.answer);
+        assert_eq!(next(), Some(0));
+
+        let update = update(1, 0);
+        deliver(
+            &mut host,
+            Sender::FrontEnd(update.id.front_end),
+            &Packet::Message(Message::Update(update)),
+        )
+        .unwrap();
+        let before = next();
+        host.commit(2 * SECOND).unwrap();
+
+        assert_eq!([before, next()], [None, Some(1)]);
+    }
+
+    /// Returns a host that was restored from backup 1, and offers the start 1,000.
+    fn restored() -> Host<Counter, TestStorage> {
+        let Parts { mut machine, mut journal, mut observer, .. } = Parts::new(&config());
+        let replica = machine.replica().restored(machine.node().rules(), 2, true, (1, 1_000));
+        machine.install(replica, &mut journal, &mut observer).unwrap();
+        open(config(), journal.into_storage())
+    }
+
+    #[test]
+    fn offer_counts_only_for_the_process_that_has_asked() {
+        let mut host = restored();
+        let earlier = InstanceId { directory: 7, process: 1 };
+        let offer = RestoreOffer { backup: 1, start: 2_000, agreed: false };
+
+        let states = [earlier, host.outbox.codec().instance].map(|to| {
+            deliver(&mut host, Sender::Replica(PEER), &Packet::Offer { to, offer }).unwrap();
+            (host.awaits_data(), host.outbox.codec().timeline)
+        });
+
+        assert_eq!(states, [(true, 1_000), (false, 2_000)]);
+    }
+
+    #[test]
+    fn restoring_replica_takes_no_gossip() {
+        let mut host = restored();
+        let pull = Packet::Message(Message::Pull { replica_ts: MEMBERS.zero() });
+        let envelope =
+            Envelope { now: MS, sender: Sender::Replica(PEER), from: address(1), bytes: &[0; 40] };
+
+        let dropped = host.verify_peer(envelope, PEER, &pull).unwrap();
+
+        assert_eq!(dropped, Some(DropReason::Starting));
     }
 }

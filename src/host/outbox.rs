@@ -65,7 +65,7 @@ impl Route<'_> {
 impl<S: Service> Outbox<S> {
     /// Creates an empty outbox. Its datagrams name this process and its data directory, if `directories` has
     /// a number for this replica.
-    pub fn new(config: &HostConfig, directories: &[u32], secret: Option<ClusterSecret>) -> Self {
+    pub fn new(config: &HostConfig, directories: &[u32]) -> Self {
         let me = config.node.id;
         let instance = match directories.get(me.index()) {
             None | Some(0) => InstanceId::default(),
@@ -73,7 +73,7 @@ impl<S: Service> Outbox<S> {
         };
         Self {
             me,
-            codec: Codec { instance, secret, ..config.codec.of_service::<S>() },
+            codec: Codec { instance, ..config.codec.of_service::<S>() },
             earlier_codecs: config
                 .earlier_codecs
                 .iter()
@@ -93,9 +93,10 @@ impl<S: Service> Outbox<S> {
         &self.codec
     }
 
-    /// Adds the secret of the cluster to further replies. The secret must be durable.
-    pub fn set_secret(&mut self, secret: Option<ClusterSecret>) {
+    /// Adds the secret and the timeline of the cluster to further replies. Both must be durable.
+    pub fn set_issuer(&mut self, secret: Option<ClusterSecret>, timeline: u64) {
         self.codec.secret = secret;
+        self.codec.timeline = timeline;
     }
 
     // ---- queueing ----

@@ -179,3 +179,34 @@ impl Listener {
         result.err().is_none_or(|error| error.is_parse())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::{Read, Write};
+
+    /// Without tokens, this address decides whether a client is served.
+    #[test]
+    fn router_gets_the_address_of_the_client() {
+        let echo = async |ConnectInfo(from): ConnectInfo<SocketAddr>| from.to_string();
+        let listener = Listener {
+            router: Router::new().fallback(echo),
+            http: http1::Builder::new(),
+            connections_max: 1,
+            send_timeout: HANDSHAKE_TIMEOUT,
+            linger: Duration::ZERO,
+            memory: Budget::new(1 << 30),
+            credentials: None,
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let server =
+            listener.start(net::TcpListener::bind("127.0.0.1:0").unwrap(), runtime).unwrap();
+
+        let mut stream = net::TcpStream::connect(server.address()).unwrap();
+        stream.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+
+        assert!(response.ends_with(&stream.local_addr().unwrap().to_string()), "{response}");
+    }
+}

@@ -160,3 +160,19 @@ impl<S: Service> ApiRequest<S> {
 pub fn reveals_data<T>(result: &Result<T, ClientError>) -> bool {
     matches!(result, Ok(_) | Err(ClientError::Declined(_)))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn catch_up_serves_only_requests_that_arrived_before_it() {
+        let mut shared = SharedCatchUp::default();
+
+        shared.record(Duration::from_secs(2), Err(ClientError::TimedOut));
+
+        let is_served =
+            [1, 2, 3].map(|arrived| shared.result_for(Duration::from_secs(arrived)).is_some());
+        assert_eq!(is_served, [true, false, false]);
+    }
+}

@@ -17,7 +17,7 @@ use crate::{
     protocol::{Datum, Order, RequestId},
     services::{Page, Store, StoreAnswer, StoreOp, StoreQuery},
     session::{ClientError, Output},
-    wire::Status,
+    wire::{SessionError, Status},
 };
 use axum::{
     Extension, Router,
@@ -266,7 +266,7 @@ async fn replicas<S: Service>(State(api): Api<S>, rights: Rights, headers: Heade
     let session = api.begin(&rights).await?;
     let seen = Seen::of(&headers, &session, api.cluster())?;
     let statuses = session.statuses(STATUS_TIMEOUT).await;
-    if let Err(error @ crate::wire::SessionError::NotIssued) =
+    if let Err(error @ (SessionError::NotIssued | SessionError::Lost)) =
         session.with_session(|session| session.check_tokens())
     {
         return Err(error.into());

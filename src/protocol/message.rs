@@ -72,6 +72,7 @@ impl<S: Service> Gossip<S> {
 
 /// The reason why a replica refuses a request. Each one means that this copy of the request has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "internals"), non_exhaustive)]
 pub enum Refusal {
     /// A read-only replica accepts no updates. Any other replica does.
     ReadOnly,

@@ -35,7 +35,8 @@ pub const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServerError {
-    /// The replica cannot continue.
+    /// The replica cannot continue, for example because its data directory is damaged. The message of the
+    /// error names the remedy.
     #[error(transparent)]
     Host(#[from] HostError),
     /// The socket failed, or the configuration is unusable.

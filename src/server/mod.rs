@@ -24,7 +24,7 @@ use crate::{
     telemetry::{Health, Metrics, Recorder, Telemetry, TimedStorage, TraceHeader, pages::Pages},
 };
 use std::{
-    io,
+    fmt, io,
     path::Path,
     sync::{
         Arc,
@@ -76,6 +76,12 @@ pub struct ServerOptions {
     pub reload: Arc<AtomicBool>,
     /// Gets the state of the replica in words whenever it changes.
     pub on_status: Option<fn(&str)>,
+}
+
+impl<S: Service> fmt::Debug for Server<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Server").field("config", &self.config).finish_non_exhaustive()
+    }
 }
 
 impl<S: Service> Server<S> {
@@ -135,15 +141,15 @@ impl<S: Service> Server<S> {
         metrics.watch_channel(&mut transport);
         metrics.watch_socket(transport.inner().local_addr()?);
         let storage = TimedStorage::new(storage, clock, &metrics);
-        let mut watch = Telemetry::new(id, clock, metrics.clone(), Arc::clone(&health));
-        watch.tell(start.on_status);
+        let mut telemetry = Telemetry::new(id, clock, metrics.clone(), Arc::clone(&health));
+        telemetry.set_on_status(start.on_status);
         let pages = Pages { metrics, health, clock };
         // The health pages answer while the replica recovers its data.
         #[cfg(feature = "http")]
         let mut http = HttpServers::start(replica, pages)?;
         #[cfg(not(feature = "http"))]
         drop(pages);
-        let observer = (watch, recorder::<S>(&config, replica)?);
+        let observer = (telemetry, recorder::<S>(&config, replica)?);
         let host = open::<S, _, _>(&config, storage, observer, &clock)?;
         let subscriptions =
             host.subscriptions(Waker::from(Arc::new(transport.inner_mut().waker()?)));

@@ -6,7 +6,7 @@
 //! | `Requests` | for each operation: catch-up, attempts, deadline and result; the protocol's client |
 //! | `Replicas` | addresses, response times, status, and the selection of a replica |
 //! | `Subscription` | the position of the subscription, and its poll |
-//! | `Trust` | the secret of the cluster, and the tokens that are not verified yet |
+//! | `Trust` | the secret and the timeline of the cluster, and the tokens that are not verified yet |
 //! | `Outbox` | the datagrams to send, and the transfers of long messages |
 
 // A truncated length makes stored or sent data unreadable.
@@ -31,8 +31,11 @@ pub use replicas::{PROBE_INTERVAL, Route};
 pub use requests::{HEDGE_ONE_IN, HEDGES_AT_ONCE};
 
 use self::{
-    outbox::Outbox, replicas::Replicas, requests::Requests, subscription::Subscription,
-    trust::Trust,
+    outbox::Outbox,
+    replicas::Replicas,
+    requests::Requests,
+    subscription::Subscription,
+    trust::{Issuer, Trust, Verdict},
 };
 use crate::{
     config::RequestPolicy,
@@ -42,8 +45,9 @@ use crate::{
         ServiceTypes, Timestamp,
     },
     wire::{
-        Codec, Direction, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Progress, Readiness,
-        SessionError, SessionToken, Since, Status, SubscribeError, Topic, Transfer, Unreadable,
+        Codec, Direction, Evidence, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Progress,
+        Readiness, SessionError, SessionToken, Since, Status, SubscribeError, Topic, Transfer,
+        Unreadable,
     },
 };
 use std::{net::SocketAddr, time::Duration};
@@ -288,7 +292,7 @@ impl<S: Service> Session<S> {
     /// Continues after another session: from now on, this session sees all that the other one has seen.
     ///
     /// If the token cannot be verified at once, requests wait for the reply of a replica. They are never sent
-    /// if [`Session::check_tokens`] then returns [`SessionError::NotIssued`].
+    /// if [`Session::check_tokens`] then returns [`SessionError::NotIssued`] or [`SessionError::Lost`].
     pub fn merge_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
         self.requests.merge_token(&self.setup, &mut self.trust, token)
     }
@@ -312,7 +316,8 @@ impl<S: Service> Session<S> {
     /// Catches up without a round trip. Ignores the context of a session with another cluster.
     pub fn adopt(&mut self, context: &CausalContext) {
         let dispatcher = self.requests.dispatcher_mut();
-        if context.secret.is_none_or(|secret| self.trust.on_reply(secret, &dispatcher.state().ts)) {
+        let seen = &dispatcher.state().ts;
+        if context.issuer.is_none_or(|issuer| self.trust.adopt(issuer, &context.seen, seen)) {
             dispatcher.observe(&context.seen);
             self.replicas.set_first_choice(context.replica.or(self.replicas.first_choice()));
         }
@@ -328,7 +333,7 @@ impl<S: Service> Session<S> {
         requests.restart(&mut cx, client);
         subscription.stop();
         self.replicas.set_first_choice(None);
-        self.trust = Trust::of(self.trust.secret());
+        self.trust.restart();
         self.advance(now);
     }
 
@@ -451,6 +456,9 @@ impl<S: Service> Session<S> {
     // ---- arriving packets ----
 
     fn on_packet(&mut self, now: Duration, sender: Sender, packet: Packet<S>, bytes: &[u8]) {
+        if let Packet::Restores(restores) = &packet {
+            self.trust.on_restores(restores);
+        }
         // The timestamps of another cluster mean nothing to this session, but its refusals end requests.
         let may_be_refusal =
             matches!(packet, Packet::Message(Message::Refused { .. }) | Packet::PollReply { .. });
@@ -479,22 +487,30 @@ impl<S: Service> Session<S> {
         }
     }
 
-    /// Verifies the session with the secret in a reply. Returns whether the session may use the reply.
+    /// Verifies the session with the cluster that a reply names. Returns whether the session may use the
+    /// reply.
     fn verify(&mut self, now: Duration, sender: Sender, reply: &[u8]) -> bool {
-        let secret = self.setup.codec.evidence_in(reply).secret;
+        let Evidence { secret, timeline, .. } = self.setup.codec.evidence_in(reply);
         let (Some(secret), Sender::Replica(replica)) = (secret, sender) else { return true };
+        let issuer = Issuer { secret, timeline };
         let (requests, _, mut cx) = self.split(now);
         let dispatcher = requests.dispatcher_mut();
         let was_verified = cx.trust.is_verified();
-        let is_other_cluster = cx.trust.secret().is_some_and(|known| known != secret);
-        let fits = cx.trust.on_reply(secret, &dispatcher.state().ts);
-        if fits && is_other_cluster {
+        let known = cx.trust.issuer();
+        let verdict = cx.trust.on_reply(issuer, &dispatcher.state().ts);
+        if known.is_some() && known != cx.trust.issuer() {
             cx.replicas.forget_statuses();
         }
         if !was_verified {
             dispatcher.on_secret(&mut cx, replica);
         }
-        fits
+        if verdict == Verdict::NeedsRestores
+            && let Some(address) = self.replicas.address(replica)
+        {
+            self.trust.on_question();
+            self.send(self.setup.codec, address, &Packet::RestoresRequest);
+        }
+        verdict == Verdict::Accepted
     }
 
     fn on_status(&mut self, now: Duration, replica: ReplicaId, round: u32, status: Status) {

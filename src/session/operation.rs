@@ -1,7 +1,8 @@
 //! The operations that a caller submits to a session, and their results.
 
+use super::trust::Issuer;
 use crate::{
-    protocol::{ClientId, ClusterSecret, Order, ReplicaId, RequestId, Service, Timestamp},
+    protocol::{ClientId, Order, ReplicaId, RequestId, Service, Timestamp},
     session::ClientError,
     wire::Status,
 };
@@ -114,7 +115,7 @@ pub struct CausalContext {
     pub(super) seen: Timestamp,
     /// A replica that has applied these updates, if one is known.
     pub(super) replica: Option<ReplicaId>,
-    pub(super) secret: Option<ClusterSecret>,
+    pub(super) issuer: Option<Issuer>,
 }
 
 /// The name under which any client of the cluster can repeat an update.

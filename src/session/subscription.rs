@@ -196,8 +196,8 @@ impl<S: Service> Subscription<S> {
         cx: &mut Context<'_>,
     ) -> Result<Option<(SocketAddr, Poll)>, ClientError> {
         let Some(state) = &mut self.state else { return Ok(None) };
-        if cx.trust.is_refuted() && !cx.trust.is_verified() {
-            return Err(ClientError::Refused(Refusal::UnknownSession));
+        if let Some(reason) = cx.trust.refutation().filter(|_| !cx.trust.is_verified()) {
+            return Err(ClientError::Refused(reason));
         }
         let timeout = poll_timeout(cx);
         if let Some((replica, deadline)) = state.sent {

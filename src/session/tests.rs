@@ -1,8 +1,8 @@
 use super::*;
 use crate::{
-    protocol::{Membership, Update},
+    protocol::{ClusterSecret, Membership, Restore, Update},
     services::Counter,
-    wire::ClusterId,
+    wire::{Claim, ClusterId},
 };
 
 const START: Duration = Duration::ZERO;
@@ -171,6 +171,18 @@ fn flush_ends_with_the_abandoned_update() {
 }
 
 #[test]
+fn flush_repeats_an_update_that_its_only_replica_has_refused() {
+    let (mut session, id) = session_with_abandoned_update();
+    session.set_route(Route::Only(ReplicaId(0)));
+    reply(&mut session, Message::Refused { id, reason: Refusal::Overloaded });
+
+    session.submit(START, Operation::Flush).unwrap();
+    acknowledge(&mut session, id);
+
+    assert!(matches!(session.poll_completion().unwrap().result, Ok(Output::Done)));
+}
+
+#[test]
 fn full_queue_refuses_operations_until_one_ends() {
     let mut session = session(Some(1));
     let mut submit = || session.submit(START, Operation::Query(()));
@@ -192,4 +204,128 @@ fn new_subscription_serves_the_waiting_operation() {
     session.handle_timeout(session.next_deadline().unwrap());
 
     assert_eq!(transmits(&mut session).len(), 1);
+}
+
+/// The start of a restore whose backup has 5 updates.
+const RESTORED: u64 = 1_000;
+
+fn secret() -> ClusterSecret {
+    ClusterSecret::new([1; 24])
+}
+
+fn token(timeline: u64, count: u64) -> SessionToken {
+    let claim = Claim::new(Some(secret()), &Timestamp::from_iter([count])).in_timeline(timeline);
+    SessionToken::of(ClusterId(7), &[claim])
+}
+
+/// Delivers a packet from the cluster in this timeline.
+fn reply_in(timeline: u64, session: &mut Session<Counter>, packet: &Packet<Counter>) {
+    let codec = Codec { secret: Some(secret()), timeline, ..session.setup.codec };
+    session.handle_datagram(START, &codec.encode(Sender::Replica(ReplicaId(0)), packet).unwrap());
+}
+
+/// Lets the restored cluster send any reply, and then its restores if the session asks for them.
+fn contact_restored_cluster(session: &mut Session<Counter>) {
+    let id = session.requests.dispatcher().id(99);
+    reply_in(RESTORED, session, &Packet::AnswerTooLarge { id, bytes: 0 });
+    let codec = session.setup.codec;
+    let asks = |sent: &Transmit| {
+        codec.decode::<Counter>(&sent.bytes).unwrap().1 == Packet::RestoresRequest
+    };
+    if transmits(session).iter().any(asks) {
+        let restore =
+            Restore { backup: 1, kept: Timestamp::from_iter([5]), start: RESTORED, agreed: true };
+        reply_in(RESTORED, session, &Packet::Restores(vec![restore]));
+    }
+}
+
+/// Returns a session that has seen this number of updates before the restore.
+fn session_before_the_restore(count: u64) -> Session<Counter> {
+    let mut session = session(Some(1));
+    session.merge_token(&token(0, count)).unwrap();
+    reply_in(0, &mut session, &Packet::Restores(Vec::new()));
+    session.check_tokens().unwrap();
+    session
+}
+
+#[test]
+fn newer_token_does_not_hide_lost_updates() {
+    let mut session = session_before_the_restore(6);
+
+    session.merge_token(&token(RESTORED, RESTORED + 1)).unwrap();
+    contact_restored_cluster(&mut session);
+
+    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+    session.submit(START, Operation::Update(1)).unwrap();
+    assert_eq!(sent_updates(&mut session), []);
+}
+
+#[test]
+fn newer_session_does_not_hide_a_lost_token() {
+    let mut session = session(Some(1));
+    session.merge_token(&token(RESTORED, RESTORED + 1)).unwrap();
+    contact_restored_cluster(&mut session);
+
+    session.merge_token(&token(0, 6)).unwrap();
+    contact_restored_cluster(&mut session);
+
+    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+}
+
+#[test]
+fn adopted_context_does_not_hide_lost_updates() {
+    let mut newer = session(Some(1));
+    newer.merge_token(&token(RESTORED, RESTORED + 1)).unwrap();
+    contact_restored_cluster(&mut newer);
+    let mut session = session_before_the_restore(6);
+
+    session.adopt(&newer.delegate().unwrap());
+    contact_restored_cluster(&mut session);
+
+    assert_eq!(session.seen(), newer.seen());
+    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+}
+
+#[test]
+fn session_within_the_backup_continues_in_the_new_timeline() {
+    let mut session = session_before_the_restore(5);
+
+    contact_restored_cluster(&mut session);
+
+    session.check_tokens().unwrap();
+    assert_eq!(session.token(), token(RESTORED, 5));
+}
+
+#[test]
+fn reply_from_before_the_restore_acknowledges_nothing() {
+    let mut session = session_before_the_restore(5);
+    contact_restored_cluster(&mut session);
+    session.submit(START, Operation::Update(1)).unwrap();
+    let id = sent_updates(&mut session)[0].id;
+
+    let late = Message::UpdateReply { id, ts: Timestamp::from_iter([6]), decided: None };
+    reply_in(0, &mut session, &Packet::Message(late));
+
+    assert!(session.poll_completion().is_none());
+}
+
+#[test]
+fn all_restores_fit_into_a_datagram() {
+    let entries = crate::wire::WRITABLE_MAX;
+    let membership = Membership::of(entries.try_into().unwrap());
+    let start = crate::wire::COUNT_MAX;
+    let codec =
+        Codec { secret: Some(secret()), timeline: start, ..Codec::new(ClusterId(7), membership) };
+    let kept = std::iter::repeat_n(start, entries)
+        .collect::<Timestamp>()
+        .with(ReplicaId::SEQUENCER, start);
+    let restores = vec![
+        Restore { backup: u64::MAX, kept, start, agreed: true };
+        crate::protocol::RESTORES_MAX
+    ];
+
+    let encoded =
+        codec.encode(Sender::Replica(ReplicaId(0)), &Packet::<Counter>::Restores(restores));
+
+    assert!(encoded.is_ok());
 }

@@ -3,9 +3,13 @@
 //!
 //! Each reply contains the secret of its cluster. A session that knows the secret verifies a token at once.
 //! Otherwise it keeps the token until the first reply.
+//!
+//! A restore begins a new timeline, whose numbers are higher than all earlier ones. Merging them into an
+//! earlier timestamp would hide that the restore has lost some of its updates. So a session checks each
+//! timestamp against the restores of the cluster before it continues in a later timeline.
 
 use crate::{
-    protocol::{ClusterSecret, Timestamp},
+    protocol::{ClusterSecret, Refusal, Restore, Timestamp},
     wire::{Claim, ClusterId, Codec, SessionError, SessionToken},
 };
 
@@ -15,20 +19,46 @@ const UNVERIFIED_TOKENS_MAX: usize = 1_024;
 /// The knowledge of a session about the cluster whose updates it has seen.
 #[derive(Debug, Default)]
 pub(super) struct Trust {
-    secret: Option<ClusterSecret>,
+    issuer: Option<Issuer>,
+    /// The restores of the cluster, if the session has needed them. They can be outdated.
+    restores: Vec<Restore>,
     /// Claims that are part of the session's timestamp, but not verified. All name the same identity.
     unverified: Vec<Claim>,
     /// Whether a replica was asked since the first unverified claim. Earlier datagrams refute nothing,
     /// because they can be from a cluster that was deleted since.
     has_asked: bool,
-    /// Whether the last replica that answered does not know this session.
-    is_refuted: bool,
+    /// Why the last replica that answered cannot continue this session.
+    refutation: Option<Refusal>,
+}
+
+/// A cluster, as its replies name it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Issuer {
+    pub secret: ClusterSecret,
+    /// The start of the cluster's latest restore, or zero without one.
+    pub timeline: u64,
+}
+
+impl Issuer {
+    fn claim(self, ts: &Timestamp) -> Claim {
+        Claim::new(Some(self.secret), ts).in_timeline(self.timeline)
+    }
+}
+
+/// Whether a session can continue with the sender of a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Accepted,
+    /// The cluster was restored, and the session must first ask which updates are lost.
+    NeedsRestores,
+    Refuted(Refusal),
 }
 
 impl Trust {
-    /// Continues a verified session that knows this secret.
-    pub fn of(secret: Option<ClusterSecret>) -> Self {
-        Self { secret, ..Self::default() }
+    /// Forgets all tokens, for a session that begins again.
+    pub fn restart(&mut self) {
+        let restores = std::mem::take(&mut self.restores);
+        *self = Self { issuer: self.issuer, restores, ..Self::default() };
     }
 
     /// Admits the claims of a token to a session that has seen `seen`. After an error, nothing has changed.
@@ -42,40 +72,90 @@ impl Trust {
         if claims.iter().any(|claim| claim.identity() != identity) {
             return Err(SessionError::NotIssued);
         }
-        if let Some(secret) = self.secret.filter(|secret| secret.identity == identity) {
-            return claims.iter().try_for_each(|claim| claim.verify(secret));
+        if let Some(issuer) = self.issuer.filter(|issuer| issuer.secret.identity == identity) {
+            claims.iter().try_for_each(|claim| claim.verify(issuer.secret))?;
+            if self.is_verified() && claims.iter().all(|claim| claim.timeline() == issuer.timeline)
+            {
+                return Ok(());
+            }
         }
         let new: Vec<_> = claims.iter().filter(|claim| !self.unverified.contains(claim)).collect();
         if self.unverified.len() + new.len() > UNVERIFIED_TOKENS_MAX {
             return Err(SessionError::TooMany);
         }
-        self.has_asked &= !self.is_verified();
+        if self.is_verified() {
+            self.has_asked = false;
+            let own = self.issuer.filter(|_| seen.weight() > 0);
+            self.unverified.extend(own.map(|issuer| issuer.claim(seen)));
+        }
         self.unverified.extend(new.into_iter().cloned());
         Ok(())
     }
 
-    /// Handles the secret in a reply. Returns whether the session may use the reply.
-    pub fn on_reply(&mut self, secret: ClusterSecret, seen: &Timestamp) -> bool {
-        let fits = self.identity(seen).is_none_or(|identity| identity == secret.identity)
-            && self.unverified.iter().all(|claim| claim.verify(secret).is_ok());
-        if fits || !self.is_verified() {
-            self.secret = Some(secret);
+    /// Admits the updates that another session of this process has seen with `issuer`. Returns false if they
+    /// belong to another cluster.
+    pub fn adopt(&mut self, issuer: Issuer, theirs: &Timestamp, seen: &Timestamp) -> bool {
+        if self.judge(issuer, seen) == Verdict::Accepted {
+            return self.on_reply(issuer, seen) == Verdict::Accepted;
         }
-        if fits {
-            self.unverified.clear();
-        }
-        self.is_refuted = !fits && (self.has_asked || self.is_verified());
-        fits
+        self.admit(&[issuer.claim(theirs)], seen).is_ok()
     }
 
-    /// Notes that the session has asked a replica for its status.
+    /// Handles the cluster that a reply names. The session may use the reply only if it is accepted.
+    pub fn on_reply(&mut self, issuer: Issuer, seen: &Timestamp) -> Verdict {
+        let verdict = self.judge(issuer, seen);
+        if verdict == Verdict::Accepted || !self.is_verified() {
+            self.issuer = Some(issuer);
+        }
+        self.refutation = None;
+        match verdict {
+            Verdict::Accepted => self.unverified.clear(),
+            Verdict::Refuted(reason) if self.has_asked || self.is_verified() => {
+                self.refutation = Some(reason)
+            }
+            Verdict::Refuted(_) | Verdict::NeedsRestores => {}
+        }
+        verdict
+    }
+
+    pub fn on_restores(&mut self, restores: &[Restore]) {
+        self.restores = restores.to_vec();
+    }
+
+    fn judge(&self, issuer: Issuer, seen: &Timestamp) -> Verdict {
+        let is_same_cluster =
+            self.identity(seen).is_none_or(|identity| identity == issuer.secret.identity)
+                && self.unverified.iter().all(|claim| claim.verify(issuer.secret).is_ok());
+        if !is_same_cluster {
+            return Verdict::Refuted(Refusal::UnknownSession);
+        }
+        // While there are claims, one of them has the session's own updates.
+        let own = self.is_verified().then(|| (self.issuer.map_or(0, |own| own.timeline), seen));
+        let claims = self.unverified.iter().map(|claim| (claim.timeline(), claim.ts()));
+        let knows_restores =
+            self.restores.last().is_some_and(|latest| latest.start == issuer.timeline);
+        for (timeline, ts) in claims.chain(own) {
+            if timeline == issuer.timeline || ts.weight() == 0 {
+                continue;
+            }
+            if timeline < issuer.timeline && !knows_restores {
+                return Verdict::NeedsRestores;
+            }
+            if timeline > issuer.timeline || self.restores.iter().any(|restore| restore.lacks(ts)) {
+                return Verdict::Refuted(Refusal::Restored);
+            }
+        }
+        Verdict::Accepted
+    }
+
+    /// Notes that the session has asked a replica for its status or its restores.
     pub fn on_question(&mut self) {
         self.has_asked = true;
     }
 
     /// Returns the identity of the session's cluster. A session that has seen nothing fits every cluster.
     fn identity(&self, seen: &Timestamp) -> Option<[u8; 8]> {
-        let known = self.secret.filter(|_| seen.weight() > 0).map(|secret| secret.identity);
+        let known = self.issuer.filter(|_| seen.weight() > 0).map(|issuer| issuer.secret.identity);
         self.unverified.first().map(Claim::identity).or(known)
     }
 
@@ -86,33 +166,38 @@ impl Trust {
 
     /// Checks that the replies so far have confirmed all tokens.
     pub fn check(&self) -> Result<(), SessionError> {
-        if self.is_refuted {
-            return Err(SessionError::NotIssued);
+        match self.refutation {
+            Some(Refusal::Restored) => Err(SessionError::Lost),
+            Some(_) => Err(SessionError::NotIssued),
+            None if self.is_verified() => Ok(()),
+            None => Err(SessionError::Unverified),
         }
-        if self.is_verified() { Ok(()) } else { Err(SessionError::Unverified) }
     }
 
     /// Returns the secret, unless it can be outdated because the session has seen no verified update.
     pub fn certain_secret(&self, seen: &Timestamp) -> Option<ClusterSecret> {
-        self.secret.filter(|_| self.is_verified() && seen.weight() > 0)
+        self.issuer.filter(|_| self.is_verified() && seen.weight() > 0).map(|issuer| issuer.secret)
     }
 
-    pub fn secret(&self) -> Option<ClusterSecret> {
-        self.secret
+    pub fn issuer(&self) -> Option<Issuer> {
+        self.issuer
     }
 
     pub fn is_verified(&self) -> bool {
         self.unverified.is_empty()
     }
 
-    pub fn is_refuted(&self) -> bool {
-        self.is_refuted
+    /// Returns why the last replica that answered cannot continue this session.
+    pub fn refutation(&self) -> Option<Refusal> {
+        self.refutation
     }
 
     /// Returns the token of a session that has seen `seen`. Unverified claims keep their own signatures.
     pub fn token(&self, cluster: ClusterId, seen: &Timestamp) -> SessionToken {
         if self.is_verified() {
-            return SessionToken::of(cluster, &[Claim::new(self.secret, seen)]);
+            let claim =
+                self.issuer.map_or_else(|| Claim::new(None, seen), |issuer| issuer.claim(seen));
+            return SessionToken::of(cluster, &[claim]);
         }
         let mut claims = self.unverified.clone();
         if !Claim::merged(&claims, seen.len()).covers(seen) {
@@ -146,8 +231,9 @@ mod tests {
         let forged = ClusterSecret { key: [2; 16], ..secret };
         let seen = Timestamp::from_iter([1]);
         let claims = [secret, forged].map(|secret| Claim::new(Some(secret), &seen));
+        let mut trust = Trust { issuer: Some(Issuer { secret, timeline: 0 }), ..Trust::default() };
 
-        let admitted = Trust::of(Some(secret)).admit(&claims, &seen);
+        let admitted = trust.admit(&claims, &seen);
 
         assert!(matches!(admitted, Err(SessionError::NotIssued)));
     }

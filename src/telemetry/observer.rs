@@ -91,19 +91,19 @@ pub struct Telemetry<C> {
     sample_at: Duration,
     gossip: BTreeMap<ReplicaId, GossipCounts>,
     /// Gets the readiness of the replica in words.
-    tell: Option<fn(&str)>,
+    on_status: Option<fn(&str)>,
 }
 
 impl<C: Clock> Telemetry<C> {
     /// Sets a function that gets the readiness of the replica in words whenever it changes.
-    pub fn tell(&mut self, tell: Option<fn(&str)>) {
-        self.tell = tell;
+    pub fn set_on_status(&mut self, on_status: Option<fn(&str)>) {
+        self.on_status = on_status;
     }
 
     /// Watches this replica.
     pub fn new(me: ReplicaId, clock: C, metrics: Metrics, health: Arc<Health>) -> Self {
         Self {
-            tell: None,
+            on_status: None,
             me,
             membership: Membership::of(me.0 + 1),
             lost: BTreeMap::new(),
@@ -137,8 +137,8 @@ impl<C: Clock> Telemetry<C> {
             Readiness::Recovering | Readiness::Ready => info!("{me:?}: {readiness}"),
         }
         self.readiness = Some(readiness);
-        if let Some(tell) = self.tell {
-            tell(&format!("{me:?}: {readiness}"));
+        if let Some(on_status) = self.on_status {
+            on_status(&format!("{me:?}: {readiness}"));
         }
     }
 

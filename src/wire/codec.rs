@@ -31,6 +31,8 @@ pub struct Codec {
     pub(crate) instance: InstanceId,
     /// The secret that a replica adds to its replies, and with which it signs positions.
     pub(crate) secret: Option<ClusterSecret>,
+    /// The timeline that a replica adds to its replies and positions: the start of its latest restore.
+    pub(crate) timeline: u64,
     /// The random identity of the cluster, which a client adds to requests with dependencies.
     pub(crate) identity: Option<[u8; 8]>,
 }
@@ -59,6 +61,7 @@ impl Codec {
             records_max,
             instance,
             secret: None,
+            timeline: 0,
             identity: None,
         }
     }
@@ -69,7 +72,7 @@ impl Codec {
     }
 
     /// Limits the number of records in each gossip datagram, for tests.
-    pub fn cutting(self, records_max: usize) -> Self {
+    pub fn with_records_max(self, records_max: usize) -> Self {
         Self { records_max: records_max.max(1), ..self }
     }
 

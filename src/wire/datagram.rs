@@ -95,7 +95,8 @@ impl Codec {
 
     fn evidence(&self, kind: u8) -> Evidence {
         let secret = self.secret.filter(|_| payload::has_secret(kind));
-        Evidence { identity: self.identity, secret, digests: Vec::new() }
+        let timeline = secret.map_or(0, |_| self.timeline);
+        Evidence { identity: self.identity, secret, timeline, digests: Vec::new() }
     }
 
     fn encode_with<S: Service>(

@@ -4,6 +4,7 @@
 use super::fields::{DecodeError, Reader, Writer};
 use crate::protocol::ClusterSecret;
 
+const HAS_TIMELINE: u8 = 0x10;
 const HAS_IDENTITY: u8 = 0x20;
 const HAS_SECRET: u8 = 0x40;
 const HAS_DIGESTS: u8 = 0x80;
@@ -15,13 +16,15 @@ pub(crate) struct Evidence {
     pub identity: Option<[u8; 8]>,
     /// In a reply: the secret of the replica's cluster.
     pub secret: Option<ClusterSecret>,
+    /// In a reply: the timeline of the replica's cluster, which is zero unless the cluster was restored.
+    pub timeline: u64,
     /// In gossip: digests of the sender's records. `storage/digests.rs` selects the records.
     pub digests: Vec<u64>,
 }
 
 impl Evidence {
     /// The flags before the sender that announce these fields.
-    pub(super) const FLAGS: u8 = HAS_IDENTITY | HAS_SECRET | HAS_DIGESTS;
+    pub(super) const FLAGS: u8 = HAS_TIMELINE | HAS_IDENTITY | HAS_SECRET | HAS_DIGESTS;
 
     /// Returns the maximum size of the digests in gossip, which has at most two for each origin.
     pub(super) fn digest_bytes_max(writable: u16) -> usize {
@@ -30,7 +33,11 @@ impl Evidence {
 
     pub(super) fn flags(&self) -> u8 {
         let digests = if self.digests.is_empty() { 0 } else { HAS_DIGESTS };
-        self.identity.map_or(0, |_| HAS_IDENTITY) | self.secret.map_or(0, |_| HAS_SECRET) | digests
+        let timeline = if self.timeline == 0 { 0 } else { HAS_TIMELINE };
+        self.identity.map_or(0, |_| HAS_IDENTITY)
+            | self.secret.map_or(0, |_| HAS_SECRET)
+            | timeline
+            | digests
     }
 
     pub(super) fn write(&self, out: &mut Writer) {
@@ -39,6 +46,9 @@ impl Evidence {
         }
         if let Some(secret) = &self.secret {
             out.raw(&secret.identity).raw(&secret.key);
+        }
+        if self.timeline != 0 {
+            out.put(&self.timeline);
         }
         if !self.digests.is_empty() {
             out.put(&self.digests.len());
@@ -55,6 +65,9 @@ impl Evidence {
         }
         if flags & HAS_SECRET != 0 {
             evidence.secret = Some(ClusterSecret::new(reader.array()?));
+        }
+        if flags & HAS_TIMELINE != 0 {
+            evidence.timeline = reader.count()?;
         }
         if flags & HAS_DIGESTS != 0 {
             for _ in 0..reader.count()? {

@@ -21,7 +21,10 @@ impl InstanceId {
 
     /// Reads the end of a datagram between replicas.
     pub(crate) fn of(datagram: &[u8]) -> Self {
-        let [a, b, c, d, e, f] = datagram.last_chunk().copied().unwrap_or_default();
+        Self::from_bytes(datagram.last_chunk().copied().unwrap_or_default())
+    }
+
+    pub(super) fn from_bytes([a, b, c, d, e, f]: [u8; INSTANCE_ID_BYTES]) -> Self {
         Self { directory: u32::from_le_bytes([a, b, c, d]), process: u16::from_le_bytes([e, f]) }
     }
 }

@@ -2,10 +2,10 @@
 
 use crate::{
     protocol::{
-        Ballot, ClusterSecret, GOSSIP_ANSWER_MAX, Hashable, Message, RecordKey, RequestId, Service,
-        ServiceTypes, Timestamp, View,
+        Ballot, ClusterSecret, GOSSIP_ANSWER_MAX, Hashable, Message, RecordKey, RequestId, Restore,
+        Service, ServiceTypes, Timestamp, View,
     },
-    wire::{Chunk, ChunkRequest, Poll, Rejection, Status, Transfer, ValueReport},
+    wire::{Chunk, ChunkRequest, InstanceId, Poll, Rejection, Status, Transfer, ValueReport},
 };
 use derive_where::derive_where;
 use std::net::SocketAddr;
@@ -111,12 +111,25 @@ pub enum Packet<S: Service> {
     BackupRequest(ChunkRequest),
     /// A piece of a backup.
     BackupChunk(Chunk),
-    /// A replica of a restored cluster proposes the number after which updates are counted.
-    Restored(RestoreOffer),
+    /// A restored replica asks a peer after which number it wants to count updates.
+    OfferRequest,
+    /// The reply to a request for an offer.
+    Offer {
+        /// The process that has asked. Any other one ignores the offer, which can be from before its restore.
+        to: InstanceId,
+        /// The stored offer of the sender.
+        offer: RestoreOffer,
+    },
+    /// A client asks which updates the restores of the cluster have lost.
+    RestoresRequest,
+    /// The restores of the cluster, oldest first.
+    Restores(Vec<Restore>),
     /// The receiver was replaced and must stop.
     Replaced,
     /// The receiver is not accepted as the replica that it claims to be.
     Rejected {
+        /// The process that is not accepted. A later process at the same address ignores the rejection.
+        to: InstanceId,
         /// The reason.
         why: Rejection,
         /// The address of the process that is accepted, if it was heard.
@@ -161,6 +174,4 @@ pub struct RestoreOffer {
     pub start: u64,
     /// Whether all replicas have agreed on `start`, so that updates may have followed.
     pub agreed: bool,
-    /// The sender requests the same information in return.
-    pub asks: bool,
 }

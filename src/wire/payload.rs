@@ -1,11 +1,11 @@
 //! The content of a datagram after its header, for each kind.
 
 use crate::{
-    protocol::{Gossip, LogRecord, Message, RequestId, Sender, Service},
+    protocol::{Gossip, LogRecord, Message, RequestId, Restore, Sender, Service},
     wire::{
-        CHUNK_BYTES, Chunk, Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, MESSAGE_BYTES_MAX,
-        Packet, PeerReport, Poll, Reader, RestoreOffer, SNAPSHOT_BYTES_MAX, Transfer,
-        TransferOffer, Writer, compact, comparison, sequencing,
+        CHUNK_BYTES, Chunk, Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, InstanceId,
+        MESSAGE_BYTES_MAX, Packet, PeerReport, Poll, Reader, RestoreOffer, SNAPSHOT_BYTES_MAX,
+        Transfer, TransferOffer, Writer, compact, comparison, sequencing,
         status_payload::{read_status, write_status},
     },
 };
@@ -29,7 +29,7 @@ const KIND_SNAPSHOT_REQUEST: u8 = 14;
 const KIND_SNAPSHOT_CHUNK: u8 = 15;
 const KIND_REPLACED: u8 = 16;
 const KIND_REJECTED: u8 = 17;
-const KIND_RESTORED: u8 = 18;
+const KIND_OFFER: u8 = 18;
 const KIND_BACKUP_REQUEST: u8 = 19;
 const KIND_BACKUP_CHUNK: u8 = 20;
 const KIND_SEQUENCING: u8 = 21;
@@ -39,7 +39,10 @@ const KIND_TRANSFER_TO_PEER: u8 = 24;
 const KIND_POLL: u8 = 25;
 const KIND_POLL_REPLY: u8 = 26;
 const KIND_DECLINED: u8 = 27;
-const KIND_LAST: u8 = KIND_DECLINED;
+const KIND_OFFER_REQUEST: u8 = 28;
+const KIND_RESTORES_REQUEST: u8 = 29;
+const KIND_RESTORES: u8 = 30;
+const KIND_LAST: u8 = KIND_RESTORES;
 
 pub(crate) fn direction(kind: u8) -> Option<Direction> {
     match kind {
@@ -50,12 +53,13 @@ pub(crate) fn direction(kind: u8) -> Option<Direction> {
         | KIND_SNAPSHOT_CHUNK
         | KIND_REPLACED
         | KIND_REJECTED
-        | KIND_RESTORED => Some(Direction::BetweenReplicas),
+        | KIND_OFFER_REQUEST
+        | KIND_OFFER => Some(Direction::BetweenReplicas),
         KIND_UPDATE | KIND_QUERY | KIND_TELL | KIND_STATUS_REQUEST | KIND_BACKUP_REQUEST => {
             Some(Direction::ToReplica)
         }
         KIND_TRANSFER_TO_PEER => Some(Direction::BetweenReplicas),
-        KIND_POLL | KIND_TRANSFER_TO_REPLICA => Some(Direction::ToReplica),
+        KIND_POLL | KIND_TRANSFER_TO_REPLICA | KIND_RESTORES_REQUEST => Some(Direction::ToReplica),
         0..=KIND_LAST => Some(Direction::ToClient),
         _ => None,
     }
@@ -96,7 +100,10 @@ pub(crate) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
         Packet::SnapshotChunk(_) => KIND_SNAPSHOT_CHUNK,
         Packet::BackupRequest(_) => KIND_BACKUP_REQUEST,
         Packet::BackupChunk(_) => KIND_BACKUP_CHUNK,
-        Packet::Restored(_) => KIND_RESTORED,
+        Packet::OfferRequest => KIND_OFFER_REQUEST,
+        Packet::Offer { .. } => KIND_OFFER,
+        Packet::RestoresRequest => KIND_RESTORES_REQUEST,
+        Packet::Restores(_) => KIND_RESTORES,
         Packet::Replaced => KIND_REPLACED,
         Packet::Rejected { .. } => KIND_REJECTED,
     }
@@ -122,7 +129,10 @@ pub(crate) fn name<S: Service>(packet: &Packet<S>) -> &'static str {
         Packet::SnapshotChunk(_) => "copy part",
         Packet::BackupRequest(_) => "backup request",
         Packet::BackupChunk(_) => "backup part",
-        Packet::Restored(_) => "restored",
+        Packet::OfferRequest => "offer request",
+        Packet::Offer { .. } => "offer",
+        Packet::RestoresRequest => "restores request",
+        Packet::Restores(_) => "restores",
         Packet::Replaced => "replaced",
         Packet::Rejected { .. } => "rejected",
     }
@@ -245,16 +255,23 @@ pub(crate) fn read<S: Service>(
         (KIND_BACKUP_CHUNK, Sender::Replica(_)) => {
             return read_chunk(reader).map(Packet::BackupChunk);
         }
-        (KIND_RESTORED, Sender::Replica(_)) => {
+        (KIND_OFFER_REQUEST, Sender::Replica(_)) => return Ok(Packet::OfferRequest),
+        (KIND_OFFER, Sender::Replica(_)) => {
+            let to = InstanceId::from_bytes(reader.array()?);
             let backup = reader.take()?;
             let start = reader.count()?;
             let agreed = reader.take()?;
-            let asks = reader.take()?;
-            return Ok(Packet::Restored(RestoreOffer { backup, start, agreed, asks }));
+            return Ok(Packet::Offer { to, offer: RestoreOffer { backup, start, agreed } });
+        }
+        (KIND_RESTORES_REQUEST, Sender::FrontEnd(_)) => return Ok(Packet::RestoresRequest),
+        (KIND_RESTORES, Sender::Replica(_)) => {
+            let restores = (0..reader.count()?).map(|_| read_restore(reader));
+            return restores.collect::<Result<_, _>>().map(Packet::Restores);
         }
         (KIND_REPLACED, Sender::Replica(_)) => return Ok(Packet::Replaced),
         (KIND_REJECTED, Sender::Replica(_)) => {
-            return Ok(Packet::Rejected { why: reader.take()?, other: reader.take()? });
+            let to = InstanceId::from_bytes(reader.array()?);
+            return Ok(Packet::Rejected { to, why: reader.take()?, other: reader.take()? });
         }
         (0..=KIND_LAST, _) => return Err(DecodeError::Sender),
         _ => return Err(DecodeError::Kind),
@@ -330,13 +347,25 @@ pub(crate) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>) {
             out.timestamp(replica_ts).put(digests).put(promises).put(secret)
         }
         Packet::SnapshotRequest(wanted) | Packet::BackupRequest(wanted) => out.put(wanted),
-        Packet::Restored(RestoreOffer { backup, start, agreed, asks }) => {
-            out.put(backup).put(start).put(agreed).put(asks)
+        Packet::Offer { to, offer: RestoreOffer { backup, start, agreed } } => {
+            out.raw(&to.bytes()).put(backup).put(start).put(agreed)
         }
+        Packet::Restores(restores) => restores.iter().fold(out.put(&restores.len()), write_restore),
         Packet::SnapshotChunk(part) | Packet::BackupChunk(part) => write_chunk(out, part),
-        Packet::Replaced => out,
-        Packet::Rejected { why, other } => out.put(why).put(other),
+        Packet::Replaced | Packet::OfferRequest | Packet::RestoresRequest => out,
+        Packet::Rejected { to, why, other } => out.raw(&to.bytes()).put(why).put(other),
     };
+}
+
+fn write_restore<'a>(out: &'a mut Writer, restore: &Restore) -> &'a mut Writer {
+    let Restore { backup, kept, start, agreed } = restore;
+    out.put(backup).timestamp(kept).put(start).put(agreed)
+}
+
+fn read_restore(reader: &mut Reader<'_>) -> Result<Restore, DecodeError> {
+    let backup = reader.take()?;
+    let kept = reader.timestamp()?;
+    Ok(Restore { backup, kept, start: reader.count()?, agreed: reader.take()? })
 }
 
 fn write_gossip<'a, S: Service>(out: &'a mut Writer, gossip: &Gossip<S>) -> &'a mut Writer {

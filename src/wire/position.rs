@@ -28,7 +28,8 @@ impl Position {
     }
 
     pub(crate) fn new(codec: Codec, place: &ResumePoint) -> Self {
-        let seen = SessionToken::of(codec.cluster, &[Claim::new(codec.secret, &place.ts)]);
+        let claim = Claim::new(codec.secret, &place.ts).in_timeline(codec.timeline);
+        let seen = SessionToken::of(codec.cluster, &[claim]);
         Self { seen, answer: place.answer, signature: place.sign(codec.secret) }
     }
 

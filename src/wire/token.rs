@@ -19,6 +19,9 @@ pub struct SessionToken(Vec<u8>);
 
 /// The first byte of each claim in a token. The second kind also has the number of ordered updates.
 const TOKEN_KINDS: [u8; 2] = [3, 4];
+
+/// A flag in the first byte of a claim: a timeline follows the signature.
+const HAS_TIMELINE: u8 = 0x10;
 const TOKEN_PREFIX: &str = "cw";
 
 /// A signed timestamp in a token. A token has several only if its session could not verify them yet.
@@ -26,6 +29,9 @@ const TOKEN_PREFIX: &str = "cw";
 pub(crate) struct Claim {
     identity: [u8; 8],
     signature: Signature,
+    /// The timeline in which the updates were seen. It needs no signature, because it only tells a session
+    /// when to look for lost updates, and replicas check each request themselves.
+    timeline: u64,
     ts: Timestamp,
 }
 
@@ -33,12 +39,17 @@ impl Claim {
     /// Signs a timestamp. Without a secret, the claim is valid only if it contains no updates.
     pub fn new(secret: Option<ClusterSecret>, ts: &Timestamp) -> Self {
         let identity = secret.unwrap_or_default().identity;
-        Self { identity, signature: sign(secret, ts, None), ts: ts.clone() }
+        Self { identity, signature: sign(secret, ts, None), timeline: 0, ts: ts.clone() }
+    }
+
+    /// Returns this claim for a cluster whose latest restore has this start.
+    pub fn in_timeline(self, timeline: u64) -> Self {
+        Self { timeline, ..self }
     }
 
     /// Checks that the cluster with this secret has issued the claim.
     pub fn verify(&self, secret: ClusterSecret) -> Result<(), SessionError> {
-        if *self == Self::new(Some(secret), &self.ts) {
+        if *self == Self::new(Some(secret), &self.ts).in_timeline(self.timeline) {
             Ok(())
         } else {
             Err(SessionError::NotIssued)
@@ -66,6 +77,10 @@ impl Claim {
         self.signature
     }
 
+    pub fn timeline(&self) -> u64 {
+        self.timeline
+    }
+
     pub fn ts(&self) -> &Timestamp {
         &self.ts
     }
@@ -74,10 +89,15 @@ impl Claim {
 impl SessionToken {
     pub(crate) fn of(cluster: ClusterId, claims: &[Claim]) -> Self {
         let mut out = Writer::default();
-        for Claim { identity, signature, ts } in claims {
+        for Claim { identity, signature, timeline, ts } in claims {
             out.with_order(|out, ordered| {
-                out.raw(&[TOKEN_KINDS[usize::from(ordered)]]).raw(&cluster.0.to_le_bytes());
-                out.raw(identity).raw(&signature.to_le_bytes()).timestamp(ts);
+                let flag = if *timeline == 0 { 0 } else { HAS_TIMELINE };
+                out.raw(&[TOKEN_KINDS[usize::from(ordered)] | flag]).raw(&cluster.0.to_le_bytes());
+                out.raw(identity).raw(&signature.to_le_bytes());
+                if *timeline != 0 {
+                    out.put(timeline);
+                }
+                out.timestamp(ts);
             });
         }
         Self(out.finish().expect("numbers can be encoded"))
@@ -94,7 +114,8 @@ impl SessionToken {
         let mut rest = &self.0[..];
         while !rest.is_empty() {
             let mut reader = Reader::new(rest, codec.membership);
-            let [kind, cluster @ ..] = reader.array::<9>().map_err(SessionError::Malformed)?;
+            let [first, cluster @ ..] = reader.array::<9>().map_err(SessionError::Malformed)?;
+            let kind = first & !HAS_TIMELINE;
             let mut known = earlier.iter().chain([&codec]);
             let issuer = known.find(|known| known.cluster.0.to_le_bytes() == cluster);
             let issuer =
@@ -103,10 +124,13 @@ impl SessionToken {
             reader.with_order(kind == TOKEN_KINDS[1]);
             let identity = reader.array().map_err(SessionError::Malformed)?;
             let signature = u128::from_le_bytes(reader.array().map_err(SessionError::Malformed)?);
+            let timeline = if first == kind { Ok(0) } else { reader.count() };
+            let timeline = timeline.map_err(SessionError::Malformed)?;
             let ts = reader.timestamp().map_err(SessionError::Malformed)?;
             claims.push(Claim {
                 identity,
                 signature,
+                timeline,
                 ts: ts.widened(codec.membership.writable.into()),
             });
             rest = reader.remainder();

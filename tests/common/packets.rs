@@ -4,14 +4,14 @@ use chinwag::{
     ReplicaId, RequestId, Timestamp,
     protocol::{
         Ballot, ClientId, ClusterSecret, Gossip, LogRecord, Membership, Message, RecordKey,
-        Refusal, Sender, Sequencing, Serial, ServicePanic, ServiceTypes, Update, View,
+        Refusal, Restore, Sender, Sequencing, Serial, ServicePanic, ServiceTypes, Update, View,
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
     wire::{
         CHUNK_BYTES, COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Direction,
-        DurabilityLevel, LinkError, LostPeer, NoDigest, Packet, PanicReport, PeerReport, Poll,
-        Promises, Rejection, RestoreOffer, SNAPSHOT_BYTES_MAX, Status, TRANSFER_ID_BYTES, Topic,
-        Transfer, TransferOffer, ValueReport,
+        DurabilityLevel, InstanceId, LinkError, LostPeer, NoDigest, Packet, PanicReport,
+        PeerReport, Poll, Promises, Rejection, RestoreOffer, SNAPSHOT_BYTES_MAX, Status,
+        TRANSFER_ID_BYTES, Topic, Transfer, TransferOffer, ValueReport,
     },
 };
 use proptest::{collection::vec, prelude::*};
@@ -230,21 +230,32 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
         copy_part().prop_map(Packet::SnapshotChunk),
         copy_part().prop_map(Packet::BackupChunk),
         (request_id(), any::<Vec<u8>>()).prop_map(|(id, result)| Packet::PollReply { id, result }),
-        (any::<u64>(), count(), any::<[bool; 2]>()).prop_map(|(backup, start, [agreed, asks])| {
-            Packet::Restored(RestoreOffer { backup, start, agreed, asks })
+        (instance(), any::<u64>(), count(), any::<bool>()).prop_map(
+            |(to, backup, start, agreed)| {
+                Packet::Offer { to, offer: RestoreOffer { backup, start, agreed } }
+            }
+        ),
+        vec((any::<u64>(), timestamp(), count()), 0..3).prop_map(|restores| {
+            let restore = |(backup, kept, start)| Restore { backup, kept, start, agreed: true };
+            Packet::Restores(restores.into_iter().map(restore).collect())
         }),
         (any::<u32>(), timestamp(), "[a-z]{0,240}").prop_map(|(round, value_ts, why)| {
             let digest = Err(NoDigest::Failed(why));
             Packet::ValueReport(round, ValueReport { types: TYPES, value_ts, digest })
         }),
-        Just(Packet::Replaced),
-        any::<Option<(u32, u16)>>().prop_map(|other| Packet::Rejected {
+        prop_oneof![Just(Packet::Replaced), Just(Packet::OfferRequest)],
+        (instance(), any::<Option<(u32, u16)>>()).prop_map(|(to, other)| Packet::Rejected {
+            to,
             why: Rejection::Checking,
             other: other.map(|(ip, port)| (std::net::Ipv4Addr::from(ip), port).into()),
         }),
     ];
     prop_oneof![5 => message.prop_map(Packet::Message).boxed(), 1 => status, 1 => start, 1 => copy]
         .boxed()
+}
+
+fn instance() -> impl Strategy<Value = InstanceId> {
+    any::<(u32, u16)>().prop_map(|(directory, process)| InstanceId { directory, process })
 }
 
 fn wanted() -> impl Strategy<Value = ChunkRequest> {

@@ -4,14 +4,14 @@ use chinwag::{
     ReplicaId, RequestId, Timestamp,
     encoding::ValueDigest,
     protocol::{
-        ClientId, Gossip, LogRecord, Membership, Message, Refusal, Sender, Serial, ServiceTypes,
-        Update,
+        ClientId, Gossip, LogRecord, Membership, Message, Refusal, Restore, Sender, Serial,
+        ServiceTypes, Update,
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
     wire::{
-        Chunk, ChunkRequest, ClusterId, Codec, Conflict, Direction, DurabilityLevel, LinkError,
-        LostPeer, NoDigest, Packet, Rejection, RestoreOffer, Status, TRANSFER_ID_BYTES, Topic,
-        Transfer, TransferOffer, ValueReport,
+        Chunk, ChunkRequest, ClusterId, Codec, Conflict, Direction, DurabilityLevel, InstanceId,
+        LinkError, LostPeer, NoDigest, Packet, Rejection, RestoreOffer, Status, TRANSFER_ID_BYTES,
+        Topic, Transfer, TransferOffer, ValueReport,
     },
 };
 use std::sync::Arc;
@@ -53,9 +53,11 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
     let offer =
         TransferOffer { digest, total: 1 << 20, topic: Topic::Request(300), is_eager: false };
     let between = |transfer| Packet::Transfer(Direction::BetweenReplicas, transfer);
-    let proposal = RestoreOffer { backup: 1 << 60, start: 1 << 51, agreed: false, asks: true };
+    let proposal = RestoreOffer { backup: 1 << 60, start: 1 << 51, agreed: false };
+    let to = InstanceId { directory: 7, process: 1 };
+    let restore = Restore { backup: 1 << 60, kept: ts.clone(), start: 1 << 51, agreed: true };
     let other = Some(([10, 0, 0, 1], 4_001).into());
-    let rejected = Packet::Rejected { why: Rejection::SecondProcess, other };
+    let rejected = Packet::Rejected { to, why: Rejection::SecondProcess, other };
     let message = Packet::Message;
     vec![
         ("update", client, message(Message::Update(update(300)))),
@@ -87,7 +89,10 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
         ("copy-part", replica, Packet::SnapshotChunk(copy.clone())),
         ("backup-request", client, Packet::BackupRequest(wanted)),
         ("backup-part", replica, Packet::BackupChunk(copy)),
-        ("restored", replica, Packet::Restored(proposal)),
+        ("restore-offer-request", replica, Packet::OfferRequest),
+        ("restore-offer", replica, Packet::Offer { to, offer: proposal }),
+        ("restores-request", client, Packet::RestoresRequest),
+        ("restores", replica, Packet::Restores(vec![restore])),
         ("replaced", replica, Packet::Replaced),
         ("rejected", replica, rejected),
     ]

@@ -37,6 +37,11 @@ pub const TARGETS: &[Target] = &[
     Target { name: "config", check: text::config, seeds: text::config_seeds },
     Target { name: "key_ring", check: text::key_ring, seeds: text::key_ring_seeds },
     Target { name: "api_tokens", check: text::api_tokens, seeds: text::api_token_seeds },
+    Target {
+        name: "idempotency_key",
+        check: text::idempotency_key,
+        seeds: text::idempotency_key_seeds,
+    },
     Target { name: "trace", check: text::trace, seeds: || files("tests/corpus/trace") },
     Target {
         name: "history",

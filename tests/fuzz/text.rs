@@ -2,8 +2,8 @@
 
 use super::bounded;
 use chinwag::{
-    Config,
-    http::Tokens,
+    Config, RequestId,
+    http::{Tokens, parse_idempotency_key},
     net::{KeyRing, KeyUse},
     services::Counter,
 };
@@ -60,6 +60,18 @@ pub fn api_token_seeds() -> Vec<Vec<u8>> {
         "[[tokens]]\nname = 'ann'\ntoken = 'not-a-secret-at-all'\nread = ['']\nwrite = ['a/']\n"
             .into(),
     ]
+}
+
+pub fn idempotency_key(bytes: &[u8]) -> bool {
+    let Some(key) = decode(bytes, |text| parse_idempotency_key(text, "ann", &1, None).ok()) else {
+        return false;
+    };
+    assert!(key.name.starts_with("ann\n") && key.number <= RequestId::KEY_NUMBER_MAX);
+    true
+}
+
+pub fn idempotency_key_seeds() -> Vec<Vec<u8>> {
+    vec!["order-7".into(), "till;n=12".into()]
 }
 
 pub fn trace(bytes: &[u8]) -> bool {

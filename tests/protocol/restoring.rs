@@ -106,6 +106,20 @@ fn update_with_dependencies_beyond_the_backup_takes_effect() {
     assert_eq!(door(&new), ["third"], "it is known");
 }
 
+/// Otherwise two restores from one backup would use the same numbers.
+#[test]
+fn false_dependency_does_not_raise_the_start() {
+    let membership = Membership::of(2);
+    let mut old = fresh::<Store>(membership);
+    send(membership, &mut old, &update(1, ts([0, 9 * START]), put("blocked")));
+
+    let mut new = restored(&old.replica, membership, true);
+
+    assert_eq!(new.replica.timeline(), START);
+    send(membership, &mut new, &update(2, started(2), put("shut")));
+    assert_eq!(door(&new), ["shut"]);
+}
+
 #[test]
 fn sessions_with_updates_beyond_the_backup_are_detected() {
     let membership = Membership::of(2);

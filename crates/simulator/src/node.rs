@@ -136,7 +136,7 @@ impl ClusterConfig {
     pub fn codec(&self, after: bool) -> Codec {
         let membership = self.membership(after);
         let codec = Codec::new(ClusterId::of("simulated", "any", membership), membership);
-        if self.fragment == 0 { codec } else { codec.cutting(self.fragment) }
+        if self.fragment == 0 { codec } else { codec.with_records_max(self.fragment) }
     }
 
     /// Returns the identity in the data directory of a replica, before or after the replacement.
@@ -190,7 +190,7 @@ impl ClusterConfig {
         let mut config =
             HostConfig::new(&self.config(id, after), (now ^ (now >> 16)) as u16, secret);
         if self.fragment > 0 {
-            config.codec = config.codec.cutting(self.fragment);
+            config.codec = config.codec.with_records_max(self.fragment);
         }
         match self.mutation {
             Some(Mutation::Rules(mutant)) => config.node = config.node.with_rules(mutant.rules),

@@ -22,8 +22,10 @@ use crate::{
         ClusterSecret, Message, Replica, ReplicaId, ReplicaManager, Sender, Service, Timer, Votes,
     },
     storage::Storage,
-    wire::{Chunk, Packet, RestoreOffer, StateError},
+    wire::{Chunk, RestoreOffer, StateError},
 };
+pub(super) use restore::offer_of;
+
 use copy::Copying;
 use handshake::Handshake;
 use restore::Restoring;
@@ -74,7 +76,7 @@ impl<S: Service> Lifecycle<S> {
         let ReplicaManager { id: me, membership, .. } = config.node;
         let peers: Vec<_> = membership.members().filter(|peer| *peer != me).collect();
         let is_empty = machine.replica().replica_ts().entries().all(|(_, count)| count == 0);
-        let phase = if !restore::offer_of(machine.replica()).agreed {
+        let phase = if !offer_of(machine.replica()).agreed {
             let restoring = Restoring::new(now, &peers);
             if restoring.conclude(machine, journal, observer)? {
                 Phase::Recovering
@@ -179,16 +181,11 @@ impl<S: Service> Lifecycle<S> {
 
     // ---- the handshake ----
 
-    /// Queues the offers of a restored replica. In the other phases, returns the peers that must get a
-    /// heartbeat now.
-    pub fn ask(
-        &mut self,
-        now: Duration,
-        replica: &Replica<S>,
-        outbox: &mut Outbox<S>,
-    ) -> Vec<ReplicaId> {
+    /// Queues the requests of a restored replica for offers. In the other phases, returns the peers that must
+    /// get a heartbeat now.
+    pub fn ask(&mut self, now: Duration, outbox: &mut Outbox<S>) -> Vec<ReplicaId> {
         if let Phase::Restoring(restoring) = &mut self.phase {
-            restoring.ask(now, replica, outbox);
+            restoring.ask(now, outbox);
             return Vec::new();
         }
         self.handshake.ask(now, self.secret.is_some())
@@ -326,25 +323,19 @@ impl<S: Service> Lifecycle<S> {
 
     // ---- restoring ----
 
-    /// Handles the offer of a restored peer, and answers with the durable offer of this replica.
+    /// Handles the offer of a peer. Errors: the peer was not restored together with this replica.
     pub fn on_restore_offer(
         &mut self,
         peer: ReplicaId,
         theirs: RestoreOffer,
         machine: &mut StateMachine<S>,
         journal: &mut Journal<S, impl Storage>,
-        outbox: &mut Outbox<S>,
         observer: &mut impl Observer<S>,
     ) -> Result<(), HostError> {
-        if let Phase::Restoring(restoring) = &mut self.phase {
-            match restoring.on_offer(peer, theirs, &self.peers, machine, journal, observer)? {
-                restore::Progress::Pending => {}
-                restore::Progress::DiskFull => return Ok(()),
-                restore::Progress::Agreed => self.phase = Phase::Recovering,
-            }
-        }
-        if theirs.asks {
-            outbox.queue_packet(peer, Packet::Restored(restore::offer_of(machine.replica())));
+        if let Phase::Restoring(restoring) = &mut self.phase
+            && restoring.on_offer(peer, theirs, &self.peers, machine, journal, observer)?
+        {
+            self.phase = Phase::Recovering;
         }
         Ok(())
     }
@@ -397,7 +388,7 @@ mod tests {
         parts.machine.install(restored, &mut parts.journal, &mut parts.observer).unwrap();
         let mut lifecycle = start(&mut parts);
 
-        lifecycle.ask(SECOND, parts.machine.replica(), &mut parts.outbox);
+        lifecycle.ask(SECOND, &mut parts.outbox);
 
         assert!(lifecycle.is_restoring());
         assert_eq!(lifecycle.deadline(parts.machine.node()), Some(SECOND + 100 * MS));

@@ -4,6 +4,9 @@
 //! Each replica is restored separately, and offers the time of its restore as this number. The highest
 //! offer wins, so that no number of an earlier restore from the same backup is used again. A replica
 //! accepts no requests and sends no gossip until all have stored the number.
+//!
+//! An offer counts only as the reply to a request of this process, because a datagram of an earlier restore
+//! can still arrive.
 
 use crate::{
     host::{
@@ -16,7 +19,7 @@ use crate::{
 };
 use std::time::Duration;
 
-/// How often a replica repeats its offer to a peer that has not agreed.
+/// How often a replica asks a peer that has not agreed for its offer.
 const OFFER_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The peers that have not agreed on the start yet.
@@ -24,16 +27,6 @@ const OFFER_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct Restoring {
     undecided: Vec<ReplicaId>,
     ask_at: Duration,
-}
-
-/// The effect of a peer's offer.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Progress {
-    Pending,
-    /// The higher start of the peer cannot be stored yet. Its offer counts as lost.
-    DiskFull,
-    /// All replicas have stored the same start.
-    Agreed,
 }
 
 impl Restoring {
@@ -45,21 +38,20 @@ impl Restoring {
         self.ask_at
     }
 
-    /// Repeats the offer of this replica, if that is due.
-    pub fn ask<S: Service>(&mut self, now: Duration, replica: &Replica<S>, outbox: &mut Outbox<S>) {
+    /// Asks the undecided peers for their offers, if that is due.
+    pub fn ask<S: Service>(&mut self, now: Duration, outbox: &mut Outbox<S>) {
         if now < self.ask_at {
             return;
         }
         self.ask_at = now + OFFER_INTERVAL;
         for peer in &self.undecided {
-            outbox.queue_packet(
-                *peer,
-                Packet::Restored(RestoreOffer { asks: true, ..offer_of(replica) }),
-            );
+            outbox.queue_packet(*peer, Packet::OfferRequest);
         }
     }
 
-    /// Handles the offer of a peer. Errors: the peer was not restored together with this replica.
+    /// Handles the offer of a peer. Returns whether all replicas have stored the same start.
+    ///
+    /// Errors: the peer was not restored together with this replica.
     pub fn on_offer<S: Service>(
         &mut self,
         peer: ReplicaId,
@@ -68,7 +60,7 @@ impl Restoring {
         machine: &mut StateMachine<S>,
         journal: &mut Journal<S, impl Storage>,
         observer: &mut impl Observer<S>,
-    ) -> Result<Progress, HostError> {
+    ) -> Result<bool, HostError> {
         let own = offer_of(machine.replica());
         if theirs.backup != own.backup || theirs.agreed && theirs.start != own.start {
             return Err(HostError::RestoredApart {
@@ -77,20 +69,16 @@ impl Restoring {
             });
         }
         if theirs.start < own.start {
-            return Ok(Progress::Pending);
+            return Ok(false);
         }
         if theirs.start > own.start {
             if !store(RestoreOffer { agreed: false, ..theirs }, machine, journal, observer)? {
-                return Ok(Progress::DiskFull);
+                return Ok(false);
             }
             self.undecided = peers.to_vec();
         }
         self.undecided.retain(|undecided| *undecided != peer);
-        Ok(if self.conclude(machine, journal, observer)? {
-            Progress::Agreed
-        } else {
-            Progress::Pending
-        })
+        self.conclude(machine, journal, observer)
     }
 
     /// Stores the agreement if all peers have agreed. Returns whether the restore has ended.
@@ -106,13 +94,11 @@ impl Restoring {
 }
 
 /// Returns the offer that a replica has stored.
-pub(super) fn offer_of<S: Service>(replica: &Replica<S>) -> RestoreOffer {
+pub fn offer_of<S: Service>(replica: &Replica<S>) -> RestoreOffer {
     match replica.restore() {
-        Some(&Restore { backup, start, agreed, .. }) => {
-            RestoreOffer { backup, start, agreed, asks: false }
-        }
+        Some(&Restore { backup, start, agreed, .. }) => RestoreOffer { backup, start, agreed },
         // The replica was never restored: its cluster is in service, or was just made.
-        None => RestoreOffer { backup: 0, start: 0, agreed: true, asks: false },
+        None => RestoreOffer { backup: 0, start: 0, agreed: true },
     }
 }
 

@@ -124,14 +124,14 @@ impl PeerIdentity {
         IdentityCheck::FirstContact
     }
 
-    /// The accepted process has answered, so its rival is a copy. Returns the rival's address.
-    pub fn on_reply(&mut self) -> Option<SocketAddr> {
+    /// The accepted process has answered, so its rival is a copy. Returns the rival and its address.
+    pub fn on_reply(&mut self) -> Option<(InstanceId, SocketAddr)> {
         let rival = self.rival.take()?;
         if self.refused.len() == REFUSED_MAX {
             self.refused.pop_front();
         }
         self.refused.push_back(rival.instance);
-        Some(rival.address)
+        Some((rival.instance, rival.address))
     }
 
     /// Returns whether to send a rejection now, and if so, records it.
@@ -189,7 +189,7 @@ mod tests {
     fn copy_beside_a_live_process_is_refused_for_good() {
         let mut peer = met();
         assert_eq!(peer.check(MS, claim(7, 2, 2)), IdentityCheck::Checking);
-        assert_eq!(peer.on_reply(), Some(claim(7, 2, 2).from));
+        assert_eq!(peer.on_reply(), Some((claim(7, 2, 2).instance, claim(7, 2, 2).from)));
         let refused = IdentityCheck::Refused(Conflict::SecondProcess);
         assert_eq!([1, 5_000].map(|ms| peer.check(ms * MS, claim(7, 2, 2))), [refused; 2]);
     }

@@ -172,7 +172,7 @@ impl Peers {
         let index = arrival.peer.index();
         let verdict = match *arrival.packet {
             _ if !self.verifies_identities => Verdict::Accepted,
-            Packet::Rejected { why, other }
+            Packet::Rejected { why, other, .. }
                 if self.all[index].identity.may_be(arrival.instance) =>
             {
                 Verdict::Dropped(self.on_rejected(arrival, why, other, lifecycle, observer)?)
@@ -456,27 +456,6 @@ impl Peers {
     }
 }
 
-/// Returns whether a packet shows that the data directory of its sender takes part in this cluster.
-///
-/// A datagram from before a restore can arrive after it. If its directory were recorded, the restored peer
-/// would be refused forever. So after a restore, only a packet with the new numbers counts. The agreement on
-/// these numbers records all directories before a replica serves.
-fn takes_part<S: Service>(packet: &Packet<S>, state: &ManagerState<S>) -> bool {
-    use crate::protocol::Message;
-    let Some(restore) = state.replica.restore() else {
-        return matches!(packet, Packet::Message(_));
-    };
-    let is_new = |ts: &Timestamp| ts.entries().any(|(_, count)| count >= restore.start);
-    match packet {
-        Packet::Message(Message::Gossip(gossip)) => is_new(&gossip.ts),
-        Packet::Message(Message::Pull { replica_ts }) => is_new(replica_ts),
-        Packet::Restored(offer) => {
-            !restore.agreed && offer.backup == restore.backup && offer.start >= restore.start
-        }
-        _ => false,
-    }
-}
-
 impl Peer {
     /// Returns how many of this peer's own updates a timestamp counts: zero for a read-only peer.
     fn count_in(&self, ts: &Timestamp) -> u64 {
@@ -491,28 +470,20 @@ impl Peer {
         observer: &mut impl Observer<S>,
     ) -> Verdict {
         let Arrival { envelope: Envelope { now, from, .. }, instance, packet, .. } = *arrival;
-        let takes_part = takes_part(packet, state);
-        // A directory that is empty, or restored alone, must still be told that it is refused.
-        let is_newer = match packet {
-            Packet::Heartbeat { replica_ts } => replica_ts.weight() == 0,
-            Packet::Restored(offer) => !offer.agreed,
-            _ => false,
-        };
-        let is_restored = state.replica.restore().is_some();
-        if is_restored && !takes_part && !is_newer && !self.identity.may_be(instance) {
-            // The datagram can be from before the restore, and a rejection would stop the restored peer.
-            return Verdict::Dropped(DropReason::Unconfirmed);
-        }
+        // The agreement after a restore records all directories before a replica serves.
+        let takes_part = matches!(packet, Packet::Message(_) | Packet::Offer { .. });
         if self.identity.is_current(instance, from, takes_part) {
             if matches!(packet, Packet::HeartbeatReply(_))
-                && let Some(rival) = self.identity.on_reply()
+                && let Some((rival, address)) = self.identity.on_reply()
             {
-                self.reject(rival, Rejection::SecondProcess, outbox);
-                self.record_conflict(now, rival, Conflict::SecondProcess, observer);
+                self.reject(rival, address, Rejection::SecondProcess, outbox);
+                self.record_conflict(now, address, Conflict::SecondProcess, observer);
             }
             return Verdict::Accepted;
         }
-        let holds_nothing = expected_at(state, self.id).entries().all(|(_, count)| count == 0);
+        // Each member of a restored cluster holds the backup, also before it has reported anything.
+        let holds_nothing =
+            state.replica.restore().is_none() && expected_at(state, self.id).weight() == 0;
         let claim =
             IdentityClaim { instance, from, configured: self.address, holds_nothing, takes_part };
         let (rejection, why) = match self.identity.check(now, claim) {
@@ -533,7 +504,7 @@ impl Peer {
             && !matches!(packet, Packet::Rejected { .. })
             && self.identity.may_reject(now)
         {
-            self.reject(from, rejection, outbox);
+            self.reject(instance, from, rejection, outbox);
             if rejection == Rejection::Checking {
                 self.challenge(from, state.replica.replica_ts(), outbox);
             }
@@ -550,8 +521,15 @@ impl Peer {
         }
     }
 
-    fn reject<S: Service>(&self, to: SocketAddr, why: Rejection, outbox: &mut Outbox<S>) {
-        outbox.queue_datagram(to, &Packet::Rejected { why, other: self.identity.address() });
+    fn reject<S: Service>(
+        &self,
+        to: InstanceId,
+        address: SocketAddr,
+        why: Rejection,
+        outbox: &mut Outbox<S>,
+    ) {
+        outbox
+            .queue_datagram(address, &Packet::Rejected { to, why, other: self.identity.address() });
     }
 
     /// Tells the peer, which has the records in `held`, which state it must have.

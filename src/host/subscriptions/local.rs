@@ -3,7 +3,7 @@
 
 use crate::{
     encoding::encode_checked,
-    protocol::{ClusterSecret, Replica, Restore, Service},
+    protocol::{ClusterSecret, Replica, Restore, Service, Timestamp},
     wire::{
         Claim, Codec, Cursor, Notification, SUBSCRIBERS_MAX, SessionError, Since, SubscribeError,
     },
@@ -363,15 +363,15 @@ impl Issuer {
 
     /// Returns the start of a subscription, if this cluster has issued it and still has its updates.
     fn open(&self, since: &Since, codec: Codec, earlier: &[Codec]) -> Result<Cursor, SessionError> {
-        let (ts, from) = match since {
-            Since::Now => return Ok(Cursor::Session(codec.membership.zero())),
+        match since {
+            Since::Now => Ok(Cursor::Session(codec.membership.zero())),
             Since::Session(token) => {
                 let claims = token.claims(codec, earlier)?;
                 for claim in &claims {
                     claim.verify(self.secret.ok_or(SessionError::Unverified)?)?;
+                    self.check_kept(claim.ts())?;
                 }
-                let ts = Claim::merged(&claims, codec.membership.writable.into());
-                (ts.clone(), Cursor::Session(ts))
+                Ok(Cursor::Session(Claim::merged(&claims, codec.membership.writable.into())))
             }
             Since::Position(position) => {
                 let (place, proof) = position.open(codec, earlier)?;
@@ -380,12 +380,17 @@ impl Issuer {
                         .secret
                         .map_or(SessionError::Unverified, |_| SessionError::NotIssued));
                 }
-                (place.ts.clone(), Cursor::ResumePoint(place))
+                self.check_kept(&place.ts)?;
+                Ok(Cursor::ResumePoint(place))
             }
-        };
-        if self.restores.iter().any(|restore| restore.lacks(&ts)) {
-            return Err(SessionError::Lost);
         }
-        Ok(from)
+    }
+
+    fn check_kept(&self, ts: &Timestamp) -> Result<(), SessionError> {
+        if self.restores.iter().any(|restore| restore.lacks(ts)) {
+            Err(SessionError::Lost)
+        } else {
+            Ok(())
+        }
     }
 }

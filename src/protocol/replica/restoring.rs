@@ -4,12 +4,13 @@
 //! client that has seen updates which are not in the backup. Such a client is refused.
 
 use super::Replica;
-use crate::protocol::{Pending, ReplicaId, Rules, Service, Timestamp};
+use crate::protocol::{LogRecord, Pending, ReplicaId, Rules, Service, Timestamp};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// Maximum number of restores that a replica remembers. When there are more, the oldest two are merged, and
-/// sessions that began between these two are refused.
-pub const RESTORES_MAX: usize = 16;
+/// sessions that began between these two are refused. This number fits into one datagram.
+pub const RESTORES_MAX: usize = 6;
 
 /// A restore from a backup. It skipped the update numbers after `kept` and before `start`.
 ///
@@ -42,7 +43,7 @@ impl Restore {
         let joined = self.kept.len()..entries;
         self.kept = self.kept.widened(entries);
         for place in joined {
-            self.kept.set(ReplicaId(place as u16), u64::MAX);
+            self.kept.set(ReplicaId(place as u16), self.start);
         }
     }
 }
@@ -64,14 +65,17 @@ impl<S: Service> Replica<S> {
         new.failures.retain(|failure| failure.record.is_none());
         // The dependencies of blocked updates are lost. The blocked updates were acknowledged, so they are
         // applied without these dependencies, in causal order.
-        let rank = |record: &crate::protocol::LogRecord<S>| {
-            (rules.rank)(&record.update.prev, record.key())
-        };
+        let rank = |record: &LogRecord<S>| (rules.rank)(&record.update.prev, record.key());
         let mut waiting: Vec<_> =
             new.pending().map(|record| (rank(record), record.key())).collect();
         waiting.sort_unstable();
         for (_, key) in waiting {
-            new.run(rules, new.log[&key].clone());
+            // A false dependency can be higher than any start. If it raised the start, all restores from this
+            // backup would use the same numbers.
+            let mut record = LogRecord::clone(&new.log[&key]);
+            record.update.prev.meet(&self.replica_ts);
+            record.ts.meet(&self.replica_ts);
+            new.run(rules, Arc::new(record));
         }
         new.pending = Pending::default();
         // All replicas of the new cluster start with these updates, so no replica has to send them.
@@ -110,6 +114,11 @@ impl<S: Service> Replica<S> {
         self.restores.last()
     }
 
+    /// Returns the timeline of this cluster: the `start` of its latest restore, or zero without one.
+    pub fn timeline(&self) -> u64 {
+        self.restore().map_or(0, |restore| restore.start)
+    }
+
     /// Returns whether a restore lost updates that this timestamp contains.
     pub fn has_lost(&self, prev: &Timestamp) -> bool {
         self.restores.iter().any(|restore| restore.lacks(prev))
@@ -130,7 +139,7 @@ impl<S: Service> Replica<S> {
 
     /// Marks all numbers up to `start` as received, because no further updates have such numbers.
     fn skip(&mut self) {
-        let start = self.restores.last().map_or(0, |restore| restore.start);
+        let start = self.timeline();
         let ts: Timestamp = self.replica_ts.counts().map(|_| start).collect();
         let ts = ts.with(ReplicaId::SEQUENCER, start);
         self.value_ts = ts.clone();

@@ -117,9 +117,9 @@ impl Attempts {
         std::mem::take(&mut self.round)
     }
 
-    /// Records whether the last reply has refuted the tokens for which the request waits.
-    pub fn set_refuted(&mut self, is_refuted: bool) {
-        self.last_refusal = is_refuted.then_some(Refusal::UnknownSession);
+    /// Records why the last reply has refuted the tokens for which the request waits, if it has.
+    pub fn set_refutation(&mut self, reason: Option<Refusal>) {
+        self.last_refusal = reason;
     }
 
     // ---- timers ----
@@ -201,6 +201,12 @@ impl Attempts {
         if let Some(copies) = self.sent.get_mut(&replica) {
             copies.refused += 1;
         }
+    }
+
+    /// Gives an abandoned update a new chance: earlier refusals do not end the wait of another caller.
+    pub fn forget_refusals(&mut self) {
+        self.refusals = 0;
+        self.last_refusal = None;
     }
 
     pub fn on_unreadable_reply(&mut self, problem: DataError) {

@@ -5,7 +5,7 @@
 //! all replicas for their timestamps. This costs one round trip, and only for the first update.
 
 use crate::{
-    protocol::{Order, Refusal, ReplicaId, Timestamp},
+    protocol::{Order, ReplicaId, Timestamp},
     session::{ClientError, Context, Replicas, Route},
     wire::{PanicReport, Status},
 };
@@ -38,7 +38,7 @@ impl CatchUp {
 
     /// Returns the replica for the next request and the updates that it has applied, or asks again.
     ///
-    /// Errors: the cluster does not know the session.
+    /// Errors: the cluster does not know the session, or has lost some of its updates.
     pub fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -56,8 +56,8 @@ impl CatchUp {
             return Ok(Some(found));
         }
         if is_late {
-            if cx.trust.is_refuted() && self.target.is_none() {
-                return Err(ClientError::Refused(Refusal::UnknownSession));
+            if let Some(reason) = cx.trust.refutation().filter(|_| self.target.is_none()) {
+                return Err(ClientError::Refused(reason));
             }
             replicas.request_lookup();
         }

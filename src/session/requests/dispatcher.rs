@@ -152,7 +152,9 @@ impl<S: Service> Dispatcher<S> {
         let mut numbers = self.state.in_flight.keys();
         let abandoned = || numbers.find(|number| !self.owners.contains_key(number)).copied();
         let Some(number) = self.number_of(id).or_else(abandoned) else { return false };
-        self.owners.insert(number, id);
+        if self.owners.insert(number, id).is_none() {
+            self.attempts.entry(number).and_modify(Attempts::forget_refusals);
+        }
         true
     }
 
@@ -182,10 +184,11 @@ impl<S: Service> Dispatcher<S> {
         if let Ok(index) = self.unsent.binary_search(&id) {
             self.unsent.remove(index);
             self.step(cx, Input::Cancel(Cancel::Queued { index }));
-            if cx.trust.is_refuted() {
-                return Some(ClientError::Refused(Refusal::UnknownSession));
-            }
-            return Some(ClientError::EarlierUpdatePending);
+            return Some(
+                cx.trust
+                    .refutation()
+                    .map_or(ClientError::EarlierUpdatePending, ClientError::Refused),
+            );
         }
         let number = self.number_of(id)?;
         let missing = missing_dependencies(&self.state.in_flight[&number].prev, cx.replicas);
@@ -366,7 +369,7 @@ impl<S: Service> Dispatcher<S> {
             && self.membership().is_writable(fastest);
         for (number, held) in self.attempts.iter_mut().filter(|(_, attempts)| attempts.is_unsent())
         {
-            held.set_refuted(cx.trust.is_refuted());
+            held.set_refutation(cx.trust.refutation());
             if !cx.trust.is_verified() {
                 continue;
             }

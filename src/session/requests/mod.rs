@@ -40,8 +40,6 @@ pub(super) struct Requests<S: Service> {
     queue: VecDeque<(OperationId, Task<S>)>,
     /// The catch-up of the first operation in the queue.
     catch_up: Option<CatchUp>,
-    /// For each open fence, the updates that the session sees when the fence succeeds.
-    after_fences: BTreeMap<OperationId, Timestamp>,
     /// Whether the first update of a session that has seen nothing catches up.
     builds_on_latest: bool,
     /// During a keyed update: the identifier of the session's next request.
@@ -86,7 +84,6 @@ impl<S: Service> Requests<S> {
             deadlines: BTreeSet::new(),
             queue: VecDeque::new(),
             catch_up: None,
-            after_fences: BTreeMap::new(),
             builds_on_latest: false,
             own_id: None,
             completions: VecDeque::new(),
@@ -120,7 +117,7 @@ impl<S: Service> Requests<S> {
         CausalContext {
             seen: self.seen().clone(),
             replica: replicas.first_choice(),
-            secret: trust.secret(),
+            issuer: trust.issuer(),
         }
     }
 
@@ -357,15 +354,10 @@ impl<S: Service> Requests<S> {
             Task::Synchronize => {
                 let Some(applied) = self.find_latest(cx, None)? else { return Ok(Some(task)) };
                 let fence = required_fence::<S>(cx.replicas)?;
-                // The numbers of a restored cluster would hide that the session has seen lost updates. So the
-                // fence has only the earlier dependencies, for which a replica can refuse it.
-                if fence.is_none() || self.seen().weight() == 0 {
-                    self.dispatcher.observe(&applied);
-                }
+                self.dispatcher.observe(&applied);
                 if let Some(fence) = fence {
                     self.check_op(cx.setup.codec, &fence)?;
                     self.register(id, Kind::Fence, Some(cx.deadline()));
-                    self.after_fences.insert(id, applied);
                     return self.run(cx, id, Task::Send(Request::Update(fence)));
                 }
                 self.complete(id, Ok(Output::Done));
@@ -482,9 +474,6 @@ impl<S: Service> Requests<S> {
             }
             (_, result) => result,
         };
-        if let Some(applied) = self.after_fences.remove(&id).filter(|_| result.is_ok()) {
-            self.dispatcher.observe(&applied);
-        }
         self.completions.push_back(Completion { id, result, sent_to });
     }
 

@@ -168,9 +168,20 @@ fn restore_keeps_all_updates_seen_before_the_backup() {
         write(&mut client, own, "restored");
         recorder.begin(&name, Outcome::Committed, 0).write(&format!("k{own}"), "restored");
 
-        // The token from after the backup contains lost updates, and the client gets an error.
+        // The token from after the backup contains lost updates. Neither a newer token nor a catch-up hides
+        // this.
+        let lost = &steps.last().unwrap().seen;
+        let mut with_newer = cluster.client::<Store>(TIMEOUT);
+        with_newer.merge_token(lost).unwrap();
+        with_newer.merge_token(&client.token()).unwrap();
+        let query = with_newer.query(StoreQuery::Keys(Page::default()));
+        assert!(matches!(query, Err(ClientError::Refused(Refusal::Restored))), "{query:?}");
+        client.merge_token(lost).unwrap();
+        let caught_up = client.catch_up();
+        assert!(matches!(caught_up, Err(ClientError::Refused(Refusal::Restored))), "{caught_up:?}");
+
         let mut client = cluster.client::<Store>(TIMEOUT);
-        client.merge_token(&steps.last().unwrap().seen).unwrap();
+        client.merge_token(lost).unwrap();
         let query = client.query(StoreQuery::Keys(Page::default()));
         assert!(matches!(query, Err(ClientError::Refused(Refusal::Restored))), "{query:?}");
         let update = client.update(StoreOp::Delete("k0".into()));

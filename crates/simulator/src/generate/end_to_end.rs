@@ -45,22 +45,11 @@ pub(super) fn plan(seed: u64) -> Plan {
     ]);
     // A fresh read is an ordered update, and these need this level.
     let level = DurabilityLevel::Fsync;
-    let mut operations = operations(random, &settings);
+    let operations = operations(random, &settings);
     let mut faults = faults(random, &settings, level, SMALL_MS);
     faults.retain(|fault| !fault.kind.needs_checker() && fault.kind != Kind::CopyDisk);
     add_faults(random, &settings, &mut faults);
-    if faults.iter().any(|fault| fault.kind == Kind::Restore) {
-        // A token from after a restore hides that another one has lost updates: see `docs/backup.md`.
-        operations.retain(|operation| !matches!(operation.action, Action::Tell(_)));
-    }
     faults.sort_by_key(|fault| fault.at_ms);
-    // A second restore within seconds has known faults. Without this limit, the seeds 321, 432 and 621 show
-    // them: see `docs/backup.md`.
-    let mut restores = 0;
-    faults.retain(|fault| {
-        restores += u32::from(fault.kind == Kind::Restore);
-        fault.kind != Kind::Restore || restores == 1
-    });
     Plan { seed, settings, serves, level, operations, faults }
 }
 
