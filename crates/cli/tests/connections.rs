@@ -1,6 +1,6 @@
 //! Connections to the HTTP API of a replica process that can open few files.
 
-use crate::common::processes::{PROGRAM, Process, TIMEOUT};
+use crate::common::processes::{Process, TIMEOUT, program};
 use std::{
     io::{BufRead, BufReader, Write},
     net::TcpStream,
@@ -12,7 +12,7 @@ fn idle_connections_leave_descriptors_for_checkpoints() {
     let directory = tempfile::tempdir().unwrap();
     let script = r#"ulimit -n 100; exec "$0" cluster --replicas 1 --json --dir "$1""#;
     let mut command = Command::new("sh");
-    command.args(["-c", script, PROGRAM]).arg(directory.path());
+    command.args(["-c", script, program()]).arg(directory.path());
     let (_cluster, started) = Process::spawn_json(&mut command);
     let address = started["replicas"][0]["api"].as_str().unwrap().split('/').nth(2).unwrap();
     let writer = TcpStream::connect(address).unwrap();

@@ -1,7 +1,7 @@
 //! Real processes from an operator's point of view: logs, pages, `top`, signals, and pipes without a reader.
 
 use crate::common::openmetrics;
-use crate::common::processes::{Cluster, PROGRAM, Process, TIMEOUT, chinwag, wait_until};
+use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, program, wait_until};
 use chinwag::{config::ReplicaConfig, net, services::Store};
 use chinwag_cli::Syntax;
 use rustix::process::Signal;
@@ -338,7 +338,7 @@ fn only_permanent_errors_prevent_a_systemd_restart() {
 /// started.
 fn cluster_in(directory: &std::path::Path) -> (Process, serde_json::Value) {
     let mut command = Command::new("sh");
-    command.args(["-c", "umask 0; exec \"$0\" \"$@\"", PROGRAM]);
+    command.args(["-c", "umask 0; exec \"$0\" \"$@\"", program()]);
     command.args(["cluster", "--json", "--record", "trace", "--dir", "c"]).current_dir(directory);
     Process::spawn_json(&mut command)
 }
@@ -368,7 +368,7 @@ fn files_are_private_with_any_umask() {
     let mut update = Command::new("sh");
     update
         .args(["-c", "umask 0; exec \"$0\" update --session ann --config c/cluster.toml put a b"]);
-    update.arg(PROGRAM).current_dir(directory.path());
+    update.arg(program()).current_dir(directory.path());
     let updated = update.output().unwrap();
     assert!(updated.status.success(), "{updated:?}");
     assert_eq!(cluster.terminate().code(), Some(0));

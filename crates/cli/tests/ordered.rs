@@ -10,8 +10,11 @@ use serde::{Deserialize, Serialize};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 use std::{sync::Mutex, thread, time::Duration};
 
-const KILLS: usize = if cfg!(debug_assertions) { 4 } else { 100 };
 const CLIENTS: usize = 3;
+
+fn kills() -> usize {
+    if crate::common::processes::is_program_optimised() { 100 } else { 4 }
+}
 
 /// The ordered updates of each client for each kill.
 const TURNS: usize = 12;
@@ -91,7 +94,11 @@ impl<S: Service> Load<S> {
     fn report(&self) {
         let all = self.expected.position;
         let granted = self.granted;
-        println!("{}: {KILLS} leaders killed, {all} ordered updates, {granted} granted", S::name());
+        println!(
+            "{}: {} leaders killed, {all} ordered updates, {granted} granted",
+            S::name(),
+            kills()
+        );
         assert!(0 < granted && granted < all);
     }
 }
@@ -111,7 +118,7 @@ fn kill_leader(cluster: &mut Cluster, round: usize) {
 #[test]
 fn withdrawals_are_linearizable_while_leaders_are_killed() {
     let mut load = Load::<BankAccount>::on(Cluster::start::<BankAccount>(3, 0));
-    for round in 0..KILLS {
+    for round in 0..kills() {
         load.clients[0].update(BankOp::Deposit(100)).unwrap();
         load.expected.value += 100;
         let token = load.clients[0].token();
@@ -141,7 +148,7 @@ fn causal_history_is_consistent_while_leaders_are_killed() {
         answer.texts().first().map(|text| text.to_string())
     };
 
-    for round in 0..KILLS {
+    for round in 0..kills() {
         load.round(round, |number, client| {
             let me = number.to_string();
             let value = format!("{:?}", client.seen());

@@ -8,17 +8,20 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{
     collections::BTreeMap,
-    fs,
+    env, fs,
     io::{BufRead, BufReader, ErrorKind},
     net::SocketAddr,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Output, Stdio},
+    sync::LazyLock,
     thread,
     time::{Duration, Instant},
 };
 
-/// The path of the program `chinwag`.
-pub const PROGRAM: &str = env!("CARGO_BIN_EXE_chinwag");
+/// The path of an optimised `chinwag`, which the environment can name. So the long tests need no optimised
+/// build of their own.
+static OPTIMISED_PROGRAM: LazyLock<Option<String>> =
+    LazyLock::new(|| env::var("CHINWAG_TESTED_PROGRAM").ok());
 
 /// The time limit for every expected event. After it, the test fails.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,6 +51,15 @@ pub fn reopen<S: Service>(config: &Path) -> Server<S> {
         server.is_some()
     });
     server.unwrap()
+}
+
+/// Returns the path of the program `chinwag`.
+pub fn program() -> &'static str {
+    OPTIMISED_PROGRAM.as_deref().unwrap_or(env!("CARGO_BIN_EXE_chinwag"))
+}
+
+pub fn is_program_optimised() -> bool {
+    OPTIMISED_PROGRAM.is_some() || !cfg!(debug_assertions)
 }
 
 /// A child process, which is killed when this value is dropped.
@@ -272,7 +284,7 @@ impl Cluster {
 
 /// Returns the program `chinwag`, without the settings of the developer's environment.
 pub fn chinwag() -> Command {
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(program());
     command.stdin(Stdio::null());
     for name in ["RUST_LOG", "CHINWAG_CONFIG", "CHINWAG_KEYS"] {
         command.env_remove(name);

@@ -2,7 +2,7 @@
 
 use super::proxy::{End, Network};
 use crate::common::processes::{
-    PROGRAM, Process, TIMEOUT, chinwag, config, connect, text, toml_of, wait_until,
+    Process, TIMEOUT, chinwag, config, connect, program, text, toml_of, wait_until,
 };
 use chinwag::{
     Client, Config, ReplicaId, Route, Service, Timestamp,
@@ -112,7 +112,7 @@ impl<S: Service> Cluster<S> {
     /// Returns the command that starts a replica. `through` is a program that runs the rest of its arguments
     /// as a command.
     pub fn command(&self, id: u16, init: bool, through: &[&str]) -> Command {
-        let words = [through, &[PROGRAM, "serve", "--config"]].concat();
+        let words = [through, &[program(), "serve", "--config"]].concat();
         let mut command = Command::new(words[0]);
         command.args(&words[1..]).arg(self.path(&format!("rm{id}.toml")));
         command.args(init.then_some("--init")).stdin(Stdio::null()).stderr(self.log(id));

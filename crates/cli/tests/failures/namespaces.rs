@@ -1,7 +1,7 @@
 //! Replicas with separate network stacks: see `namespaces.sh`.
 
 use super::cluster::{accepted, may};
-use crate::common::processes::PROGRAM;
+use crate::common::processes::program;
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 /// The kernel causes the partitions: an unplugged cable, an interface that is down, a prohibited route in one
@@ -16,7 +16,7 @@ fn replicas_partitioned_by_the_kernel_serve_and_converge() {
     let directory = tempfile::tempdir().unwrap();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/failures/namespaces.sh");
     let mut command = Command::new(through[0]);
-    command.args(&through[1..]).arg("bash").arg(script).arg(PROGRAM);
+    command.args(&through[1..]).arg("bash").arg(script).arg(program());
     let output = command.arg(directory.path()).output().unwrap();
     let said = text(&output.stdout);
     let why = text(&output.stderr);
