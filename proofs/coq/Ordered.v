@@ -719,30 +719,38 @@ Proof.
     unfold a. simpl. now rewrite (Z_seat _ _ _ _ _ _ Z1).
 Qed.
 
+Lemma is_empty : Is empty initial.
+Proof. constructor; [constructor| |easy]. intros i. splits; simpl; auto; easy. Qed.
+
+Lemma is_after G s i x : Is G s -> i <> SEQ -> arrives G x ->
+  exists s', Is (after G i x) s' /\ steps SEQ (config i) s s'.
+Proof.
+  intros K Hi Ha. destruct (Is_at _ _ K i) as (A & B & D & E & F).
+  assert (Z : Sim SEQ (config i) s i (begin (at_ G i)) s).
+  { constructor; simpl; auto; try easy; [apply no_step|now rewrite app_nil_r]. }
+  destruct (handled (config i) s i (at_ G i) x (same_voters i)) as (s' & Z'); auto.
+  - apply K.
+  - intros j n ->. apply (said_same (config j)); [now rewrite !same_voters|now apply (Is_told _ _ K)].
+  - intros n g r -> Hr. destruct (Ha r Hr) as (k & Hk). destruct (Is_at _ _ K k) as (A' & B' & _).
+    apply (R_made _ _ _ _ (I_sound _ _ _ (reachable_inv SEQ voters place s (Is_reach _ _ K)) k)).
+    now rewrite A', B'.
+  - exists s'. split; [|apply Z']. constructor.
+    + rewrite <- (same_voters i). eapply steps_reach; [apply Z'|]. rewrite same_voters. apply K.
+    + intros j. simpl. destruct (Nat.eqb_spec j i) as [->|N].
+      * simpl. rewrite <- B. splits; apply Z'.
+      * destruct (Z_others _ _ _ _ _ _ Z' j N) as (-> & -> & ->).
+        destruct (Is_at _ _ K j) as (? & ? & ? & H & ?). splits; auto. intros p Hp. apply H in Hp.
+        now apply (steps_said SEQ (config i) s s' i (Propose p) (Z_steps _ _ _ _ _ _ Z')).
+    + simpl. intros j n Hn. apply in_app_or in Hn as [Hn|Hn].
+      * apply in_map_iff in Hn as ([k n'] & X & Hn). injection X as <- <-. eapply Z'; eauto.
+      * apply (said_same (config i)); [now rewrite !same_voters|]. eapply steps_said; [apply Z'|].
+        apply (said_same (config j)); [now rewrite !same_voters|now apply K].
+Qed.
+
 Theorem is_run G : possible G -> exists s, Is G s.
 Proof.
-  induction 1 as [|G i x _ (s & K) Hi Ha].
-  - exists initial. constructor; [constructor| |easy]. intros i. splits; simpl; auto; easy.
-  - destruct (Is_at _ _ K i) as (A & B & D & E & F).
-    assert (Z : Sim SEQ (config i) s i (begin (at_ G i)) s).
-    { constructor; simpl; auto; try easy; [apply no_step|now rewrite app_nil_r]. }
-    destruct (handled (config i) s i (at_ G i) x (same_voters i)) as (s' & Z'); auto.
-    + apply K.
-    + intros j n ->. apply (said_same (config j)); [now rewrite !same_voters|now apply (Is_told _ _ K)].
-    + intros n g r -> Hr. destruct (Ha r Hr) as (k & Hk). destruct (Is_at _ _ K k) as (A' & B' & _).
-      apply (R_made _ _ _ _ (I_sound _ _ _ (reachable_inv SEQ voters place s (Is_reach _ _ K)) k)). now rewrite A', B'.
-    + exists s'. constructor.
-      * rewrite <- (same_voters i). eapply steps_reach; [apply Z'|]. rewrite same_voters. apply K.
-      * intros j. simpl. destruct (Nat.eqb_spec j i) as [->|N].
-        -- simpl. rewrite <- B. splits; apply Z'.
-        -- destruct (Z_others _ _ _ _ _ _ Z' j N) as (-> & -> & ->). destruct (Is_at _ _ K j) as (? & ? & ? & H & ?).
-          splits; auto.
-           intros p Hp. apply H in Hp. now apply (steps_said SEQ (config i) s s' i (Propose p) (Z_steps _ _ _ _ _ _
-             Z')).
-      * simpl. intros j n Hn. apply in_app_or in Hn as [Hn|Hn].
-        -- apply in_map_iff in Hn as ([k n'] & X & Hn). injection X as <- <-. eapply Z'; eauto.
-        -- apply (said_same (config i)); [now rewrite !same_voters|]. eapply steps_said; [apply Z'|].
-           apply (said_same (config j)); [now rewrite !same_voters|now apply K].
+  induction 1 as [|G i x _ (s & K) Hi Ha]; [exists initial; exact is_empty|].
+  destruct (is_after G s i x K Hi Ha) as (s' & K' & _). eauto.
 Qed.
 
 (** In every run of the handlers, of the sequences of ordered updates that two replicas have applied, one is a prefix
