@@ -383,7 +383,8 @@ Lemma equal_in_the_end {Op Val : Type} {P : Params Op Val} : (forall s : st, rea
   (forall t r, t0 <= t -> somewhere (run t) r -> somewhere (run t0) r) ->
   exists t1, forall t i j, t1 <= t -> i < nM -> j < nM -> val (core (at_ (run t) i)) = val (core (at_ (run t) j)).
 Proof.
-  intros L run t0 G F Q. destruct (proj2 claim_holds run G F t0 Q) as [t1 H1]. exists t1. intros t i j Ht Hi Hj.
+  intros L run t0 G F Q. destruct (proj1 (proj2 claim_holds) run G F t0 Q) as [t1 H1].
+  exists t1. intros t i j Ht Hi Hj.
   pose proof (run_possible run G t) as Po.
   apply (right_values _ (proj1 claim_holds _ Po)); auto; [now apply all_lawful|now apply H1..].
 Qed.
