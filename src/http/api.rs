@@ -18,10 +18,12 @@ use crate::{
 use axum::{
     Router,
     extract::{Request, State},
+    handler::Handler,
     response::Response,
     routing::any,
 };
 use hyper::server::conn::http1;
+use hyper_util::service::TowerToHyperService;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{
     io,
@@ -115,7 +117,7 @@ impl Api {
         let mut http = http1::Builder::new();
         http.header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
         let listener = Listener {
-            router: Router::new().fallback(respond).with_state(Arc::clone(&self.admission)),
+            service: TowerToHyperService::new(respond.with_state(Arc::clone(&self.admission))),
             http,
             connections_max: connections_max(self.descriptors_each),
             send_timeout: SEND_TIMEOUT,

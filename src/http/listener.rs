@@ -1,4 +1,4 @@
-//! Accepts connections within limits, and passes their requests to a router. `api.rs` and `pages.rs` each
+//! Accepts connections within limits, and passes their requests to a service. `api.rs` and `pages.rs` each
 //! run a listener with its own threads, so that a health probe never waits for the API.
 
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     },
     net::socket::canonical,
 };
-use axum::{Router, extract::ConnectInfo};
+use axum::{extract::ConnectInfo, response::Response};
 use futures_util::future::select;
 use hyper::{
     Request,
@@ -18,11 +18,9 @@ use hyper::{
     server::conn::http1,
     service::{Service, service_fn},
 };
-use hyper_util::{
-    rt::{TokioIo, TokioTimer},
-    service::TowerToHyperService,
-};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use std::{
+    convert::Infallible,
     io,
     net::{self, SocketAddr},
     pin::pin,
@@ -49,8 +47,9 @@ const TLS_BUFFER_BYTES: usize = 16 << 10;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 
 /// The settings of a server, which all of its connections share.
-pub(super) struct Listener {
-    pub router: Router,
+pub(super) struct Listener<T> {
+    /// Answers the requests. A router for a single handler would cost 3 % of the time of a request.
+    pub service: T,
     /// The settings of the protocol, including the limits for the head of a request.
     pub http: http1::Builder,
     /// Maximum number of open connections. A further one closes a connection of the client with the most.
@@ -100,7 +99,13 @@ impl Drop for Listening {
     }
 }
 
-impl Listener {
+impl<T> Listener<T>
+where
+    T: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send>
+        + Send
+        + Sync
+        + 'static,
+{
     /// Serves on this socket, with a thread of its own and the threads of the runtime.
     pub fn start(mut self, socket: net::TcpListener, runtime: Runtime) -> io::Result<Listening> {
         let address = socket.local_addr()?;
@@ -167,12 +172,11 @@ impl Listener {
         (from, to): (ConnectInfo<SocketAddr>, LocalAddress),
         connection: &Arc<Connection>,
     ) -> bool {
-        let router = TowerToHyperService::new(self.router.clone());
         let service = service_fn(|mut request: Request<Incoming>| {
             request.extensions_mut().insert(from);
             request.extensions_mut().insert(to);
             request.extensions_mut().insert(Arc::clone(connection));
-            connection.during_request(router.call(request))
+            connection.during_request(self.service.call(request))
         });
         // Errors are not logged, because they affect only this connection, and its client can retry.
         let result = self.http.serve_connection(TokioIo::new(stream), service).await;
@@ -183,14 +187,16 @@ impl Listener {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use axum::handler::Handler;
+    use hyper_util::service::TowerToHyperService;
     use std::io::{Read, Write};
 
     /// Without tokens, this address decides whether a client is served.
     #[test]
-    fn router_gets_the_address_of_the_client() {
+    fn handler_gets_the_address_of_the_client() {
         let echo = async |ConnectInfo(from): ConnectInfo<SocketAddr>| from.to_string();
         let listener = Listener {
-            router: Router::new().fallback(echo),
+            service: TowerToHyperService::new(echo.with_state(())),
             http: http1::Builder::new(),
             connections_max: 1,
             send_timeout: HANDSHAKE_TIMEOUT,

@@ -20,6 +20,7 @@ use axum::{
     routing::get,
 };
 use hyper::server::conn::http1;
+use hyper_util::service::TowerToHyperService;
 use std::{
     future, io,
     net::{SocketAddr, TcpListener},
@@ -154,7 +155,7 @@ fn start<F: Future<Output = Response> + Send + 'static>(
         .max_buf_size(HEAD_BYTES_MAX)
         .max_headers(HEADERS_MAX);
     let listener = Listener {
-        router: Router::new().fallback(handler),
+        service: TowerToHyperService::new(Router::new().fallback(handler)),
         http,
         connections_max: CONNECTIONS_MAX,
         send_timeout: TRANSFER_TIMEOUT,
