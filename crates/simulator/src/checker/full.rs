@@ -220,12 +220,18 @@ impl Checker for FullChecker {
             return self.changed(workloads, checked);
         }
         let ran = self.locals.iter().fold(Tags::default(), |ran, local| ran.union(local.applied()));
+        let view = self.view(&[], |_| true);
         let asked = workloads.iter().zip(vanished).map(|(workload, gone)| {
-            if *gone {
-                (workload.local.own.0 | workload.abandoned.0) & ran.0
+            let local = &workload.local;
+            let required = if *gone {
+                0
+            } else if view.waits_for_lost(&local.state.ts) {
+                // Hosts accept only a limited number of blocked updates.
+                local.own.0 & local.acknowledged.0
             } else {
-                workload.local.own.0 | workload.abandoned.0 & ran.0
-            }
+                local.own.0
+            };
+            required | (local.own.0 | workload.abandoned.0) & ran.0
         });
         self.setting.updates = Tags(asked.fold(0, |all, one| all | one));
         self.checks += 1;

@@ -15,6 +15,7 @@ impl<C: Checker> Cluster<C> {
                 | HostError::OtherDirectory { .. }
                 | HostError::NumbersReused { .. }
                 | HostError::VotesLost { .. }
+                | HostError::RestoredApart { .. }
         );
         match (error, node.suspect) {
             _ if is_loss && self.has_foreign_disk => {
