@@ -60,8 +60,7 @@ use crate::{
     storage::Storage,
     wire::{
         Chunk, DATA_PROBLEM_BYTES_MAX, DATAGRAM_BYTES_MAX, DecodeError, Direction, InstanceId,
-        LinkError, Packet, Progress, Readiness, RestoreOffer, Schema, Status, Topic, Transfer,
-        payload,
+        LinkError, Packet, Progress, Readiness, Schema, Status, Topic, Transfer, payload,
     },
 };
 use admission::{Admission, Decision, Denial};
@@ -147,12 +146,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             return Err(HostError::OpaqueType(place));
         }
         let mut observer = (Statistics::new(config.node.id), observer);
-        let (mut journal, saved) = Journal::open(storage, config.durability, now)?;
+        let (journal, saved) = Journal::open(storage, config.durability, now)?;
         observer.recovered(&saved);
-        let (mut machine, feed, start_timers) =
+        let (machine, feed, start_timers) =
             StateMachine::recover(config.node.clone(), saved, &mut observer)?;
-        let is_restoring = machine.replica().restore().is_some_and(|restore| !restore.agreed);
-        let lifecycle = Lifecycle::start(&config, now, &mut machine, &mut journal, &mut observer)?;
+        let lifecycle = Lifecycle::start(&config, now, &machine);
         let directories = journal.storage().directories();
         let mut host = Self {
             peers: Peers::new(&config, &directories, now),
@@ -174,10 +172,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             journal,
             observer,
         };
-        if is_restoring {
-            // A replica without peers has completed its restore already.
-            host.subscribers.follow(host.machine.node().rules(), host.machine.replica());
-        }
+        // A replica without peers completes its restore at once.
+        host.advance_restore()?;
         host.update_issuer();
         host.pull_from_all();
         host.observer.stepped(&Step {
@@ -467,9 +463,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.on_snapshot_chunk(now, peer, &chunk)?;
             }
             (Sender::Replica(peer), Packet::Offer { offer, .. }) => {
-                if self.lifecycle.is_restoring() {
-                    self.on_restore_offer(peer, offer)?;
-                }
+                let Self { lifecycle, machine, journal, observer, .. } = self;
+                lifecycle.on_restore_offer(peer, offer, machine, journal, observer)?;
+                self.advance_restore()?;
             }
             (_, Packet::RestoresRequest) => {
                 let restores = self.machine.replica().restores().to_vec();
@@ -698,6 +694,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.clients.expire_blocked(now, &mut self.machine, &mut self.observer);
         self.peers.expire_problems(now);
         self.journal.retry_full_disk(now)?;
+        self.advance_restore()?;
         self.snapshots.expire(now);
         self.ask_peers(now);
         Ok(())
@@ -768,9 +765,13 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         Ok(())
     }
 
-    fn on_restore_offer(&mut self, peer: ReplicaId, offer: RestoreOffer) -> Result<(), HostError> {
+    /// Ends a restore if that is possible now, and follows the start that is stored.
+    fn advance_restore(&mut self) -> Result<(), HostError> {
         let Self { lifecycle, machine, journal, observer, .. } = self;
-        lifecycle.on_restore_offer(peer, offer, machine, journal, observer)?;
+        if !lifecycle.is_restoring() {
+            return Ok(());
+        }
+        lifecycle.conclude_restore(machine, journal, observer)?;
         self.subscribers.follow(self.machine.node().rules(), self.machine.replica());
         self.update_issuer();
         Ok(())
@@ -907,7 +908,12 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{config::MissingDependencies, services::Counter, storage::Durability, wire::Since};
+    use crate::{
+        config::MissingDependencies,
+        services::Counter,
+        storage::Durability,
+        wire::{RestoreOffer, Since},
+    };
     use fixtures::{MEMBERS, MS, PEER, Parts, SECOND, TestStorage, address, config, update};
 
     /// Collects the reasons of the refusals in a trace.
@@ -1001,6 +1007,25 @@ mod tests {
         });
 
         assert_eq!(states, [(true, 1_000), (false, 2_000)]);
+    }
+
+    #[test]
+    fn restore_ends_after_the_disk_was_full() {
+        let mut host = restored();
+        let offer = RestoreOffer { backup: 1, start: 1_000, agreed: false };
+        host.storage_mut().is_full = true;
+        deliver(
+            &mut host,
+            Sender::Replica(PEER),
+            &Packet::Offer { to: InstanceId::default(), offer },
+        )
+        .unwrap();
+        assert!(host.awaits_data());
+
+        host.storage_mut().is_full = false;
+        host.handle(SECOND, Input::Tick).unwrap();
+
+        assert!(!host.awaits_data());
     }
 
     #[test]

@@ -345,10 +345,8 @@ mod tests {
 
     impl Fixture {
         fn new(config: &HostConfig) -> Self {
-            let mut parts = Parts::new(config);
-            let Parts { machine, journal, observer, .. } = &mut parts;
-            let lifecycle =
-                Lifecycle::start(config, Duration::ZERO, machine, journal, observer).unwrap();
+            let parts = Parts::new(config);
+            let lifecycle = Lifecycle::start(config, Duration::ZERO, &parts.machine);
             Self { admission: Admission::new(config), lifecycle, parts }
         }
 

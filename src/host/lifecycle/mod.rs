@@ -66,23 +66,12 @@ pub(super) enum CopyProgress {
 
 impl<S: Service> Lifecycle<S> {
     /// Chooses the first phase for a recovered replica.
-    pub fn start(
-        config: &HostConfig,
-        now: Duration,
-        machine: &mut StateMachine<S>,
-        journal: &mut Journal<S, impl Storage>,
-        observer: &mut impl Observer<S>,
-    ) -> Result<Self, HostError> {
+    pub fn start(config: &HostConfig, now: Duration, machine: &StateMachine<S>) -> Self {
         let ReplicaManager { id: me, membership, .. } = config.node;
         let peers: Vec<_> = membership.members().filter(|peer| *peer != me).collect();
         let is_empty = machine.replica().replica_ts().entries().all(|(_, count)| count == 0);
         let phase = if !offer_of(machine.replica()).agreed {
-            let restoring = Restoring::new(now, &peers);
-            if restoring.conclude(machine, journal, observer)? {
-                Phase::Recovering
-            } else {
-                Phase::Restoring(restoring)
-            }
+            Phase::Restoring(Restoring::new(now, &peers))
         } else if membership.is_newcomer(me) && is_empty && !config.grace.is_zero() {
             // If this is not the first start of the replacement, its peers report the lost data.
             Phase::Copying(Box::new(Copying::new(now)))
@@ -92,7 +81,7 @@ impl<S: Service> Lifecycle<S> {
         let proposed = config.proposed_secret.filter(|_| machine.secret().is_none());
         let secret = proposed.map(|random| SecretCandidates::new(me, membership, random));
         let handshake = Handshake::new(now, &peers, config.grace, is_empty);
-        Ok(Self { phase, peers, handshake, secret })
+        Self { phase, peers, handshake, secret }
     }
 
     // ---- what the replica may do ----
@@ -332,8 +321,19 @@ impl<S: Service> Lifecycle<S> {
         journal: &mut Journal<S, impl Storage>,
         observer: &mut impl Observer<S>,
     ) -> Result<(), HostError> {
-        if let Phase::Restoring(restoring) = &mut self.phase
-            && restoring.on_offer(peer, theirs, &self.peers, machine, journal, observer)?
+        let Phase::Restoring(restoring) = &mut self.phase else { return Ok(()) };
+        restoring.on_offer(peer, theirs, &self.peers, machine, journal, observer)
+    }
+
+    /// Ends a restore if all replicas have agreed. If the disk is full, a later call tries again.
+    pub fn conclude_restore(
+        &mut self,
+        machine: &mut StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<(), HostError> {
+        if let Phase::Restoring(restoring) = &self.phase
+            && restoring.conclude(machine, journal, observer)?
         {
             self.phase = Phase::Recovering;
         }
@@ -352,24 +352,17 @@ mod tests {
         services::Counter,
     };
 
-    fn start(parts: &mut Parts) -> Lifecycle<Counter> {
+    fn start(parts: &Parts) -> Lifecycle<Counter> {
         let config = HostConfig { grace: START_GRACE, ..config() };
-        Lifecycle::start(
-            &config,
-            Duration::ZERO,
-            &mut parts.machine,
-            &mut parts.journal,
-            &mut parts.observer,
-        )
-        .unwrap()
+        Lifecycle::start(&config, Duration::ZERO, &parts.machine)
     }
 
     #[test]
     fn only_an_empty_replica_waits_beyond_the_grace() {
         let mut parts = Parts::new(&config());
-        let mut empty = start(&mut parts);
+        let mut empty = start(&parts);
         parts.record(update(1, 0));
-        let with_data = start(&mut parts);
+        let with_data = start(&parts);
 
         assert!(
             !with_data.accepts_updates(START_GRACE - MS) && with_data.accepts_updates(START_GRACE)
@@ -386,7 +379,7 @@ mod tests {
         let restored =
             parts.machine.replica().restored(parts.machine.node().rules(), 2, true, (1, 1_000));
         parts.machine.install(restored, &mut parts.journal, &mut parts.observer).unwrap();
-        let mut lifecycle = start(&mut parts);
+        let mut lifecycle = start(&parts);
 
         lifecycle.ask(SECOND, &mut parts.outbox);
 

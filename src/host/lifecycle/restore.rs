@@ -49,9 +49,7 @@ impl Restoring {
         }
     }
 
-    /// Handles the offer of a peer. Returns whether all replicas have stored the same start.
-    ///
-    /// Errors: the peer was not restored together with this replica.
+    /// Handles the offer of a peer. Errors: the peer was not restored together with this replica.
     pub fn on_offer<S: Service>(
         &mut self,
         peer: ReplicaId,
@@ -60,7 +58,7 @@ impl Restoring {
         machine: &mut StateMachine<S>,
         journal: &mut Journal<S, impl Storage>,
         observer: &mut impl Observer<S>,
-    ) -> Result<bool, HostError> {
+    ) -> Result<(), HostError> {
         let own = offer_of(machine.replica());
         if theirs.backup != own.backup || theirs.agreed && theirs.start != own.start {
             return Err(HostError::RestoredApart {
@@ -69,16 +67,16 @@ impl Restoring {
             });
         }
         if theirs.start < own.start {
-            return Ok(false);
+            return Ok(());
         }
         if theirs.start > own.start {
             if !store(RestoreOffer { agreed: false, ..theirs }, machine, journal, observer)? {
-                return Ok(false);
+                return Ok(());
             }
             self.undecided = peers.to_vec();
         }
         self.undecided.retain(|undecided| *undecided != peer);
-        self.conclude(machine, journal, observer)
+        Ok(())
     }
 
     /// Stores the agreement if all peers have agreed. Returns whether the restore has ended.

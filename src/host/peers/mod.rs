@@ -570,9 +570,8 @@ mod tests {
     /// original.
     #[test]
     fn known_process_is_challenged_throughout_the_check() {
-        let Parts { machine, journal, observer, .. } = &mut Parts::new(&config());
-        let mut lifecycle =
-            Lifecycle::start(&config(), Duration::ZERO, machine, journal, observer).unwrap();
+        let Parts { machine, observer, .. } = &mut Parts::new(&config());
+        let mut lifecycle = Lifecycle::start(&config(), Duration::ZERO, machine);
         let mut parts = Parts::new(&config());
         let mut peers = Peers::new(&config(), &[1, 7], Duration::ZERO);
         peers.set_address(PEER, address(1));
