@@ -104,7 +104,8 @@ impl<S: Service> AsyncClient<S> {
     ///
     /// Errors: an update was not acknowledged in time, and later ones may not have been either. They stay in
     /// progress. [`ClientError::PostFailed`] reports updates that the replicas refused. The next update,
-    /// query or `post` of any clone gets this error. The next `flush` of each other clone gets it as well.
+    /// query or `post` of any clone gets this error. The next `flush` of each other clone gets it as well,
+    /// unless that clone was made afterwards.
     pub async fn flush(&self) -> Result<(), ClientError> {
         self.noting_failure(self.connection.flush().await)?;
         let known = self.known_failures.load(Ordering::Relaxed);

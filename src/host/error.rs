@@ -58,6 +58,15 @@ pub enum HostError {
         /// The peer.
         peer: ReplicaId,
     },
+    /// The cluster was restored from a backup, and this data directory is from before.
+    #[error(
+        "this data directory is from before the cluster was restored: {peer:?} serves with the data of a \
+         backup. Start this replica with its restored directory; if there is none, use `chinwag replace`"
+    )]
+    Superseded {
+        /// The peer.
+        peer: ReplicaId,
+    },
     /// A peer has received votes on ordered updates that this replica has forgotten.
     #[error(
         "state was lost: {peer:?} has votes of this replica that its data directory lacks, so the \

@@ -60,7 +60,8 @@ use crate::{
     storage::Storage,
     wire::{
         Chunk, DATA_PROBLEM_BYTES_MAX, DATAGRAM_BYTES_MAX, DecodeError, Direction, InstanceId,
-        LinkError, Packet, Progress, Readiness, Schema, Status, Topic, Transfer, payload,
+        LinkError, Packet, Progress, Readiness, RestoreOffer, Schema, Status, Topic, Transfer,
+        payload,
     },
 };
 use admission::{Admission, Decision, Denial};
@@ -292,6 +293,14 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// last commit.
     pub fn status(&self) -> Status {
         let problem = self.peers.unreadable_data().or(self.journal.snapshot_failure());
+        let membership = self.machine.node().membership;
+        let mut status = self.observer.0.status(membership, self.machine.state());
+        if self.lifecycle.is_restoring() {
+            // The agreed start can be higher. A session that had caught up with this one would then be lost.
+            status.replica_ts = membership.zero();
+            status.value_ts = membership.zero();
+            status.discarded = membership.zero();
+        }
         Status {
             durability: self.journal.durability().level(),
             ack_replicas: self.clients.ack_replicas(),
@@ -302,7 +311,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             data_problem: problem
                 .map(|text| text[..text.floor_char_boundary(DATA_PROBLEM_BYTES_MAX)].into()),
             conflicts: self.peers.conflicts(),
-            ..self.observer.0.status(self.machine.node().membership, self.machine.state())
+            ..status
         }
     }
 
@@ -410,13 +419,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if bytes.len() <= DATAGRAM_BYTES_MAX {
             self.observer.datagram_received(payload::name(&packet), bytes.len());
         }
-        if matches!(packet, Packet::OfferRequest) {
-            // The request changes nothing, so every process gets an answer: also one that was restored alone.
-            let offer = lifecycle::offer_of(self.machine.replica());
-            self.outbox.queue_datagram(from, &Packet::Offer { to: InstanceId::of(bytes), offer });
-            return Ok(None);
-        }
+        // The agreement after a restore comes before the verification of peers, because it records them.
         if let Sender::Replica(peer) = sender
+            && !matches!(packet, Packet::OfferRequest | Packet::Offer { .. })
             && let Some(why) = self.verify_peer(envelope, peer, &packet)?
         {
             return Ok(Some(why));
@@ -462,10 +467,16 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             {
                 self.on_snapshot_chunk(now, peer, &chunk)?;
             }
-            (Sender::Replica(peer), Packet::Offer { offer, .. }) => {
-                let Self { lifecycle, machine, journal, observer, .. } = self;
-                lifecycle.on_restore_offer(peer, offer, machine, journal, observer)?;
-                self.advance_restore()?;
+            // The request changes nothing, so every process gets an answer: also one that was restored alone.
+            (_, Packet::OfferRequest) => {
+                let offer = lifecycle::offer_of(self.machine.replica());
+                self.outbox
+                    .queue_datagram(from, &Packet::Offer { to: InstanceId::of(bytes), offer });
+            }
+            (Sender::Replica(peer), Packet::Offer { to, offer })
+                if self.lifecycle.is_restoring() && to == self.outbox.codec().instance =>
+            {
+                self.on_restore_offer(peer, InstanceId::of(bytes).directory, offer)?;
             }
             (_, Packet::RestoresRequest) => {
                 let restores = self.machine.replica().restores().to_vec();
@@ -512,7 +523,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 | Packet::HeartbeatReply(_)
                 | Packet::SnapshotRequest(_)
                 | Packet::SnapshotChunk(_)
-                | Packet::OfferRequest
                 | Packet::Offer { .. }
                 | Packet::Restores(_)
                 | Packet::Replaced
@@ -566,18 +576,12 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         packet: &Packet<S>,
     ) -> Handled {
         let Self { peers, machine, lifecycle, journal, outbox, observer, .. } = self;
-        let is_reply = match packet {
-            Packet::Offer { to, .. } | Packet::Rejected { to, .. }
-                if *to != outbox.codec().instance =>
-            {
-                return Ok(Some(DropReason::Unexpected));
-            }
-            Packet::Offer { .. } | Packet::Rejected { .. } | Packet::Replaced => true,
-            _ => false,
-        };
-        // Any other datagram can be from before the restore. If its directory were recorded, the restored
-        // peer would be refused forever.
-        if lifecycle.is_restoring() && !is_reply {
+        if matches!(packet, Packet::Rejected { to, .. } if *to != outbox.codec().instance) {
+            return Ok(Some(DropReason::Unexpected));
+        }
+        // The datagram can be from before the restore. If its directory were recorded, the restored peer would
+        // be refused forever.
+        if lifecycle.is_restoring() && !matches!(packet, Packet::Replaced) {
             return Ok(Some(DropReason::Starting));
         }
         let arrival = peers::Arrival::new(envelope, peer, packet);
@@ -586,9 +590,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             Verdict::FirstContact { directory } => journal.pin(peer, directory)?,
             Verdict::Dropped(why) => return Ok(Some(why)),
         }
-        if !lifecycle.is_restoring()
-            && let Some(why) = peers.verify_history(&arrival, machine, outbox, observer)?
-        {
+        if let Some(why) = peers.verify_history(&arrival, machine, outbox, observer)? {
             return Ok(Some(why));
         }
         peers.on_verified(peer);
@@ -739,8 +741,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Lets further replies and positions name the secret and the timeline that are stored now.
     fn update_issuer(&mut self) {
-        // Without its snapshot, a replacement does not know the timeline, and would refute valid tokens.
-        let secret = self.machine.secret().filter(|_| !self.lifecycle.is_copying());
+        // Without its data, a replica does not know the timeline yet.
+        let secret = self.machine.secret().filter(|_| !self.lifecycle.awaits_data());
         self.outbox.set_issuer(secret, self.machine.replica().timeline());
         self.subscribers.set_issuer(self.machine.replica());
     }
@@ -763,6 +765,22 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             }
         }
         Ok(())
+    }
+
+    /// Handles the offer of a peer, and records its data directory if it has the same backup and start.
+    fn on_restore_offer(
+        &mut self,
+        peer: ReplicaId,
+        directory: u32,
+        offer: RestoreOffer,
+    ) -> Result<(), HostError> {
+        let Self { lifecycle, machine, journal, observer, .. } = self;
+        lifecycle.on_restore_offer(peer, offer, machine, journal, observer)?;
+        if offer.start == machine.replica().timeline() {
+            journal.pin(peer, directory)?;
+            self.peers.set_directory(peer, directory);
+        }
+        self.advance_restore()
     }
 
     /// Ends a restore if that is possible now, and follows the start that is stored.
@@ -912,7 +930,7 @@ mod tests {
         config::MissingDependencies,
         services::Counter,
         storage::Durability,
-        wire::{RestoreOffer, Since},
+        wire::{Codec, Rejection, Since},
     };
     use fixtures::{MEMBERS, MS, PEER, Parts, SECOND, TestStorage, address, config, update};
 
@@ -1003,10 +1021,71 @@ mod tests {
 
         let states = [earlier, host.outbox.codec().instance].map(|to| {
             deliver(&mut host, Sender::Replica(PEER), &Packet::Offer { to, offer }).unwrap();
-            (host.awaits_data(), host.outbox.codec().timeline)
+            (host.awaits_data(), host.status().value_ts.get(PEER))
         });
 
-        assert_eq!(states, [(true, 1_000), (false, 2_000)]);
+        assert_eq!(states, [(true, 0), (false, 2_000)]);
+    }
+
+    /// Lets a process with this data directory send a packet as the peer.
+    fn deliver_from(
+        host: &mut Host<Counter, TestStorage>,
+        directory: u32,
+        packet: &Packet<Counter>,
+    ) -> Result<Output, HostError> {
+        let codec = Codec { instance: InstanceId { directory, process: 1 }, ..config().codec };
+        let bytes = codec.encode(Sender::Replica(PEER), packet).unwrap();
+        host.handle(MS, Input::Datagram { from: address(1), bytes: &bytes })
+    }
+
+    /// Lets the host verify its peer, for which it has recorded this data directory.
+    fn record_peer(host: &mut Host<Counter, TestStorage>, directory: u32) {
+        host.peers = Peers::new(&config(), &[1, directory], Duration::ZERO);
+        host.set_peer(PEER, address(1));
+    }
+
+    #[test]
+    fn only_an_accepted_offer_records_its_directory() {
+        let mut host = restored();
+        record_peer(&mut host, 0);
+        let offer = |backup| Packet::Offer {
+            to: InstanceId::default(),
+            offer: RestoreOffer { backup, start: 1_000, agreed: false },
+        };
+        let pull = Packet::Message(Message::Pull { replica_ts: MEMBERS.zero() });
+
+        assert!(deliver_from(&mut host, 7, &offer(2)).is_err());
+        deliver_from(&mut host, 8, &offer(1)).unwrap();
+
+        let conflicts = [7, 8].map(|directory| {
+            deliver_from(&mut host, directory, &pull).unwrap();
+            host.status().dropped
+        });
+        assert_eq!(conflicts, [1, 1], "only the first directory is refused");
+    }
+
+    #[test]
+    fn directory_from_before_a_restore_stops() {
+        let mut host = open(config(), TestStorage::default());
+        record_peer(&mut host, 7);
+        let update = update(1, 0);
+        deliver(
+            &mut host,
+            Sender::FrontEnd(update.id.front_end),
+            &Packet::Message(Message::Update(update)),
+        )
+        .unwrap();
+
+        let results = [0, 1_000].map(|timeline| {
+            let why = Rejection::OtherDirectory;
+            deliver_from(
+                &mut host,
+                8,
+                &Packet::Rejected { to: InstanceId::default(), why, other: None, timeline },
+            )
+        });
+
+        assert!(matches!(results, [Ok(_), Err(HostError::Superseded { peer: PEER })]));
     }
 
     #[test]
@@ -1038,5 +1117,38 @@ mod tests {
         let dropped = host.verify_peer(envelope, PEER, &pull).unwrap();
 
         assert_eq!(dropped, Some(DropReason::Starting));
+    }
+
+    #[test]
+    fn rejection_counts_only_for_the_process_that_it_names() {
+        let mut host = open(config(), TestStorage::default());
+        host.peers = Peers::new(&config(), &[1, 0], Duration::ZERO);
+        let earlier = InstanceId { directory: 7, process: 1 };
+        let why = Rejection::SecondProcess;
+
+        let stops = [earlier, host.outbox.codec().instance].map(|to| {
+            let rejected = Packet::Rejected { to, why, other: None, timeline: 0 };
+            deliver(&mut host, Sender::Replica(PEER), &rejected).is_err()
+        });
+
+        assert_eq!(stops, [false, true]);
+    }
+
+    /// It does not know the timeline yet, so its replies would refute the tokens of a restored cluster.
+    #[test]
+    fn replacement_names_no_secret_before_it_has_its_snapshot() {
+        let members = MEMBERS.replacing(PEER).unwrap();
+        let newcomer = members.members().find(|id| members.is_newcomer(*id)).unwrap();
+        let node = crate::protocol::ReplicaManager::new(newcomer, members);
+        let codec = Codec::new(crate::wire::ClusterId(7), members);
+        let config = HostConfig { grace: SECOND, ..HostConfig::without_handshake(node, codec) };
+        let Parts { mut machine, mut journal, mut observer, .. } = Parts::new(&config);
+        let secret = crate::protocol::ClusterSecret::new([1; 24]);
+        assert!(machine.store_secret(secret, &mut journal, &mut observer).unwrap());
+
+        let host = open(config, journal.into_storage());
+
+        assert!(host.lifecycle.is_copying() && host.machine.secret().is_some());
+        assert_eq!(host.outbox.codec().secret, None);
     }
 }

@@ -459,10 +459,15 @@ impl<S: Service> Session<S> {
         if let Packet::Restores(restores) = &packet {
             self.trust.on_restores(restores);
         }
-        // The timestamps of another cluster mean nothing to this session, but its refusals end requests.
-        let may_be_refusal =
-            matches!(packet, Packet::Message(Message::Refused { .. }) | Packet::PollReply { .. });
-        if !self.verify(now, sender, bytes) && !may_be_refusal {
+        let is_usable = match (self.verify(now, sender, bytes), &packet) {
+            (Verdict::Accepted, _) => true,
+            // The timestamps of another cluster mean nothing to this session, but its refusals end requests.
+            (_, Packet::Message(Message::Refused { .. }) | Packet::PollReply { .. }) => true,
+            // A request that was sent before the session got its lost updates must still end.
+            (Verdict::Refuted(Refusal::Restored), packet) => !matches!(packet, Packet::Status(..)),
+            (Verdict::NeedsRestores | Verdict::Outdated | Verdict::Refuted(_), _) => false,
+        };
+        if !is_usable {
             return;
         }
         let (requests, subscription, mut cx) = self.split(now);
@@ -487,17 +492,18 @@ impl<S: Service> Session<S> {
         }
     }
 
-    /// Verifies the session with the cluster that a reply names. Returns whether the session may use the
-    /// reply.
-    fn verify(&mut self, now: Duration, sender: Sender, reply: &[u8]) -> bool {
+    /// Verifies the session with the cluster that a reply names.
+    fn verify(&mut self, now: Duration, sender: Sender, reply: &[u8]) -> Verdict {
         let Evidence { secret, timeline, .. } = self.setup.codec.evidence_in(reply);
-        let (Some(secret), Sender::Replica(replica)) = (secret, sender) else { return true };
+        let (Some(secret), Sender::Replica(replica)) = (secret, sender) else {
+            return Verdict::Accepted;
+        };
         let issuer = Issuer { secret, timeline };
         let (requests, _, mut cx) = self.split(now);
         let dispatcher = requests.dispatcher_mut();
         let was_verified = cx.trust.is_verified();
         let known = cx.trust.issuer();
-        let verdict = cx.trust.on_reply(issuer, &dispatcher.state().ts);
+        let verdict = cx.trust.on_reply(now, issuer, &dispatcher.state().ts);
         if known.is_some() && known != cx.trust.issuer() {
             cx.replicas.forget_statuses();
         }
@@ -507,10 +513,9 @@ impl<S: Service> Session<S> {
         if verdict == Verdict::NeedsRestores
             && let Some(address) = self.replicas.address(replica)
         {
-            self.trust.on_question();
             self.send(self.setup.codec, address, &Packet::RestoresRequest);
         }
-        verdict == Verdict::Accepted
+        verdict
     }
 
     fn on_status(&mut self, now: Duration, replica: ReplicaId, round: u32, status: Status) {

@@ -329,3 +329,119 @@ fn all_restores_fit_into_a_datagram() {
 
     assert!(encoded.is_ok());
 }
+
+/// Returns a restore from a backup with this number of updates.
+fn restore(kept: u64, start: u64) -> Restore {
+    Restore { backup: kept, kept: Timestamp::from_iter([kept]), start, agreed: true }
+}
+
+#[test]
+fn token_is_checked_although_another_one_waits_for_its_verification() {
+    let mut session = session_before_the_restore(5);
+
+    session.merge_token(&token(RESTORED, RESTORED + 1)).unwrap();
+    session.merge_token(&token(0, 6)).unwrap();
+    contact_restored_cluster(&mut session);
+
+    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+}
+
+#[test]
+fn outdated_restores_do_not_hide_the_loss_in_a_later_one() {
+    let mut session = session_before_the_restore(5);
+    contact_restored_cluster(&mut session);
+    session.merge_token(&token(RESTORED, RESTORED + 2)).unwrap();
+    let second = 2 * RESTORED;
+
+    let id = session.requests.dispatcher().id(99);
+    reply_in(second, &mut session, &Packet::AnswerTooLarge { id, bytes: 0 });
+    let restores = vec![restore(5, RESTORED), restore(RESTORED + 1, second)];
+    reply_in(second, &mut session, &Packet::Restores(restores));
+
+    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+}
+
+#[test]
+fn later_restore_does_not_hide_the_loss_in_an_earlier_one() {
+    let mut session = session_before_the_restore(6);
+    let second = 2 * RESTORED;
+
+    let restores = vec![restore(5, RESTORED), restore(RESTORED + 1, second)];
+    reply_in(second, &mut session, &Packet::Restores(restores));
+
+    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+}
+
+/// Otherwise a catch-up would merge the lost updates into a session of the new timeline.
+#[test]
+fn status_from_before_the_restore_is_forgotten() {
+    let mut session = session_before_the_restore(5);
+    session.submit(START, Operation::CatchUp(None)).unwrap();
+    let sent = transmits(&mut session);
+    let request = session.setup.codec.decode::<Counter>(&sent[0].bytes);
+    let Packet::StatusRequest { round } = request.unwrap().1 else { panic!("it asks") };
+    let node = crate::protocol::ReplicaManager::new(ReplicaId(0), Membership::of(1));
+    let config = crate::host::HostConfig::without_handshake(node, session.setup.codec);
+    let storage = crate::storage::MemoryStorage::default();
+    let host = crate::host::Host::<Counter, _>::open(config, storage, (), START).unwrap();
+    let status = Status { replica_ts: Timestamp::from_iter([7]), ..host.status() };
+    reply_in(0, &mut session, &Packet::Status(round, status));
+    assert!(session.replicas.status(ReplicaId(0)).is_some());
+
+    contact_restored_cluster(&mut session);
+
+    assert!(session.replicas.status(ReplicaId(0)).is_none());
+}
+
+/// Otherwise each notification of a restored cluster would cost a further round trip.
+#[test]
+fn position_names_its_timeline() {
+    let codec = Codec { secret: Some(secret()), timeline: RESTORED, ..setup(None).codec };
+    let place = crate::wire::ResumePoint { ts: Timestamp::from_iter([RESTORED + 1]), answer: 0 };
+
+    let position = crate::wire::Position::new(codec, &place);
+
+    assert_eq!(*position.session(), token(RESTORED, RESTORED + 1));
+}
+
+#[test]
+fn reply_from_before_the_restore_refutes_no_token() {
+    let mut session = session_before_the_restore(5);
+    session.merge_token(&token(RESTORED, RESTORED + 1)).unwrap();
+    session.submit(START, Operation::Query(())).unwrap();
+
+    reply_in(0, &mut session, &Packet::Restores(Vec::new()));
+
+    assert!(session.poll_completion().is_none());
+    assert!(matches!(session.check_tokens(), Err(SessionError::Unverified)));
+}
+
+#[test]
+fn new_session_returns_to_an_earlier_timeline_only_after_a_silence() {
+    let mut session = session(Some(1));
+    contact_restored_cluster(&mut session);
+    let earlier = Issuer { secret: secret(), timeline: 0 };
+    let seen = session.seen().clone();
+
+    let verdicts =
+        [1, 60].map(|seconds| session.trust.on_reply(Duration::from_secs(seconds), earlier, &seen));
+
+    assert_eq!(verdicts, [Verdict::Outdated, Verdict::Accepted]);
+}
+
+#[test]
+fn earlier_update_of_a_lost_session_ends_and_hides_nothing() {
+    let mut session = session_before_the_restore(5);
+    session.submit(START, Operation::Persistent(1)).unwrap();
+    let id = sent_updates(&mut session)[0].id;
+    session.merge_token(&token(0, 6)).unwrap();
+    contact_restored_cluster(&mut session);
+
+    let reply =
+        Message::UpdateReply { id, ts: Timestamp::from_iter([RESTORED + 1]), decided: None };
+    reply_in(RESTORED, &mut session, &Packet::Message(reply));
+    contact_restored_cluster(&mut session);
+
+    assert!(session.poll_completion().unwrap().result.is_ok());
+    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+}

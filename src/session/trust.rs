@@ -12,14 +12,21 @@ use crate::{
     protocol::{ClusterSecret, Refusal, Restore, Timestamp},
     wire::{Claim, ClusterId, Codec, SessionError, SessionToken},
 };
+use std::time::Duration;
 
 /// Maximum number of tokens that a session keeps until a replica answers. Each takes less than 300 bytes.
 const UNVERIFIED_TOKENS_MAX: usize = 1_024;
+
+/// How long after a reply a session ignores earlier timelines, even if it has seen nothing. They come from
+/// delayed datagrams and from forgotten replicas. Only if the restore is undone, they are the only ones.
+const TIMELINE_KEPT_FOR: Duration = Duration::from_secs(10);
 
 /// The knowledge of a session about the cluster whose updates it has seen.
 #[derive(Debug, Default)]
 pub(super) struct Trust {
     issuer: Option<Issuer>,
+    /// The time of the last reply that named `issuer`.
+    heard_at: Duration,
     /// The restores of the cluster, if the session has needed them. They can be outdated.
     restores: Vec<Restore>,
     /// Claims that are part of the session's timestamp, but not verified. All name the same identity.
@@ -51,6 +58,8 @@ pub(super) enum Verdict {
     Accepted,
     /// The cluster was restored, and the session must first ask which updates are lost.
     NeedsRestores,
+    /// The reply is from an earlier timeline, and so proves nothing.
+    Outdated,
     Refuted(Refusal),
 }
 
@@ -58,7 +67,7 @@ impl Trust {
     /// Forgets all tokens, for a session that begins again.
     pub fn restart(&mut self) {
         let restores = std::mem::take(&mut self.restores);
-        *self = Self { issuer: self.issuer, restores, ..Self::default() };
+        *self = Self { issuer: self.issuer, heard_at: self.heard_at, restores, ..Self::default() };
     }
 
     /// Admits the claims of a token to a session that has seen `seen`. After an error, nothing has changed.
@@ -83,11 +92,8 @@ impl Trust {
         if self.unverified.len() + new.len() > UNVERIFIED_TOKENS_MAX {
             return Err(SessionError::TooMany);
         }
-        if self.is_verified() {
-            self.has_asked = false;
-            let own = self.issuer.filter(|_| seen.weight() > 0);
-            self.unverified.extend(own.map(|issuer| issuer.claim(seen)));
-        }
+        self.has_asked &= !self.is_verified();
+        self.keep_own_claim(seen);
         self.unverified.extend(new.into_iter().cloned());
         Ok(())
     }
@@ -96,26 +102,52 @@ impl Trust {
     /// belong to another cluster.
     pub fn adopt(&mut self, issuer: Issuer, theirs: &Timestamp, seen: &Timestamp) -> bool {
         if self.judge(issuer, seen) == Verdict::Accepted {
-            return self.on_reply(issuer, seen) == Verdict::Accepted;
+            self.accept(issuer);
+            return true;
         }
         self.admit(&[issuer.claim(theirs)], seen).is_ok()
     }
 
-    /// Handles the cluster that a reply names. The session may use the reply only if it is accepted.
-    pub fn on_reply(&mut self, issuer: Issuer, seen: &Timestamp) -> Verdict {
+    /// Handles the cluster that a reply names.
+    pub fn on_reply(&mut self, now: Duration, issuer: Issuer, seen: &Timestamp) -> Verdict {
+        let is_later =
+            |known: Issuer| known.secret == issuer.secret && known.timeline > issuer.timeline;
+        if self.issuer.is_some_and(is_later) && now < self.heard_at + TIMELINE_KEPT_FOR {
+            return Verdict::Outdated;
+        }
         let verdict = self.judge(issuer, seen);
-        if verdict == Verdict::Accepted || !self.is_verified() {
+        match verdict {
+            Verdict::Outdated => return verdict,
+            Verdict::Accepted => self.accept(issuer),
+            Verdict::NeedsRestores => self.refutation = None,
+            // The loss is final, so no later timestamp may hide it.
+            Verdict::Refuted(Refusal::Restored) => {
+                self.keep_own_claim(seen);
+                self.refutation = Some(Refusal::Restored);
+            }
+            Verdict::Refuted(reason) => {
+                self.refutation = (self.has_asked || self.is_verified()).then_some(reason);
+            }
+        }
+        if !self.is_verified() {
             self.issuer = Some(issuer);
         }
-        self.refutation = None;
-        match verdict {
-            Verdict::Accepted => self.unverified.clear(),
-            Verdict::Refuted(reason) if self.has_asked || self.is_verified() => {
-                self.refutation = Some(reason)
-            }
-            Verdict::Refuted(_) | Verdict::NeedsRestores => {}
+        if self.issuer == Some(issuer) {
+            self.heard_at = now;
         }
         verdict
+    }
+
+    fn accept(&mut self, issuer: Issuer) {
+        self.issuer = Some(issuer);
+        self.unverified.clear();
+        self.refutation = None;
+    }
+
+    /// Makes the updates of a verified session a claim, so that they are checked by themselves.
+    fn keep_own_claim(&mut self, seen: &Timestamp) {
+        let own = self.issuer.filter(|_| self.is_verified() && seen.weight() > 0);
+        self.unverified.extend(own.map(|issuer| issuer.claim(seen)));
     }
 
     pub fn on_restores(&mut self, restores: &[Restore]) {
@@ -134,21 +166,22 @@ impl Trust {
         let claims = self.unverified.iter().map(|claim| (claim.timeline(), claim.ts()));
         let knows_restores =
             self.restores.last().is_some_and(|latest| latest.start == issuer.timeline);
-        for (timeline, ts) in claims.chain(own) {
-            if timeline == issuer.timeline || ts.weight() == 0 {
-                continue;
-            }
-            if timeline < issuer.timeline && !knows_restores {
+        let parts = claims.chain(own).filter(|(_, ts)| ts.weight() > 0);
+        if parts.clone().any(|(timeline, _)| timeline > issuer.timeline) {
+            return Verdict::Outdated;
+        }
+        for (_, ts) in parts.filter(|(timeline, _)| *timeline < issuer.timeline) {
+            if !knows_restores {
                 return Verdict::NeedsRestores;
             }
-            if timeline > issuer.timeline || self.restores.iter().any(|restore| restore.lacks(ts)) {
+            if self.restores.iter().any(|restore| restore.lacks(ts)) {
                 return Verdict::Refuted(Refusal::Restored);
             }
         }
         Verdict::Accepted
     }
 
-    /// Notes that the session has asked a replica for its status or its restores.
+    /// Notes that the session has asked a replica for its status.
     pub fn on_question(&mut self) {
         self.has_asked = true;
     }

@@ -134,6 +134,8 @@ pub enum Packet<S: Service> {
         why: Rejection,
         /// The address of the process that is accepted, if it was heard.
         other: Option<SocketAddr>,
+        /// The start of the sender's latest restore, or zero without one.
+        timeline: u64,
     },
     /// The state that the receiver must have, according to its peer.
     HeartbeatReply(PeerReport),

@@ -271,7 +271,8 @@ pub(crate) fn read<S: Service>(
         (KIND_REPLACED, Sender::Replica(_)) => return Ok(Packet::Replaced),
         (KIND_REJECTED, Sender::Replica(_)) => {
             let to = InstanceId::from_bytes(reader.array()?);
-            return Ok(Packet::Rejected { to, why: reader.take()?, other: reader.take()? });
+            let (why, other) = reader.take()?;
+            return Ok(Packet::Rejected { to, why, other, timeline: reader.count()? });
         }
         (0..=KIND_LAST, _) => return Err(DecodeError::Sender),
         _ => return Err(DecodeError::Kind),
@@ -353,7 +354,9 @@ pub(crate) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>) {
         Packet::Restores(restores) => restores.iter().fold(out.put(&restores.len()), write_restore),
         Packet::SnapshotChunk(part) | Packet::BackupChunk(part) => write_chunk(out, part),
         Packet::Replaced | Packet::OfferRequest | Packet::RestoresRequest => out,
-        Packet::Rejected { to, why, other } => out.raw(&to.bytes()).put(why).put(other),
+        Packet::Rejected { to, why, other, timeline } => {
+            out.raw(&to.bytes()).put(why).put(other).put(timeline)
+        }
     };
 }
 

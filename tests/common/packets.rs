@@ -247,6 +247,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
         (instance(), any::<Option<(u32, u16)>>()).prop_map(|(to, other)| Packet::Rejected {
             to,
             why: Rejection::Checking,
+            timeline: u64::from(to.directory),
             other: other.map(|(ip, port)| (std::net::Ipv4Addr::from(ip), port).into()),
         }),
     ];

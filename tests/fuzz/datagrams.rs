@@ -57,7 +57,7 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
     let to = InstanceId { directory: 7, process: 1 };
     let restore = Restore { backup: 1 << 60, kept: ts.clone(), start: 1 << 51, agreed: true };
     let other = Some(([10, 0, 0, 1], 4_001).into());
-    let rejected = Packet::Rejected { to, why: Rejection::SecondProcess, other };
+    let rejected = Packet::Rejected { to, why: Rejection::SecondProcess, other, timeline: 1 << 51 };
     let message = Packet::Message;
     vec![
         ("update", client, message(Message::Update(update(300)))),

@@ -110,6 +110,7 @@ pub fn replica(mut input: &[u8]) -> bool {
                     HostError::StateLost { .. }
                     | HostError::VotesLost { .. }
                     | HostError::NumbersReused { .. }
+                    | HostError::Superseded { .. }
                     | HostError::Replaced,
                 ) => return false,
                 Err(error) => panic!("a datagram stops the replica: {error}"),

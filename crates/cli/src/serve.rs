@@ -160,6 +160,7 @@ fn exit_code(error: &HostError) -> u8 {
         HostError::OtherDirectory { accepted: false, .. }
         | HostError::Replaced
         | HostError::NumbersReused { .. }
+        | HostError::Superseded { .. }
         | HostError::VotesLost { .. }
         | HostError::StateLost { .. } => 5,
     }

@@ -135,6 +135,11 @@ impl Peers {
         self.all[peer.index()].address = Some(address);
     }
 
+    /// Accepts only this data directory as the peer from now on.
+    pub fn set_directory(&mut self, peer: ReplicaId, directory: u32) {
+        self.all[peer.index()].identity = PeerIdentity::new(directory);
+    }
+
     pub fn route(&self, id: ReplicaId) -> Option<Route<'_>> {
         let peer = &self.all[id.index()];
         Some(Route::Peer { id, address: peer.address?, held: peer.pacing.held() })
@@ -172,6 +177,18 @@ impl Peers {
         let index = arrival.peer.index();
         let verdict = match *arrival.packet {
             _ if !self.verifies_identities => Verdict::Accepted,
+            // An empty directory is not older than anything, and is refused as another directory.
+            Packet::Rejected { timeline, .. }
+                if timeline > state.replica.timeline()
+                    && state.replica.replica_ts().weight() > 0 =>
+            {
+                let (dropped, must_stop) =
+                    self.on_displaced(arrival, Conflict::RefusedDirectory, lifecycle, observer);
+                if must_stop {
+                    return Err(HostError::Superseded { peer: arrival.peer });
+                }
+                Verdict::Dropped(dropped)
+            }
             Packet::Rejected { why, other, .. }
                 if self.all[index].identity.may_be(arrival.instance) =>
             {
@@ -237,13 +254,9 @@ impl Peers {
                 Ok(DropReason::Unconfirmed)
             }
             Rejection::SecondProcess => {
-                let dropped = peer.record_conflict(now, from, Conflict::RefusedProcess, observer);
-                // Further updates of this process would reach no peer, and would be lost when the other
-                // process continues.
-                let all_refuse = self
-                    .active()
-                    .all(|peer| peer.conflicts.contains_key(&Conflict::RefusedProcess));
-                if all_refuse || !lifecycle.is_serving() {
+                let (dropped, must_stop) =
+                    self.on_displaced(arrival, Conflict::RefusedProcess, lifecycle, observer);
+                if must_stop {
                     return Err(HostError::SecondProcess { peer: arrival.peer, other });
                 }
                 Ok(dropped)
@@ -253,6 +266,21 @@ impl Peers {
                 Ok(peer.record_conflict(now, from, Conflict::RefusedDirectory, observer))
             }
         }
+    }
+
+    /// Records that a peer has accepted another process in the place of this one. Also returns whether this
+    /// one must stop: it has not served yet, or its further updates would reach no peer.
+    fn on_displaced<S: Service>(
+        &mut self,
+        arrival: &Arrival<'_, S>,
+        conflict: Conflict,
+        lifecycle: &Lifecycle<S>,
+        observer: &mut impl Observer<S>,
+    ) -> (DropReason, bool) {
+        let Envelope { now, from, .. } = arrival.envelope;
+        let dropped = self.all[arrival.peer.index()].record_conflict(now, from, conflict, observer);
+        let all_refuse = self.active().all(|peer| peer.conflicts.contains_key(&conflict));
+        (dropped, all_refuse || !lifecycle.is_serving())
     }
 
     // ---- heartbeats ----
@@ -470,8 +498,7 @@ impl Peer {
         observer: &mut impl Observer<S>,
     ) -> Verdict {
         let Arrival { envelope: Envelope { now, from, .. }, instance, packet, .. } = *arrival;
-        // The agreement after a restore records all directories before a replica serves.
-        let takes_part = matches!(packet, Packet::Message(_) | Packet::Offer { .. });
+        let takes_part = matches!(packet, Packet::Message(_));
         if self.identity.is_current(instance, from, takes_part) {
             if matches!(packet, Packet::HeartbeatReply(_))
                 && let Some((rival, address)) = self.identity.on_reply()
@@ -528,8 +555,13 @@ impl Peer {
         why: Rejection,
         outbox: &mut Outbox<S>,
     ) {
-        outbox
-            .queue_datagram(address, &Packet::Rejected { to, why, other: self.identity.address() });
+        let rejected = Packet::Rejected {
+            to,
+            why,
+            other: self.identity.address(),
+            timeline: outbox.codec().timeline,
+        };
+        outbox.queue_datagram(address, &rejected);
     }
 
     /// Tells the peer, which has the records in `held`, which state it must have.

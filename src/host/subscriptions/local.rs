@@ -394,3 +394,26 @@ impl Issuer {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        protocol::Membership,
+        wire::{ClusterId, SessionToken},
+    };
+
+    #[test]
+    fn newer_claim_does_not_hide_a_lost_one() {
+        let codec = Codec::new(ClusterId(7), Membership::of(1));
+        let secret = Some(ClusterSecret::new([1; 24]));
+        let kept = Timestamp::from_iter([5]);
+        let restores = vec![Restore { backup: 1, kept, start: 1_000, agreed: true }];
+        let claims = [6, 1_001].map(|count| Claim::new(secret, &Timestamp::from_iter([count])));
+        let since = Since::Session(SessionToken::of(codec.cluster, &claims));
+
+        let opened = Issuer { secret, restores }.open(&since, codec, &[]);
+
+        assert!(matches!(opened, Err(SessionError::Lost)));
+    }
+}
