@@ -579,8 +579,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if matches!(packet, Packet::Rejected { to, .. } if *to != outbox.codec().instance) {
             return Ok(Some(DropReason::Unexpected));
         }
-        // The datagram can be from before the restore. If its directory were recorded, the restored peer would
-        // be refused forever.
+        // The datagram can be from before the restore. If its directory were recorded, the restored peer
+        // would be refused forever.
         if lifecycle.is_restoring() && !matches!(packet, Packet::Replaced) {
             return Ok(Some(DropReason::Starting));
         }

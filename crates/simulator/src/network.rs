@@ -4,7 +4,8 @@
 use crate::{plan::Settings, random::Random};
 use chinwag::{
     Service,
-    wire::{Codec, DATAGRAM_BYTES_MAX},
+    protocol::Message,
+    wire::{Codec, DATAGRAM_BYTES_MAX, Packet},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -144,7 +145,7 @@ impl Network {
         let free = self.clogged.get(&link).copied().unwrap_or_default().max(now);
         self.stats.clogged += u64::from(free > now);
         let mut arrivals = Vec::new();
-        if random.chance(self.settings.duplicate) {
+        if random.chance(self.settings.duplicate) && may_duplicate::<S>(codec, &bytes) {
             self.stats.duplicate += 1;
             arrivals.push((free + self.delay(link, &mut random), bytes.clone()));
         }
@@ -152,6 +153,9 @@ impl Network {
             self.stats.late += 1;
             let after = random.between(self.settings.late_ms / 4, self.settings.late_ms) * 1_000;
             arrivals.push((free + after, bytes.clone()));
+            if !may_duplicate::<S>(codec, &bytes) {
+                return arrivals;
+            }
         }
         let at = free + self.delay(link, &mut random);
         if random.chance(self.settings.corrupt) {
@@ -161,9 +165,6 @@ impl Network {
             // are dropped here.
             match codec.decode::<S>(&changed) {
                 Ok(_) => self.stats.checksum += 1,
-                // A replica could refuse this copy and accept its duplicate. A client relies on the secure
-                // channel, which the simulator lacks, to deliver only one of them.
-                Err(_) if !arrivals.is_empty() => {}
                 Err(_) => arrivals.push((at, changed)),
             }
         } else {
@@ -184,6 +185,21 @@ impl Network {
         self.stats.outlier += 1;
         (usual * random.between(2, 100)).min(OUTLIER_MAX.max(usual))
     }
+}
+
+/// Returns whether a datagram can arrive twice.
+///
+/// A client counts the refusals of an update to know that it has no effect. For this it relies on the secure
+/// channel, which the simulator lacks, to deliver each update and each refusal at most once. Replicas still
+/// get duplicates of updates, because clients repeat them.
+fn may_duplicate<S: Service>(codec: &Codec, bytes: &[u8]) -> bool {
+    codec.decode::<S>(bytes).is_ok_and(|(_, packet)| {
+        !matches!(
+            packet,
+            Packet::Message(Message::Update(_) | Message::Refused { .. })
+                | Packet::OtherVersion { .. }
+        )
+    })
 }
 
 fn corrupt(random: &mut Random, mut bytes: Vec<u8>) -> Vec<u8> {

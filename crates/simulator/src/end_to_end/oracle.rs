@@ -30,8 +30,6 @@ pub(super) struct Oracle {
     excused: Tags,
     /// The updates with false dependencies from a holder of a client key.
     blocked: Tags,
-    /// A refusal is definite only if no copy of the request arrives later. Encryption drops such copies.
-    has_definite_refusals: bool,
     has_restored: bool,
     has_old_copy: bool,
     violation: Option<&'static str>,
@@ -48,7 +46,6 @@ impl Oracle {
             refused: Tags::default(),
             excused: Tags::default(),
             blocked: Tags::default(),
-            has_definite_refusals: plan.settings.duplicate == 0 && plan.settings.late == 0,
             has_restored: false,
             has_old_copy: false,
             violation: None,
@@ -86,9 +83,7 @@ impl Oracle {
     }
 
     pub fn on_refused(&mut self, tag: u32) {
-        if self.has_definite_refusals {
-            self.refused.add(tag);
-        }
+        self.refused.add(tag);
     }
 
     pub fn on_session_refused(&mut self) {
