@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Verifies all models except the deep ones, and writes the shortened output and the table of figures between
+# Verifies all models except the deep ones, and writes the output and the table of figures between
 # the markers in docs/models.md, even after an unexpected result. Exits with the code of `check`. Needs
 # python3. With --deep, it also runs the deep models, and writes only their table.
 #
@@ -38,7 +38,7 @@ begun = [m for m in models if "unique" in m]
 rows = ["| model | purpose | unique | generated | depth | seconds | bytes a state | search |",
         "|---|---|--:|--:|--:|--:|--:|---|"]
 rows += [row(m) if "unique" in m else f"| `{m['name']}` | {m['purpose']} | | | | | | **{m['end']}** |"
-         for m in models if m["deep"] == deep]
+         for m in models if m["deep"] == deep and m["family"] != "pairs of features"]
 rows += ["", f"{len(begun)} of {len(models)} models, {sum(m['unique'] for m in begun):,} states, "
          f"{found['seconds']:.0f} seconds in all, {found['peak_bytes'] / 2**20:,.0f} MiB at most, on "
          f"{os.cpu_count()} processors. The probability that two states took each other's place is below "
@@ -47,9 +47,6 @@ put("deep" if deep else "figures", rows)
 
 if not deep:
     output = open(sys.argv[1] + "/output").read().rstrip().split("\n")
-    heading, ends = 4, output.index("", 4)  # The range of lines that list the models.
-    last = max(n for n in range(heading, ends) if not output[n].startswith(" "))
-    output[heading + 4:last] = [f".. {len(models) - 6} more models"]
     put("output", ["```text", *output, "```"])
 open("docs/models.md", "w").write(text)
 PYTHON

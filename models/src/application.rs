@@ -96,6 +96,8 @@ pub enum Operations {
     Of(fn(Tag) -> Op),
     /// The operations of a bank account: see [`ServiceKind::Bank`].
     Bank(&'static str),
+    /// The operations of [`ServiceKind::Settling`].
+    Settling(&'static str),
     /// The operations of a user's model, repeated if there are more tags.
     User(&'static [UserOp]),
 }
@@ -112,6 +114,14 @@ impl Operations {
                     _ => BankOp::Interest(100),
                 };
                 Op { tag, payload: Payload::Bank(op) }
+            }
+            Self::Settling(letters) => {
+                let payload = match letters.as_bytes()[usize::from(tag) % letters.len()] {
+                    b'w' => Payload::Ordered,
+                    b'i' => Payload::Immediate,
+                    _ => Payload::Settling,
+                };
+                Op { tag, payload }
             }
             Self::User(all) => {
                 Op { tag, payload: Payload::User(all[usize::from(tag) % all.len()]) }
@@ -139,6 +149,9 @@ pub enum ServiceKind {
     /// The first update deposits 10, the second tries to withdraw 10, and the third 5. Withdrawals are
     /// causal.
     NaiveBank,
+    /// A value that remembers the last report of [`Service::settled`], from its first causal update on. The
+    /// letters give the order of each update, as for [`ServiceKind::Bank`].
+    Settling(&'static str),
     /// A service that a user wrote, with the operations of all updates.
     User(&'static [UserOp]),
 }
@@ -148,6 +161,7 @@ impl ServiceKind {
     pub fn has_order(self) -> bool {
         match self {
             Self::User(all) => all.iter().any(|op| op.order() != Order::Causal),
+            Self::Settling(letters) => letters.contains(['w', 'i']),
             _ => matches!(self, Self::Bank(_)),
         }
     }
@@ -175,6 +189,7 @@ pub(crate) fn operation(service: ServiceKind) -> Operations {
             Op { tag, payload: Payload::Post(post) }
         },
         ServiceKind::Bank(letters) => return Operations::Bank(letters),
+        ServiceKind::Settling(letters) => return Operations::Settling(letters),
         ServiceKind::NaiveBank => |tag| {
             let amount = 10 / u64::from(tag.max(1));
             let op = if tag == 0 { NaiveOp::Deposit(amount) } else { NaiveOp::Withdraw(amount) };
@@ -206,6 +221,8 @@ pub enum Payload {
     Immediate,
     /// A service that a user wrote.
     User(UserOp),
+    /// A causal operation of [`ServiceKind::Settling`].
+    Settling,
 }
 
 /// The value of the service that the model is about.
@@ -228,6 +245,8 @@ pub enum Value {
     NaiveBank(NaiveAccount),
     /// A service that a user wrote.
     User(UserValue),
+    /// The entries of the timestamp that was last reported as settled.
+    Settled(Vec<(u16, u64)>),
 }
 
 /// The application of every model.
@@ -280,15 +299,17 @@ impl Service for Application {
     }
 
     fn settled(&mut self, everywhere: &Timestamp) {
-        if let Value::User(value) = &mut self.value {
-            value.settled(everywhere);
+        match &mut self.value {
+            Value::User(value) => value.settled(everywhere),
+            Value::Settled(all) => *all = everywhere.entries().map(|(k, n)| (k.0, n)).collect(),
+            _ => {}
         }
     }
 
     /// Returns the applied operations, and the digest that a replica of the ready-made service would report.
     fn comparable(&self, applied: &Timestamp) -> Option<impl Serialize> {
         let digest = match &self.value {
-            Value::Order => Ok(None),
+            Value::Order | Value::Settled(_) => Ok(None),
             Value::Count(value) => ValueDigest::of(value, applied),
             Value::Set(value) => ValueDigest::of(value, applied),
             Value::Registers(value) => ValueDigest::of(value, applied),
@@ -354,6 +375,7 @@ impl Value {
     fn fresh(act: &Payload) -> Self {
         match act {
             Payload::Noop | Payload::Ordered | Payload::Immediate => Value::Order,
+            Payload::Settling => Value::Settled(Vec::new()),
             Payload::Count(_) => Value::Count(Counter::default()),
             Payload::Set(_) => Value::Set(OrSet::default()),
             Payload::Register(_) => Value::Registers(Store::default()),
@@ -369,7 +391,9 @@ impl Value {
             *self = Self::fresh(&update.op.payload);
         }
         match (self, &update.op.payload) {
-            (Value::Order, Payload::Noop) | (_, Payload::Ordered | Payload::Immediate) => {}
+            (Value::Order, Payload::Noop)
+            | (Value::Settled(_), Payload::Settling)
+            | (_, Payload::Ordered | Payload::Immediate) => {}
             (Value::Count(value), Payload::Count(op)) => value.apply(with(op, update)),
             (Value::Set(value), Payload::Set(op)) => value.apply(with(op, update)),
             (Value::Registers(value), Payload::Register(op)) => value.apply(with(op, update)),
@@ -384,7 +408,7 @@ impl Value {
     /// Returns the answer of the service as text. It is empty for the transcript.
     pub fn show(&self) -> String {
         match self {
-            Value::Order => String::new(),
+            Value::Order | Value::Settled(_) => String::new(),
             Value::Count(value) => format!("{}", value.answer(&())),
             Value::Set(value) => format!("{:?}", value.answer(&())),
             Value::Registers(value) => {
@@ -424,7 +448,7 @@ impl fmt::Debug for Op {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&name(self.tag))?;
         match &self.payload {
-            Payload::Noop | Payload::Ordered | Payload::Immediate => Ok(()),
+            Payload::Noop | Payload::Ordered | Payload::Immediate | Payload::Settling => Ok(()),
             Payload::Count(n) => write!(f, "({n:+})"),
             Payload::Set(op) => write!(f, "({op:?})"),
             Payload::Register(op) => write!(f, "({op:?})"),

@@ -5,6 +5,7 @@
 //! deliveries, or on the moments of gossip.
 
 mod corner_cases;
+mod observed;
 mod ordered;
 mod replacement;
 
@@ -347,6 +348,17 @@ pub const CATALOGUE: &[Model] = &[
     ordered::INTEREST_THREE_REPLICAS,
     ordered::INTEREST_TWICE,
     ordered::INTEREST_RETRY,
+    ordered::COMPETING,
+    ordered::COMPETING_VIEWS,
+    ordered::FOUR_REPLICAS,
+    ordered::OUTAGE,
+    ordered::INTEREST_OUTAGE,
+    ordered::INTEREST_DECLINED,
+    ordered::INTEREST_BATCH,
+    observed::SUBSCRIBERS,
+    observed::SUBSCRIBERS_SENT_TWICE,
+    observed::SETTLED,
+    observed::HELD_REPLIES,
     ordered::NAIVE_BANK,
     Model {
         name: "mesh",

@@ -62,10 +62,16 @@ fn is_dead_vote(local: &ReplicaNodeState, vote: &Sequencing<Application>) -> boo
             *view < votes.view || *view == votes.view && !matches!(phase, Phase::Candidate { .. })
         }
         Sequencing::Propose(_) => false,
-        Sequencing::Accepted { ballot } => match phase {
-            Phase::Leader { proposal: Some(open), .. } => open.ballot != *ballot,
-            _ => true,
-        },
+        Sequencing::Accepted { ballot } => {
+            let is_past = match phase {
+                Phase::Follower => true,
+                Phase::Candidate { .. } => false,
+                Phase::Leader { count, proposal, .. } => {
+                    ballot.count + u64::from(proposal.is_some()) <= *count
+                }
+            };
+            ballot.view < votes.view || ballot.view == votes.view && is_past
+        }
         Sequencing::Chosen { ballot } => {
             let accepted = votes.accepted.as_ref();
             let is_held = |last: u64| last <= local.state.replica.replica_ts().ordered();
@@ -74,10 +80,14 @@ fn is_dead_vote(local: &ReplicaNodeState, vote: &Sequencing<Application>) -> boo
             })
         }
         Sequencing::RaiseBarrier { .. } => false,
-        Sequencing::BarrierRaised { position, .. } => match phase {
-            Phase::Leader { barrier: Some(barrier), .. } => barrier.position != *position,
-            _ => true,
-        },
+        // The replica can prepare the same position again in a later view, and then counts an old answer.
+        Sequencing::BarrierRaised { position, .. } => {
+            let is_open = match phase {
+                Phase::Leader { barrier: Some(own), .. } => own.position == *position,
+                _ => false,
+            };
+            !is_open && *position <= local.state.replica.replica_ts().ordered()
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 pub use crate::application::ServiceKind;
 use crate::{
-    application::{Tag, Tags, operation},
+    application::{TAGS_MAX, Tag, Tags, operation},
     node::{ClientAction, ClientNode, DriverMutation, Node, ReplicaNode, Role},
     view::Constants,
 };
@@ -62,6 +62,43 @@ pub enum ExpectedVerdict {
     Violated(&'static str),
 }
 
+/// A group of models, which share one line in the output of `check`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Family {
+    /// Causal updates without faults.
+    Causal,
+    /// Causal updates with loss, repetitions or crashes.
+    Faults,
+    /// The replacement of a replica.
+    Replacement,
+    /// Forced updates.
+    Forced,
+    /// Immediate updates.
+    Immediate,
+    /// Ordered updates while a minority of the replicas stays down.
+    Outage,
+    /// Subscriptions, `Service::settled` and held replies.
+    Observed,
+    /// The generated models: see [`crate::pairs`].
+    Pairs,
+}
+
+impl Family {
+    /// Returns the printed name.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Causal => "causal updates",
+            Self::Faults => "loss, repetition, crashes",
+            Self::Replacement => "replacement",
+            Self::Forced => "forced updates",
+            Self::Immediate => "immediate updates",
+            Self::Outage => "a minority stays down",
+            Self::Observed => "feed, settled, held replies",
+            Self::Pairs => "pairs of features",
+        }
+    }
+}
+
 /// A system with bounds, and the expected result.
 #[derive(Clone, Debug)]
 pub struct Model {
@@ -82,6 +119,9 @@ pub struct Model {
     pub copies: u16,
     /// How often each client may time out.
     pub retries: u8,
+    /// Whether a client gives up after the last fault, if a few repetitions get no reply. This is implied if
+    /// a replica is lost.
+    pub gives_up: bool,
     /// How often each client loses its state and starts again.
     pub restarts: u8,
     /// Is the first replica lost or restored from an old copy, and replaced by the last one?
@@ -94,6 +134,15 @@ pub struct Model {
     pub takeovers: bool,
     /// Links that lose every message, as sender and receiver.
     pub broken_links: &'static [(u16, u16)],
+    /// Replicas that stop forever at any moment, at the latest when the other faults end. They must be a
+    /// minority.
+    pub outage: &'static [u16],
+    /// Whether timers send gossip only after the last fault. This keeps models of the vote small.
+    pub late_gossip: bool,
+    /// How many replicas must have an update before its client gets the reply.
+    pub ack_replicas: u16,
+    /// Whether each replica keeps a feed for subscribers.
+    pub subscribers: bool,
     /// How often each replica may crash. Replicas without an entry never crash.
     pub crashes: &'static [u8],
     /// The faults of the network.
@@ -115,6 +164,11 @@ pub struct Model {
     /// Whether each single step is checked, too. With a seeded bug that violates another property, the search
     /// continues to the more serious violation.
     pub step_properties: bool,
+    /// Whether the properties of nodes and pairs are also judged where a run without further faults ends.
+    /// Nodes remember violated step properties, so these are judged for the whole run.
+    pub final_invariants: bool,
+    /// The number of states after which the search ends as expected, for a generated model.
+    pub states_max: Option<u64>,
     /// Do clients keep their histories, for the testers that look at nothing else?
     pub histories: bool,
     /// Whether ghost state records that a late duplicate was refused.
@@ -139,12 +193,17 @@ pub const DEFAULTS: Model = Model {
     replica_choice: ReplicaChoice::Any,
     copies: 1,
     retries: 0,
+    gives_up: false,
     restarts: 0,
     replaces: false,
     replaced_before: &[],
     views: 1,
     takeovers: false,
     broken_links: &[],
+    outage: &[],
+    late_gossip: false,
+    ack_replicas: 1,
+    subscribers: false,
     crashes: &[],
     network: NetworkModel::Reorders,
     links: Links::Mesh,
@@ -155,6 +214,8 @@ pub const DEFAULTS: Model = Model {
     service: ServiceKind::Transcript,
     forges_dependencies: false,
     step_properties: true,
+    final_invariants: true,
+    states_max: None,
     histories: false,
     tracks_late_duplicates: false,
     eager: false,
@@ -164,6 +225,66 @@ pub const DEFAULTS: Model = Model {
 };
 
 impl Model {
+    /// Returns the family of the model.
+    pub fn family(&self) -> Family {
+        let is_observed = self.subscribers
+            || self.ack_replicas > 1
+            || matches!(self.service, ServiceKind::Settling(_));
+        let has_faults = self.network != NetworkModel::Reorders
+            || !self.crashes.is_empty()
+            || self.retries + self.restarts > 0
+            || self.copies > 1;
+        match self.service {
+            _ if self.states_max.is_some() => Family::Pairs,
+            _ if is_observed => Family::Observed,
+            _ if !self.outage.is_empty() => Family::Outage,
+            _ if self.replaces => Family::Replacement,
+            ServiceKind::Bank(letters) if letters.contains('i') => Family::Immediate,
+            ServiceKind::Bank(_) => Family::Forced,
+            _ if has_faults => Family::Faults,
+            _ => Family::Causal,
+        }
+    }
+
+    /// Returns the model with one client for each text. The letters are those of [`Model::scripts`], with `f`
+    /// for a forced update and `m` for an immediate one. With these, the service is the bank.
+    ///
+    /// # Errors
+    ///
+    /// Names the first mistake in the texts.
+    pub fn with_requests(self, clients: &[&str]) -> Result<Self, String> {
+        let mut orders = String::new();
+        for client in clients {
+            let mut letters = client.chars();
+            while let Some(letter) = letters.next() {
+                let mut receiver = || letters.next().and_then(|digit| digit.to_digit(10));
+                match letter {
+                    'u' | 'i' => orders.push('d'),
+                    'f' => orders.push('w'),
+                    'm' => orders.push('i'),
+                    'q' | 'a' | 'w' => {}
+                    't' if receiver().is_some_and(|to| (to as usize) < clients.len()) => {}
+                    't' => return Err(format!("in `{client}`, `t` needs the number of a client")),
+                    _ => {
+                        return Err(format!(
+                            "`{letter}` is no request: use u, i, f, m, q, a, t or w"
+                        ));
+                    }
+                }
+            }
+        }
+        if orders.len() > TAGS_MAX {
+            return Err(format!("there are {} updates, and {TAGS_MAX} are allowed", orders.len()));
+        }
+        let service = match self.service {
+            ServiceKind::Settling(_) => ServiceKind::Settling(orders.leak()),
+            _ if orders.contains(['w', 'i']) => ServiceKind::Bank(orders.leak()),
+            service => service,
+        };
+        let scripts = clients.iter().map(|client| &*client.replace(['f', 'm'], "u").leak());
+        Ok(Self { scripts: scripts.collect::<Vec<_>>().leak(), service, ..self })
+    }
+
     /// Returns the members of the cluster, including a future replacement replica.
     pub fn membership(&self) -> Membership {
         let writable = self.writable;
@@ -195,9 +316,12 @@ impl Model {
             _ => None,
         });
         let asked: Tags = updates.collect();
-        let whole = !matches!(self.links, Links::Only(_));
-        // The value of a user may contain more than its answers show.
-        let lawful = !matches!(self.service, ServiceKind::NaiveBank | ServiceKind::User(_));
+        let whole = !matches!(self.links, Links::Only(_)) && self.outage.is_empty();
+        // The values of the last two may contain more than their answers show.
+        let lawful = !matches!(
+            self.service,
+            ServiceKind::NaiveBank | ServiceKind::Settling(_) | ServiceKind::User(_)
+        );
         let replaced = self.old();
         Constants {
             membership: self.membership(),
@@ -206,6 +330,8 @@ impl Model {
             commutative: lawful,
             updates: asked,
             replaced,
+            step_properties: self.step_properties,
+            outage: !self.outage.is_empty(),
         }
     }
 
@@ -218,6 +344,7 @@ impl Model {
         let may_be_refused = self.limits != Limits::STANDARD;
         self.network != NetworkModel::Reorders
             || !self.crashes.is_empty()
+            || !self.outage.is_empty()
             || may_wait_in_vain
             || may_be_refused
     }
@@ -245,6 +372,9 @@ impl Model {
     fn manager(&self, id: ReplicaId, disk: DriverMutation) -> ReplicaNode {
         if self.replaced_before.contains(&id.0) {
             return self.member(id, self.membership(), disk, Role::Removed);
+        }
+        if self.outage.contains(&id.0) {
+            return self.member(id, self.membership(), disk, Role::Failing);
         }
         let Some(old) = self.old() else {
             return self.member(id, self.membership(), disk, Role::None);
@@ -276,6 +406,11 @@ impl Model {
         }
         node.batch = self.batch;
         node.limits = self.limits;
+        if !self.outage.is_empty() && !self.outage.contains(&id.0) {
+            // After the last fault, all timers fire equally often. So followers would replace a leader that
+            // waits for the barrier of a stopped replica, before it has asked a second time.
+            node.limits.barrier_tries = 1;
+        }
         node.pulls = self.pulls;
         ReplicaNode {
             node,
@@ -284,6 +419,8 @@ impl Model {
             tracks_late_duplicates: self.tracks_late_duplicates,
             driver: disk,
             role: part,
+            ack_replicas: self.ack_replicas,
+            subscribers: self.subscribers,
             step_properties: self.step_properties,
         }
     }
@@ -320,7 +457,7 @@ impl Model {
             seen,
             op: operation(self.service),
             keeps_history: self.histories,
-            gives_up: self.replaces,
+            gives_up: self.gives_up || self.replaces || !self.outage.is_empty(),
             driver,
             step_properties: self.step_properties,
         }

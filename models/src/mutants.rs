@@ -61,7 +61,8 @@ impl Mutant {
             Expected::Killed { by, .. } => properties::is_step_property(by),
             Expected::Equivalent(_) => false,
         };
-        Model { step_properties, ..model.clone() }
+        // A seeded bug should be found where it occurs, and not at the end of a run.
+        Model { step_properties, final_invariants: false, ..model.clone() }
     }
 }
 
@@ -292,6 +293,18 @@ pub const BUGS: &[Bug] = bugs! {
         { records_chosen: |_, _, known| !known.executed && !known.waiting } => killed("bank-leader-change", "an update is applied at most once");
     "skips acknowledged positions", "the client has finished this update",
         { records_chosen: |position, ordered, known| position > ordered && !known.finished } => killed("bank-leader-change", "ordered updates run in the same order everywhere");
+    "accepts proposals of old views", "the proposal comes from a leader",
+        { may_accept: |_, _, _| true } => killed("bank-competing", "a voter keeps its promises");
+    "counts half of the votes as a majority", "a tie needs an even number of replicas",
+        { is_majority: |votes, voters| 2 * votes >= voters } => killed("bank-4-replicas", "a majority has accepted each recorded position");
+    "completes only proposals of several updates", "the next position is free",
+        { is_open: |last, ordered| last > ordered + 1 } => killed("bank-competing", "a new leader completes the newest proposal of a majority");
+    "votes only for leaders of later views", "a proposal must be newer than the promise",
+        { may_accept: |ballot, view, _| ballot.view > view } => killed("bank-3-replicas", "the vote takes each step that is due");
+    "always leads the first round", "the leader's number makes a view unique",
+        { next_round: |view, _| view.round.max(1) } => killed("bank-leader-restart", "a ballot belongs to one proposal");
+    "never replaces a leader", "a leader will answer in the end",
+        {} on DriverMutation::Drops(EffectKind::VoteTimer) => killed("bank-outage", "a majority makes progress while a minority stays down");
 
     // ---- immediate updates ----
     "waits for a majority of barriers", "a majority is enough for the vote",
@@ -306,8 +319,32 @@ pub const BUGS: &[Bug] = bugs! {
         { raises_barrier: |_, barrier| barrier == 0 } => killed("interest-twice", "an immediate update has one place among all updates");
     "starts no timer for an ordered update", "the request only waits for its reply",
         { starts_order_timer: |_, _| false } => killed("interest-retry", "a timer runs while a replica waits for the vote");
+    "ignores the barriers of its peers", "the request to raise them was sent",
+        { is_barrier_complete: |_, _| true } => killed("interest-retry", "an immediate update is proposed after all barriers are raised");
+    "replies before all have applied", "a majority has accepted the update",
+        { is_everywhere: |_, _| true } => killed("interest-retry", "the reply to an immediate update waits for all writable replicas");
+
+    // ---- subscriptions and settled updates ----
+    "continues a subscription at any replica", "every replica has a feed",
+        { may_continue: |_, _| true } => killed("subscribers", "a subscriber gets every update once and in order");
+    "resumes a subscription from any position", "the feed is long enough",
+        { may_resume: |_, _| true } => killed("subscribers", "a subscriber gets every update once and in order");
+    "ignores other records of an update", "an update has one timestamp",
+        { has_seen: |position, _, ts, _| position.covers(ts) } => killed("subscribers-twice", "a subscriber gets every update once and in order");
+    "compares only the origin's entry", "records are applied in the order of their numbers",
+        { has_seen: |position, key, _, others| position.get(key.origin) >= key.seq || others.iter().any(|ts| position.covers(ts)) } => killed("subscribers", "a subscriber gets every update once and in order");
+    "never raises the feed's floor", "subscribers have seen the old updates",
+        { feed_floor: |floor, _, _| floor.clone() } => killed("subscribers", "a subscriber gets every update once and in order");
+    "starts the feed at zero", "a new feed has forgotten nothing",
+        { feed_floor_at_start: |ts| Timestamp::zero(ts.len()) } => killed("subscribers", "a subscriber gets every update once and in order");
+    "settles all applied updates", "the peers will apply them too",
+        { settled: |_, value_ts| value_ts.clone() } => killed("settled", "a settled update is applied everywhere");
+    "never settles an update", "tombstones are small",
+        { settled: |discarded, _| Timestamp::zero(discarded.len()) } => killed("settled", "every update is eventually settled");
 
     // ---- the driver and the disk ----
+    "replies before its peers have the update", "gossip follows soon",
+        {} on DriverMutation::Drops(EffectKind::Holds) => killed("held-replies", "a reply waits until enough replicas have the update");
     "sends before it is durable", "the disk is slow",
         {} on DriverMutation::SendsBeforeSync => killed("crash", "nothing is sent before it is durable");
     "never starts timers", "a message was sent, so a reply will come",
@@ -348,19 +385,6 @@ pub const BUGS: &[Bug] = bugs! {
     // ---- found by tests: replacement ----
     "accepts every epoch", { accepts_epoch: |_, _| true } => test;
     "copies without confirmations", { may_copy: |_, _| true } => test;
-
-    // ---- found by tests: ordered updates ----
-    "accepts proposals of old views", { may_accept: |_, _, _| true } => test;
-    "replies before all have applied", { is_everywhere: |_, _| true } => test;
-
-    // ---- found by tests: subscriptions ----
-    "continues a subscription at any replica", { may_continue: |_, _| true } => test;
-    "resumes a subscription from any position", { may_resume: |_, _| true } => test;
-    "ignores other records of an update", { has_seen: |position, _, ts, _| position.covers(ts) } => test;
-    "compares only the origin's entry",
-        { has_seen: |position, key, _, others| position.get(key.origin) >= key.seq || others.iter().any(|ts| position.covers(ts)) } => test;
-    "never raises the feed's floor", { feed_floor: |floor, _, _| floor.clone() } => test;
-    "starts the feed at zero", { feed_floor_at_start: |ts| Timestamp::zero(ts.len()) } => test;
 
     // ---- found by the simulator ----
     "host: starts without a grace period", { Host(HostMutation::NoGracePeriod) } => simulator;

@@ -27,6 +27,8 @@ const APPLIED_EVERYWHERE: &str = "two updates are applied everywhere";
 
 const ORDERED: &str = "an ordered update is applied at two replicas";
 const IMMEDIATE: &str = "an immediate update is applied at two replicas";
+const COMPETE: &str = "two proposals compete for one position";
+const INHERITED: &str = "a new leader completes the proposal of another one";
 
 const REQUIRED: &[(&[&str], &[&str])] = &[
     (
@@ -76,6 +78,16 @@ const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["interest-crash", "interest-3-replicas", "interest-twice"], &[IMMEDIATE, UPDATE_WAITS]),
     (&["interest-takeover", "interest-retry"], &[IMMEDIATE]),
     (&["bank-interest"], &[IMMEDIATE, UPDATE_WAITS, APPLIED_EVERYWHERE]),
+    (&["bank-competing", "bank-competing-views", "bank-4-replicas"], &[COMPETE, INHERITED]),
+    (&["bank-outage", "interest-declined"], &[ORDERED]),
+    (&["interest-outage", "interest-batch"], &[IMMEDIATE]),
+    (
+        &["subscribers"],
+        &["a subscriber can change to a replica with further updates", OUT_OF_ORDER],
+    ),
+    (&["subscribers-twice"], &[RECORDED_TWICE]),
+    (&["settled"], &["an update is settled", OUT_OF_ORDER]),
+    (&["held-replies"], &["a reply waits for another replica"]),
     (&["bank-naive"], &[CLIENT_MESSAGE, ORDERS_DIFFER]),
     (&["mesh"], &[ORDERS_DIFFER, DISCARDED, APPLIED_EVERYWHERE]),
     (&["blocked-forever"], &[UPDATE_WAITS, DISCARDED, IDENTIFIER_DROPPED]),

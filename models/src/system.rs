@@ -7,12 +7,12 @@ use crate::{
         self, End, Evaluation, Expectation, Options, Progress, PropertyInfo, Receivers, Report,
         Tables, Target, Trace, Transition,
     },
-    model::{Model, NetworkModel},
+    model::{ExpectedVerdict, Model, NetworkModel},
     node::{
         ClientNodeState, DriverMutation, MemberState, MembershipEvent, Node, NodeState, Outgoing,
         ReplicaNode, ReplicaNodeState,
     },
-    properties::{Kind, PROPERTIES, Scope},
+    properties::{Kind, MAJORITY_PROGRESS, PROPERTIES, Property, Scope},
     view::{Constants, View},
 };
 use chinwag::{
@@ -124,13 +124,12 @@ impl System {
     fn check(&self, scope: &[Scope], nodes: &[(usize, &NodeState)]) -> Evaluation {
         let view = View::of(&self.constants, nodes.iter().copied());
         let mut verdict = Evaluation::NOTHING;
-        if !self.constants.connected && scope.iter().any(|s| matches!(s, Scope::Idle | Scope::End))
-        {
-            return verdict;
-        }
-        for (property, bit) in
-            PROPERTIES.iter().zip(bits()).filter(|(p, _)| scope.contains(&p.scope))
-        {
+        let is_judged = |property: &Property| {
+            let needs_all = matches!(property.scope, Scope::Idle | Scope::End);
+            scope.contains(&property.scope)
+                && (self.constants.connected || !needs_all || property.name == MAJORITY_PROGRESS)
+        };
+        for (property, bit) in PROPERTIES.iter().zip(bits()).filter(|(p, _)| is_judged(p)) {
             let holds = (property.holds)(&view);
             verdict = match property.kind {
                 Kind::Always => verdict.always(bit, holds),
@@ -184,16 +183,15 @@ impl engine::System for System {
     fn events(&self, node: usize, local: &NodeState) -> Vec<NodeEvent> {
         match local {
             NodeState::Replica(manager) => {
-                let repeats = self.model.network == NetworkModel::Lossy;
-                let mut events = self.due_gossip_timers(node, manager);
-                let said = |to: ReplicaId| !repeats && manager.gossiped_to >> to.0 & 1 == 1;
-                events
-                    .retain(|e| !matches!(e, NodeEvent::Timer(Timer::Gossip { to }) if said(*to)));
+                let (gossip, vote): (Vec<_>, Vec<_>) = self
+                    .enabled_timers(node, manager)
+                    .into_iter()
+                    .partition(|event| *event != NodeEvent::Timer(Timer::Order));
+                let mut events = gossip;
                 if manager.crashes > 0 && manager.is_active() {
                     events.push(NodeEvent::Crash);
                 }
-                events
-                    .extend(self.vote_timer(node, manager).filter(|_| self.may_time_out(manager)));
+                events.extend(vote);
                 events.extend(self.membership_events(
                     node,
                     manager,
@@ -260,13 +258,18 @@ impl engine::System for System {
     fn fair(&self, node: usize, local: &NodeState) -> Vec<NodeEvent> {
         match local {
             NodeState::Replica(manager) => {
-                let mut events = self.due_gossip_timers(node, manager);
                 let round = manager.state.replica.votes().view.round;
-                let acts = |timer: &NodeEvent| !self.fire(node, local, timer).sends.is_empty();
                 let may_go_on = round < u64::from(self.model.views) + FAIR_VIEWS_MAX;
-                events.extend(
-                    self.vote_timer(node, manager).filter(|timer| may_go_on && acts(timer)),
-                );
+                let is_useful = |timer: &Timer| match timer {
+                    // Gossip to a stopped replica would never end.
+                    Timer::Gossip { to } => !self.model.outage.contains(&to.0),
+                    Timer::Order | Timer::Retry { .. } => {
+                        may_go_on
+                            && !self.fire(node, local, &NodeEvent::Timer(*timer)).sends.is_empty()
+                    }
+                };
+                let timers = self.replica(node).due_timers(manager).filter(is_useful);
+                let mut events: Vec<_> = timers.map(NodeEvent::Timer).collect();
                 events.extend(self.membership_events(
                     node,
                     manager,
@@ -326,7 +329,12 @@ impl engine::System for System {
 
     fn check_final(&self, locals: &[&NodeState]) -> Evaluation {
         let nodes: Vec<_> = locals.iter().copied().enumerate().collect();
-        self.check(&[Scope::End], &nodes)
+        let mut verdict = self.check(&[Scope::End], &nodes);
+        // An expected violation keeps the depth at which the search itself finds it.
+        if self.model.final_invariants && self.model.expected == ExpectedVerdict::Holds {
+            verdict.violated |= self.check_whole(locals).violated;
+        }
+        verdict
     }
 
     fn properties(&self) -> &[PropertyInfo] {
@@ -369,16 +377,38 @@ impl System {
         local: &ReplicaNodeState,
         which: fn(&ReplicaNode, &ReplicaNodeState) -> Vec<MembershipEvent>,
     ) -> Vec<NodeEvent> {
-        let Node::Replica(actor) = &self.nodes[node] else { return Vec::new() };
-        which(actor, local).into_iter().map(NodeEvent::Membership).collect()
+        which(self.replica(node), local).into_iter().map(NodeEvent::Membership).collect()
     }
 
-    fn vote_timer(&self, node: usize, local: &ReplicaNodeState) -> Option<NodeEvent> {
-        let Node::Replica(actor) = &self.nodes[node] else { return None };
+    fn replica(&self, node: usize) -> &ReplicaNode {
+        let Node::Replica(actor) = &self.nodes[node] else { unreachable!("replicas come first") };
         actor
-            .protocol_node(local)
-            .awaits_order(&local.state)
-            .then_some(NodeEvent::Timer(Timer::Order))
+    }
+
+    /// Returns the timers that may fire before the faults end.
+    ///
+    /// The search leaves out timers without a reason, and those beyond the bounds of the model. Each of them
+    /// is still tried in every state of a replica, and becomes a step if it does something wrong.
+    fn enabled_timers(&self, node: usize, local: &ReplicaNodeState) -> Vec<NodeEvent> {
+        let actor = self.replica(node);
+        let is_within_bounds = |timer| match timer {
+            Timer::Gossip { to } => {
+                let is_repetition = local.gossiped_to >> to.0 & 1 == 1;
+                !self.model.late_gossip
+                    && (!is_repetition || self.model.network == NetworkModel::Lossy)
+            }
+            Timer::Order | Timer::Retry { .. } => self.may_time_out(local),
+        };
+        let misbehaves = |timer, is_due: bool| {
+            let (next, sends) = actor.step(local, Input::Timer(timer));
+            next.violations != local.violations
+                || !is_due && (next.state != local.state || !sends.is_empty())
+        };
+        let enabled = actor.timers(local).into_iter().filter(|&(timer, is_due)| {
+            is_due && is_within_bounds(timer)
+                || self.model.step_properties && misbehaves(timer, is_due)
+        });
+        enabled.map(|(timer, _)| NodeEvent::Timer(timer)).collect()
     }
 
     /// Returns whether the timer of the vote may fire before the faults end.
@@ -393,17 +423,6 @@ impl System {
                 self.model.network != NetworkModel::Reorders
             }
         }
-    }
-
-    fn due_gossip_timers(&self, node: usize, local: &ReplicaNodeState) -> Vec<NodeEvent> {
-        let Node::Replica(actor) = &self.nodes[node] else { return Vec::new() };
-        let speaker = actor.protocol_node(local);
-        let peers =
-            speaker.membership.members().filter(|to| to.index() != node && local.is_active());
-        peers
-            .filter(|to| speaker.has_reason(&local.state, *to))
-            .map(|to| NodeEvent::Timer(Timer::Gossip { to }))
-            .collect()
     }
 }
 

@@ -249,6 +249,7 @@ pub fn model<S: Service>(described: chinwag::testing::Model<S>) -> Result<Model,
         views,
         // The steps of the protocol are checked by the models of this crate.
         step_properties: false,
+        final_invariants: false,
         ..DEFAULTS
     };
     Ok(Model { eager: model.may_be_eager(), ..model })

@@ -25,6 +25,10 @@ pub struct Constants {
     pub updates: Tags,
     /// Which replica may be replaced.
     pub replaced: Option<ReplicaId>,
+    /// Whether the step properties are judged, and with them the other invariants that need exact disks.
+    pub step_properties: bool,
+    /// Whether a minority of the replicas stops forever, while the others reach each other.
+    pub outage: bool,
 }
 
 /// Some or all nodes at one moment. A property over nodes or pairs holds of a view if it holds of each node

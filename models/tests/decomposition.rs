@@ -1,8 +1,8 @@
 //! Checking nodes and pairs one by one gives the same result as checking the whole state.
 
+use super::actor_model::UnreducedModel;
 use super::small;
 use chinwag_models::{
-    actor_model::UnreducedModel,
     engine::{Evaluation, System as _},
     system::System,
 };

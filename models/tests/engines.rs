@@ -2,13 +2,13 @@
 //! under stateright's own checkers and under a textbook search, and the packed search. Without reductions
 //! they agree on every count, every verdict and every shortest path.
 
+use super::actor_model::UnreducedModel;
 use super::small;
 use chinwag_models::{
-    actor_model::UnreducedModel,
     engine::{Interned, Report},
     model::Model,
 };
-use small::{Bug, SMALL, SearchResult, bug, complete, explore, some_bugs, tables, verdicts};
+use small::{Bug, SMALL, SearchResult, bug, bugs_of, complete, explore, tables, verdicts};
 use stateright::{Checker, Model as _};
 use std::collections::BTreeSet;
 
@@ -63,7 +63,7 @@ fn engines_agree_on_counts_verdicts_and_shortest_ways() {
 fn engines_agree_on_every_bug() {
     let mut compared = 0;
     for model in SMALL {
-        for bug in some_bugs() {
+        for bug in bugs_of(model) {
             let whole = complete(&tables(model, bug, false), false, Some(STATES_MAX));
             if !whole.is_exhaustive() {
                 continue; // Too large, some without end.

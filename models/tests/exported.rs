@@ -7,7 +7,7 @@ use chinwag_models::{
         self, Expectation, Interned, Options, PropertyInfo, System as _, Tables, Target, Trace,
     },
     explain::{Action, Snapshot, state_view},
-    model::Model,
+    model::{Family, Model},
     mutants::{Expected, MUTANTS, Mutant},
     node::DriverMutation,
     recording::Recording,
@@ -94,6 +94,9 @@ fn exported_counterexamples_violate_the_same_property() {
     for mutant in MUTANTS.iter() {
         let Expected::Killed { model, by } = mutant.expected else { continue };
         let model = catalogue::find(model).expect("mutants name models of the catalogue");
+        if matches!(model.family(), Family::Observed | Family::Outage) {
+            continue; // Scenarios have no feeds, held replies or replicas that stay down.
+        }
         let tables = tables(model, Some(mutant));
         let system = tables.system();
         let silence = silence();

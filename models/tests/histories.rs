@@ -1,9 +1,9 @@
 //! The history checkers see only the observations of clients: they accept every history of the protocol, and
 //! each of them rejects a violated session guarantee.
 
+use super::actor_model::UnreducedModel;
 use super::small;
 use chinwag_models::{
-    actor_model::UnreducedModel,
     application::Tag,
     consistency::sessions::{self, History},
     histories::{ClientMessage, histories_are_causal, history, is_explained},

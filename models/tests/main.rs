@@ -1,5 +1,6 @@
 //! Tests of the models and their properties.
 
+mod actor_model;
 mod small;
 mod support;
 

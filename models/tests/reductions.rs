@@ -4,9 +4,9 @@
 use super::small;
 use chinwag_models::{
     engine::check_dead,
-    model::{Model, NetworkModel},
+    model::{DEFAULTS, Model, NetworkModel, ReplicaChoice},
 };
-use small::{Bug, SMALL, bug, complete, some_bugs, tables, verdicts};
+use small::{Bug, SMALL, bug, bugs_of, complete, tables, verdicts};
 use std::collections::BTreeSet;
 
 /// States beyond which an unreduced model is left out.
@@ -20,6 +20,16 @@ const FAIR: &[&str] = &[
     "sends only its own records", "sends no gossip without records", "assumes that sent messages arrive", "never acknowledges gossip",
     "counts records that gossip omitted", "accepts records beyond a gap", "never drops identifiers",
 ];
+
+/// The plain `ActorModel` has no replacements, so only these tests have this model.
+const REPLACE: Model = Model {
+    name: "replace",
+    writable: 3,
+    scripts: &["u"],
+    replica_choice: ReplicaChoice::Home(&[1]),
+    replaces: true,
+    ..DEFAULTS
+};
 
 /// The findings with and without reductions, or nothing if the complete search is too large.
 fn compare(model: &Model, bug: Bug, eager: bool) -> Option<[BTreeSet<&'static str>; 2]> {
@@ -46,7 +56,8 @@ const WITHOUT_MONOTONICITY: &[&str] = &["overwrites its timestamp with a reply's
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn dropping_dead_or_moot_messages_hides_nothing() {
     let mut compared = 0;
-    for (model, bug) in SMALL.iter().flat_map(|m| some_bugs().map(move |b| (m, b))) {
+    for (model, bug) in SMALL.iter().chain([&REPLACE]).flat_map(|m| bugs_of(m).map(move |b| (m, b)))
+    {
         if WITHOUT_MONOTONICITY.contains(&bug.0) {
             continue;
         }
@@ -71,7 +82,7 @@ fn late_replies_do_not_matter_without_timeouts() {
             && m.copies == 1
     };
     for model in SMALL.iter().filter(patient) {
-        for bug in some_bugs() {
+        for bug in bugs_of(model) {
             let Some([whole, reduced]) = compare(model, bug, true) else { continue };
             compared += 1;
             assert_eq!(whole, reduced, "{} / {}", model.name, bug.0);
@@ -93,7 +104,7 @@ fn eager_replies_hide_the_effects_of_timeouts() {
 
 #[test]
 fn the_dead_stay_dead() {
-    for model in SMALL {
+    for model in SMALL.iter().chain([&REPLACE]) {
         let tables = tables(model, bug("no bug"), false);
         assert!(complete(&tables, false, None).is_exhaustive());
         let checked =

@@ -4,7 +4,7 @@ use chinwag::protocol::{Rules, rules::STANDARD};
 use chinwag_models::{
     catalogue,
     engine::{self, Options, Report, Tables, search},
-    model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, ServiceKind},
+    model::{DEFAULTS, Family, Links, Model, NetworkModel, ReplicaChoice, ServiceKind},
     mutants::{self, Expected, MUTANTS, Mutant},
     node::DriverMutation,
     system::System,
@@ -43,6 +43,11 @@ pub const SMALL: &[Model] = &[
     Model { name: "read-only", read_only: 1, scripts: &["uq"], ..DEFAULTS },
     Model { name: "forged-timestamp", scripts: &["u", "uq"], forges_dependencies: true, ..DEFAULTS },
     Model { name: "set", scripts: &["u", "uq"], service: ServiceKind::Set, ..DEFAULTS },
+    Model { name: "forced", scripts: &["uq"], service: ServiceKind::Bank("w"), replica_choice: ReplicaChoice::Home(&[0]), views: 2, takeovers: true, late_gossip: true, ..DEFAULTS },
+    Model { name: "forced twice", scripts: &["u", "u"], service: ServiceKind::Bank("w"), replica_choice: ReplicaChoice::Home(&[0, 1]), late_gossip: true, ..DEFAULTS },
+    Model { name: "forced crash", scripts: &["u"], service: ServiceKind::Bank("w"), replica_choice: ReplicaChoice::Home(&[0]), crashes: &[1], ..DEFAULTS },
+    Model { name: "forced three", writable: 3, scripts: &["u"], service: ServiceKind::Bank("w"), replica_choice: ReplicaChoice::Home(&[0]), links: Links::Only(&[]), ..DEFAULTS },
+    Model { name: "immediate", scripts: &["u"], service: ServiceKind::Bank("i"), replica_choice: ReplicaChoice::Home(&[0]), retries: 1, ..DEFAULTS },
     Model { name: "bank-naive", scripts: &["u", "uq"], service: ServiceKind::NaiveBank, ..DEFAULTS },
 ];
 
@@ -55,14 +60,17 @@ pub fn bugs() -> Vec<Bug> {
     [("no bug", &STANDARD, DriverMutation::None)].into_iter().chain(mutants).collect()
 }
 
-/// The bugs that can show in the small models, which have no ordered updates.
-pub fn some_bugs() -> impl Iterator<Item = Bug> {
-    let has_order = |name| catalogue::find(name).is_some_and(|model| model.service.has_order());
-    let is_of_vote = move |mutant: &Mutant| match mutant.expected {
-        Expected::Killed { model, .. } => has_order(model),
-        Expected::Equivalent(_) => false,
+/// No bug, and the bugs that can show in a model: those of the vote if it has ordered updates, and
+/// otherwise those of causal updates.
+pub fn bugs_of(small: &Model) -> impl Iterator<Item = Bug> {
+    let can_show = |mutant: &Mutant| match mutant.expected {
+        Expected::Killed { model, .. } => catalogue::find(model).is_some_and(|model| {
+            model.service.has_order() == small.service.has_order()
+                && model.family() != Family::Observed
+        }),
+        Expected::Equivalent(_) => true,
     };
-    bugs().into_iter().filter(move |bug| !mutants::find(bug.0).is_some_and(is_of_vote))
+    bugs().into_iter().filter(move |bug| mutants::find(bug.0).is_none_or(can_show))
 }
 
 /// The bug of this name.

@@ -75,7 +75,7 @@ fn violated(report: &Report) -> Vec<&'static str> {
 fn lawful_service_is_verified_in_little_memory() {
     let report = searched(five_requests::<false>(), None);
     assert_eq!((report.end, violated(&report)), (End::Exhaustive, vec![]));
-    assert!(report.unique > 10_000 && report.bytes_per_state < 40.0, "{report:?}");
+    assert!(report.unique > 10_000 && report.visited_bytes < 40 * report.unique, "{report:?}");
 }
 
 #[test]

@@ -7,8 +7,8 @@
 use super::{Envelope, Observer, outbox::Route, state_machine::StateMachine};
 use crate::{
     protocol::{
-        ClientId, Destination, ManagerState, Message, ReplicaId, RequestId, Sender, Service,
-        Timestamp,
+        ClientId, Destination, HeldReplies, ManagerState, Message, ReplicaId, RequestId, Sender,
+        Service, Timestamp,
     },
     wire::{VERSION_AT, codec::service_version},
 };
@@ -27,22 +27,16 @@ pub const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// forgotten client gets its answer after it repeats the request.
 const CLIENTS_MAX: usize = 65_536;
 
-/// Maximum number of held replies. Further ones are dropped.
-const HELD_REPLIES_MAX: usize = 10_000;
-
 /// The state that a host keeps for clients outside the protocol.
 #[derive(Debug)]
 pub(super) struct Clients {
-    me: ReplicaId,
-    /// How many replicas must hold an update before its client gets the reply, this one included.
-    ack_replicas: u16,
     /// The latest address and the service version of the clients that were active since `earlier` was last
     /// replaced: at most half of all.
     recent: BTreeMap<ClientId, (SocketAddr, u32)>,
     /// The previous generation of `recent`.
     earlier: BTreeMap<ClientId, (SocketAddr, u32)>,
     /// Replies to updates that too few replicas are known to hold, each with the time since which it waits.
-    held_replies: BTreeMap<RequestId, (Timestamp, Duration)>,
+    held_replies: HeldReplies<Duration>,
     /// The requests that were blocked at the last check, and the time of the next check.
     blocked: BTreeSet<RequestId>,
     check_at: Duration,
@@ -53,11 +47,9 @@ pub(super) struct Clients {
 impl Clients {
     pub fn new(me: ReplicaId, ack_replicas: u16, now: Duration) -> Self {
         Self {
-            me,
-            ack_replicas,
             recent: BTreeMap::new(),
             earlier: BTreeMap::new(),
-            held_replies: BTreeMap::new(),
+            held_replies: HeldReplies::new(me, ack_replicas),
             blocked: BTreeSet::new(),
             check_at: now + QUERY_TIMEOUT,
             status_requests: Vec::new(),
@@ -65,7 +57,7 @@ impl Clients {
     }
 
     pub fn ack_replicas(&self) -> u16 {
-        self.ack_replicas
+        self.held_replies.ack_replicas()
     }
 
     /// Remembers where to send replies, if the datagram is from a client. Clients have no configured address.
@@ -101,13 +93,7 @@ impl Clients {
         ts: &Timestamp,
         state: &ManagerState<S>,
     ) -> bool {
-        if self.ack_replicas <= 1 || is_held_by(self.ack_replicas, self.me, state, ts) {
-            return false;
-        }
-        if self.held_replies.len() < HELD_REPLIES_MAX || self.held_replies.contains_key(&id) {
-            self.held_replies.insert(id, (ts.clone(), now));
-        }
-        true
+        self.held_replies.hold(id, ts, now, state)
     }
 
     /// Returns the replies whose updates enough replicas have by now, and drops replies for clients that
@@ -117,17 +103,7 @@ impl Clients {
         now: Duration,
         state: &ManagerState<S>,
     ) -> Vec<(Destination, Message<S>)> {
-        let mut replies = Vec::new();
-        self.held_replies.retain(|id, (ts, since)| {
-            let is_ready = is_held_by(self.ack_replicas, self.me, state, ts);
-            // The client has finished a forgotten update, and its decision is no longer known.
-            if is_ready && state.replica.timestamp_of(*id).is_some() {
-                let reply = Message::reply_to_update(&state.replica, *id, ts.clone());
-                replies.push((Destination::FrontEnd(id.front_end), reply));
-            }
-            !is_ready && now < *since + QUERY_TIMEOUT
-        });
-        replies
+        self.held_replies.release(state, |since| now < *since + QUERY_TIMEOUT)
     }
 
     /// Drops queries and ordered updates that have been blocked for too long. Clients can disappear or claim
@@ -158,19 +134,6 @@ impl Clients {
     pub fn take_status_requests(&mut self) -> Vec<(SocketAddr, u32)> {
         mem::take(&mut self.status_requests)
     }
-}
-
-/// Returns whether at least this number of replicas, including this one, is known to have all updates in
-/// `ts`.
-fn is_held_by<S: Service>(
-    count: u16,
-    me: ReplicaId,
-    state: &ManagerState<S>,
-    ts: &Timestamp,
-) -> bool {
-    let rows = state.known_by_peer.iter().enumerate().filter(|(i, _)| *i != me.index());
-    let others = rows.filter(|(_, row)| row.covers(ts)).count();
-    state.replica.replica_ts().covers(ts) && others + 1 >= usize::from(count)
 }
 
 #[cfg(test)]

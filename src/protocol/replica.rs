@@ -251,10 +251,7 @@ impl<S: Service> Replica<S> {
             self.forget(rules, &record, true);
         }
         self.discarded.merge(upto);
-        // `discarded` can cover the timestamp of a blocked record, but the value timestamp cannot.
-        let mut settled = self.discarded.clone();
-        settled.meet(&self.value_ts);
-        self.settle(&settled);
+        self.settle(&rules.settled(&self.discarded, &self.value_ts));
     }
 
     fn settle(&mut self, everywhere: &Timestamp) {

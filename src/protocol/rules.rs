@@ -272,6 +272,15 @@ rules! {
     /// See `docs/corner-cases.md#c11-a-late-duplicate-after-everything-was-collected`.
     fn forgets(f: Forgetting) -> bool { f.everywhere && f.candidate < f.acknowledged && !f.waiting }
 
+    /// The service learns that an update is settled when every replica has it and this one has applied it.
+    ///
+    /// `discarded` can cover the timestamp of a blocked record, but the value timestamp cannot.
+    fn settled(discarded: &Timestamp, value_ts: &Timestamp) -> Timestamp {
+        let mut settled = discarded.clone();
+        settled.meet(value_ts);
+        settled
+    }
+
     // ---- subscriptions ----
 
     /// A replica serves a subscriber only after it has applied everything that the subscriber has seen.

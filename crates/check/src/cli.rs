@@ -41,7 +41,7 @@ pub struct Cli {
     /// List models, properties and seeded bugs
     #[arg(long, conflicts_with_all = [
         "models", "deep", "print_expected", "json", "report", "threads", "timeout", "memory_limit",
-        "trace_dir", "quiet", "ascii", "width",
+        "trace_dir", "quiet", "ascii", "width", "verbose", "engine", "Custom",
     ])]
     pub list: bool,
     /// Verify this model only; may be repeated
@@ -50,6 +50,12 @@ pub struct Cli {
     /// Verify the large models too: minutes and gigabytes
     #[arg(long)]
     pub deep: bool,
+    /// Print a line for each model, and the reachability checks
+    #[arg(long, short)]
+    pub verbose: bool,
+    /// The search: chinwag, or stateright for the small models
+    #[arg(long, value_name = "NAME", hide_possible_values = true)]
+    pub engine: Option<Engine>,
     /// Verify with this seeded bug
     #[arg(long, value_name = "BUG", conflicts_with_all = ["list", "print_expected"])]
     pub mutant: Option<String>,
@@ -62,6 +68,40 @@ pub struct Cli {
     /// Options of several commands.
     #[command(flatten)]
     pub common: Common,
+    /// A model that replaces those of the catalogue.
+    #[command(flatten)]
+    pub custom: Custom,
+}
+
+/// A model checker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Engine {
+    /// The packed search of `chinwag-engine`.
+    Chinwag,
+    /// The breadth-first checker of stateright. It judges no ends of runs.
+    Stateright,
+}
+
+/// Options that define a model.
+#[derive(Args, Debug, Default, PartialEq, Eq)]
+#[command(next_help_heading = "Verify a model of your own")]
+#[group(conflicts_with_all = ["models", "deep"])]
+pub struct Custom {
+    /// For each client, such as uq,f: u update, i independent, f forced, m immediate, q query [default: uq]
+    #[arg(long, value_name = "LETTERS", value_delimiter = ',')]
+    pub requests: Vec<String>,
+    /// Replicas that take updates [default: 2]
+    #[arg(long, value_name = "N", value_parser = parse_positive::<u16>)]
+    pub replicas: Option<u16>,
+    /// Crashes of each replica
+    #[arg(long, value_name = "N", value_parser = parse_number::<u8>)]
+    pub crashes: Option<u8>,
+    /// Timeouts of each client
+    #[arg(long, value_name = "N", value_parser = parse_number::<u8>)]
+    pub retries: Option<u8>,
+    /// Further features, such as loss,pull; see --list
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub with: Vec<String>,
 }
 
 /// Options of several commands. [`IGNORED`] lists where each has no effect.
@@ -73,7 +113,7 @@ pub struct Common {
     /// Stop after this time
     #[arg(long, global = true, value_name = "SECONDS", value_parser = parse_seconds)]
     pub timeout: Option<f64>,
-    /// Stop a search that needs more, such as 12GiB
+    /// Stop a search that needs more, such as 12GiB; otherwise 3/4 of the available memory
     #[arg(long, global = true, value_name = "SIZE", value_parser = parse_size,
         allow_hyphen_values = true)]
     pub memory_limit: Option<u64>,
@@ -319,6 +359,9 @@ impl Cli {
             ("--list", self.list),
             ("--model", !self.models.is_empty()),
             ("--deep", self.deep),
+            ("--verbose", self.verbose),
+            ("--engine", self.engine.is_some()),
+            ("an option that defines a model", self.custom != Custom::default()),
             ("--shard", self.shard.is_some()),
             ("--print-expected", self.print_expected),
             ("--mutant before a command", self.mutant.is_some()),

@@ -82,7 +82,9 @@ fn model(one: &ModelResult) -> Value {
     let mut told = json!({
         "name": one.model.name,
         "purpose": one.model.purpose,
+        "family": one.model.family().name(),
         "deep": one.model.deep,
+        "bounded": one.is_bounded(),
         "expected": expected,
         "refutes": refutes,
         "pinned": pinned,

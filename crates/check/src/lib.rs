@@ -6,6 +6,7 @@
 mod actions;
 mod cli;
 mod console;
+mod custom;
 mod explore;
 mod history;
 mod input;
@@ -28,6 +29,7 @@ mod trace;
 mod vacuity;
 mod verify;
 mod walk;
+mod with_stateright;
 
 use chinwag::encoding::erased::ServiceTable;
 use cli::{Cli, Command};
@@ -85,9 +87,6 @@ pub fn check(
 fn execute(cli: &Cli) -> ExitCode {
     let console = Console::of(&cli.common);
     progress::handle_interrupts();
-    if cfg!(debug_assertions) {
-        console.warn("built without --release: searches take about five times as long");
-    }
     runner::capture_panics();
     let ended = panic::catch_unwind(|| run(cli, &console));
     let exit = match ended {

@@ -8,16 +8,18 @@ use crate::{
 };
 use chinwag_models::{
     explain,
-    model::ExpectedVerdict,
+    model::{ExpectedVerdict, Family},
     mutants::{BUGS, Bug, Expected, Mutant},
+    pairs::{self, FEATURES, PAIRS},
     properties::{Kind, PROPERTIES, invariants},
     reachability::required_witnesses,
 };
+use std::collections::BTreeMap;
 
 /// Models with their bounds, properties with their sources, mutants with their expected results.
 pub fn list(console: &Console, _: &Common) -> CommandResult {
     console.print_line(&console.style(Style::Bold, "Models"));
-    for model in subject().models {
+    for model in subject().models.iter().filter(|model| model.family() != Family::Pairs) {
         let deep = if model.deep { " (deep)" } else { "" };
         console.print_line(&format!("  {}{deep}: {}", model.name, model.purpose));
         console.print_line(&format!("      {}", explain::describe_bounds(model, None)));
@@ -32,6 +34,17 @@ pub fn list(console: &Console, _: &Common) -> CommandResult {
             let (unique, depth) = model.expected_size;
             console.print_line(&format!("      expected: {} states, depth {depth}", count(unique)));
         }
+    }
+    if !subject().is_user_service {
+        let names: Vec<_> = FEATURES.iter().map(|feature| feature.name).collect();
+        console.print_line("");
+        console.print_line(&console.style(Style::Bold, "Features"));
+        console.paragraph(&format!(
+            "{} further models, with names such as forced+crash, combine two of these: {}.",
+            PAIRS.len(),
+            names.join(", ")
+        ));
+        pairs_left_out(console);
     }
     let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes);
     let witnesses = witnesses.map(|p| p.name).collect();
@@ -62,4 +75,15 @@ pub fn list(console: &Console, _: &Common) -> CommandResult {
         console.print_line(&console.style(Style::Dim, &format!("      {expected}")));
     }
     Ok(Exit::AsExpected)
+}
+
+/// Prints the pairs of features without a model, with the reasons.
+pub fn pairs_left_out(console: &Console) {
+    let mut by_reason = BTreeMap::<_, Vec<_>>::new();
+    for (name, reason) in pairs::left_out() {
+        by_reason.entry(reason).or_default().push(name);
+    }
+    for (reason, names) in by_reason {
+        console.paragraph(&format!("Left out, because {reason}: {}.", names.join(", ")));
+    }
 }

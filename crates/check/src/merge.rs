@@ -96,7 +96,8 @@ fn add(all: &mut BTreeMap<String, Work>, report: &Value) -> Result<(), String> {
         let name = model["name"].as_str().unwrap_or_default();
         let problems = model["problems"].as_array().into_iter().flatten().filter_map(Value::as_str);
         work.problems.extend(problems.map(|problem| format!("{name}: {problem}")));
-        if model["exhaustive"] != json!(true) && model["expected"] == json!("holds") {
+        let is_complete = model["exhaustive"] == json!(true) || model["bounded"] == json!(true);
+        if !is_complete && model["expected"] == json!("holds") {
             work.problems.push(format!("{name}: not every state was visited"));
         }
     }

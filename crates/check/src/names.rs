@@ -14,7 +14,10 @@ use chinwag_models::{
 pub fn model(name: &str) -> Result<&'static Model, CliError> {
     let models = subject().models;
     let found = models.iter().find(|model| model.name == name).or_else(|| catalogue::find(name));
-    found.ok_or_else(|| unknown("model", name, models.iter().map(|m| m.name).collect()))
+    // Hundreds of pairs contain each part of a name.
+    let likely =
+        models.iter().map(|m| m.name).filter(|known| known.contains('+') == name.contains('+'));
+    found.ok_or_else(|| unknown("model", name, likely.collect()))
 }
 
 /// Finds a seeded bug by its name or by a part of it.

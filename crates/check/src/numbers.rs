@@ -17,6 +17,10 @@ pub trait Unsigned: std::str::FromStr + Default + PartialEq + std::fmt::Display 
     const VALUE_MAX: Self;
 }
 
+impl Unsigned for u8 {
+    const VALUE_MAX: Self = Self::MAX;
+}
+
 impl Unsigned for u16 {
     const VALUE_MAX: Self = Self::MAX;
 }

@@ -13,6 +13,7 @@ use chinwag_models::{
     system::{System, search, shortest},
 };
 use std::{
+    fs,
     panic::{self, AssertUnwindSafe},
     sync::{Arc, Mutex},
     time::{Duration, Instant},
@@ -73,7 +74,7 @@ impl SearchRunner {
             quiet: common.quiet,
             started,
             deadline: timeout.map(|timeout| started + timeout),
-            memory_max: common.memory_limit,
+            memory_max: Some(common.memory_limit.unwrap_or_else(default_memory_limit)),
         }
     }
 
@@ -99,6 +100,11 @@ impl SearchRunner {
             liveness: true,
             ..self.options(limits.states_max)
         };
+        // One thread always meets the bound of a generated model at the same state.
+        let options = match tables.system().model.states_max {
+            Some(max) => Options { threads: 1, states_max: Some(max), ..options },
+            None => options,
+        };
         let line = ProgressLine::begin(name, self.quiet);
         catch_panic(|| search(tables, &options, &mut |progress| line.update(progress)))
     }
@@ -122,16 +128,39 @@ impl SearchRunner {
         property: &PropertyInfo,
         states_max: Option<u64>,
     ) -> Result<PathResult<Trace<System>>, Panicked> {
+        let model = &tables.system().model;
         let liveness = property.expectation == Expectation::Finally;
+        // This search counts states in another way, so it needs more room to get as far.
+        let states_max = states_max.or(model.states_max.map(|max| 100 * max));
         let options = Options { liveness, ..self.options(states_max) };
+        let is_final_too = model.final_invariants && property.expectation == Expectation::Always;
+        let find = |options: &Options| shortest(tables, Target::of(property), options);
+        let path = || match find(&options) {
+            Ok(None) | Err(End::States) if is_final_too => {
+                find(&Options { liveness: true, ..options.clone() })
+            }
+            found => found,
+        };
         let name = format!("looking for the shortest way to: {}", property.name);
         let _line = ProgressLine::begin(&name, self.quiet);
-        catch_panic(|| match shortest(tables, Target::of(property), &options) {
+        catch_panic(|| match path() {
             Ok(Some(trace)) => PathResult::Found(trace),
             Ok(None) => PathResult::None,
             Err(end) => PathResult::CutOff(end),
         })
     }
+}
+
+/// Returns three quarters of the memory that is available now, so that a search ends before the system kills
+/// it. Without the files of Linux, it returns 4 GiB.
+fn default_memory_limit() -> u64 {
+    let read = |path| fs::read_to_string(path).ok();
+    let of_machine = read("/proc/meminfo").and_then(|text| {
+        let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
+        Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)
+    });
+    let of_container = read("/sys/fs/cgroup/memory.max").and_then(|text| text.trim().parse().ok());
+    of_machine.into_iter().chain(of_container).min().map_or(4 << 30, |bytes| bytes / 4 * 3)
 }
 
 /// The tables of a model, with a bug in it or not.

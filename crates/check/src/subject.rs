@@ -2,7 +2,7 @@
 
 use crate::{CliError, cli::Command};
 use chinwag::{encoding::erased::ServiceTable, services::READY_MADE};
-use chinwag_models::{catalogue::CATALOGUE, model::Model, user};
+use chinwag_models::{catalogue::CATALOGUE, model::Model, pairs::PAIRS, user};
 use std::sync::OnceLock;
 
 /// The checked models, and the name of the program.
@@ -23,7 +23,7 @@ static SUBJECT: OnceLock<Subject> = OnceLock::new();
 pub fn subject() -> &'static Subject {
     SUBJECT.get_or_init(|| Subject {
         command: "cargo run --release --bin check --".into(),
-        models: CATALOGUE,
+        models: [CATALOGUE, &PAIRS].concat().leak(),
         is_user_service: false,
         services: READY_MADE.to_vec(),
     })

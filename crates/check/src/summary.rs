@@ -2,9 +2,9 @@
 
 use crate::{
     Exit,
-    cli::Cli,
+    cli::{Cli, Custom},
     console::{Console, Style, bytes, count, plural, seconds},
-    progress,
+    list, progress,
     runner::SearchRunner,
     subject::subject,
     vacuity,
@@ -14,6 +14,7 @@ use chinwag_models::{
     engine::{Expectation, Report},
     model::{ExpectedVerdict, Model},
     mutants::Mutant,
+    pairs::PAIR_STATES_MAX,
     properties::{Kind, PROPERTIES},
 };
 
@@ -76,10 +77,17 @@ pub fn summary(
     all: &[ModelResult],
     vacuous: &Vacuous,
     cli: &Cli,
+    is_brief: bool,
     verdict: &Conclusion,
 ) {
     console.print_line("");
-    witnesses(console, all, &vacuous.unseen, cli);
+    if !is_brief {
+        witnesses(console, all, &vacuous.unseen, cli);
+    }
+    if cli.verbose && !subject().is_user_service {
+        list::pairs_left_out(console);
+        console.print_line("");
+    }
     numbers(console, runner, all);
     console.print_line("");
     unused_actions(console, all);
@@ -136,8 +144,8 @@ fn witnesses(console: &Console, all: &[ModelResult], unseen: &[&str], cli: &Cli)
         };
         console.print_line(&format!("  {property_name:<66} {seen}"));
     }
-    if !cli.models.is_empty() {
-        let all = "(with --model, a situation that does not occur is not a failure)";
+    if !cli.models.is_empty() || cli.custom != Custom::default() {
+        let all = "(in single models, a situation that does not occur is not a failure)";
         console.print_line(&console.style(Style::Dim, &format!("  {all}")));
     }
     console.print_line("");
@@ -231,9 +239,18 @@ pub fn verdict(
     verdict
 }
 
+/// Models that a verdict names in one list.
+const NAMES_MAX: usize = 10;
+
 fn names(all: &[ModelResult], which: impl Fn(&ModelResult) -> bool) -> String {
     let those = all.iter().filter(|one| which(one)).map(|one| one.model.name);
-    those.collect::<Vec<_>>().join(", ")
+    let those: Vec<_> = those.collect();
+    match those.split_at_checked(NAMES_MAX) {
+        Some((first, rest)) if !rest.is_empty() => {
+            format!("{} and {} more", first.join(", "), rest.len())
+        }
+        _ => those.join(", "),
+    }
 }
 
 fn cut_off(all: &[ModelResult]) -> String {
@@ -271,25 +288,36 @@ fn not_as_expected(all: &[ModelResult], vacuous: &Vacuous) -> Vec<String> {
 
 fn as_expected(all: &[ModelResult]) -> String {
     let refuted = all.iter().filter(|one| one.model.expected != ExpectedVerdict::Holds).count();
-    let held = all.len() - refuted;
-    let mut words = format!(
-        "Every property holds in every reachable state of {}, and also after the last fault",
-        plural(held, "model")
-    );
+    let bounded = all.iter().filter(|one| one.is_bounded()).count();
+    let held = all.len() - refuted - bounded;
+    let mut sentences = Vec::new();
+    if held > 0 {
+        let models = plural(held, "model");
+        sentences.push(format!("Every property holds in every reachable state of {models}."));
+    }
+    if bounded > 0 {
+        sentences.push(format!(
+            "In {}, only the first {} or so states were searched, and no property fails there.",
+            plural(bounded, "generated model"),
+            count(PAIR_STATES_MAX)
+        ));
+    }
     if refuted > 0 {
-        words +=
-            &format!(". The expected counterexample was found in {}", plural(refuted, "model"));
+        let models = plural(refuted, "model");
+        sentences.push(format!("The expected counterexample was found in {models}."));
     }
-    words += ". The search was exhaustive within the bounds of the models, which check --list shows: the \
-              requests, retries and crashes are limited, the order and delay of messages are not. It says \
-              nothing about larger clusters or more requests.";
-    let eager = all.iter().filter(|one| one.model.eager).map(|one| one.model.name);
-    let eager: Vec<_> = eager.collect();
-    if !eager.is_empty() {
-        words += &format!(
-            " In {}, replies arrive at once. Tests compare this reduction with complete searches.",
-            eager.join(", ")
-        );
+    sentences.push(
+        "From each state, one run without further faults was followed to its end, and judged there. \
+         The requests, retries and crashes of a model are limited (check --list), the order and delay \
+         of messages are not. This says nothing about larger clusters or more requests."
+            .to_owned(),
+    );
+    let eager = all.iter().filter(|one| one.model.eager).count();
+    if eager > 0 {
+        sentences.push(format!(
+            "In {}, replies arrive at once. Tests compare this reduction with complete searches.",
+            plural(eager, "model")
+        ));
     }
-    words
+    sentences.join(" ")
 }

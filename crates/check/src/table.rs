@@ -1,4 +1,4 @@
-//! The table of results, with one line for each model.
+//! The table of results, with one line for each model or for each family of models.
 
 use crate::{
     cli::Cli,
@@ -8,26 +8,36 @@ use crate::{
     verify::ModelResult,
 };
 use chinwag_models::{
+    catalogue,
     engine::{End, Report},
     model::{ExpectedVerdict, Model},
     mutants::Mutant,
 };
 
 /// Prints the names of the columns.
-pub fn heading(console: &Console, models: &[&'static Model], mutant: Option<&Mutant>, cli: &Cli) {
+pub fn heading(
+    console: &Console,
+    models: &[&'static Model],
+    mutant: Option<&Mutant>,
+    cli: &Cli,
+    is_brief: bool,
+) {
     let threads = match cli.common.threads {
         0 => std::thread::available_parallelism().map_or(1, |n| n.get()),
         n => n,
     };
     console.print_line(&format!(
-        "chinwag {}: {}, {}{}{}",
+        "chinwag {}: {}, {}{}",
         env!("CARGO_PKG_VERSION"),
         plural(models.len(), "model"),
         plural(threads, "thread"),
-        if cfg!(debug_assertions) { ", debug build" } else { "" },
         mutant.map_or_else(String::new, |m| format!(", with the seeded bug \"{}\"", m.name)),
     ));
     console.print_line("");
+    if is_brief {
+        let names = family_row(["family", "models", "states", "time", "verdict"]);
+        return console.print_line(&console.style(Style::Bold, &names));
+    }
     console.print_line(&console.style(
         Style::Bold,
         &row([
@@ -42,6 +52,40 @@ pub fn heading(console: &Console, models: &[&'static Model], mutant: Option<&Mut
             "verdict",
         ]),
     ));
+}
+
+/// Models with problems that are listed for one family.
+const PROBLEMS_MAX: usize = 10;
+
+/// Prints the line of one family, and the first of its models that differ from the expected result.
+pub fn family_line(console: &Console, family: &[ModelResult]) {
+    let reports = || family.iter().filter_map(|one| one.report.as_ref());
+    let failed: Vec<_> = family.iter().filter(|one| !one.problems.is_empty()).collect();
+    let cut = family.iter().filter(|one| one.is_cut_off()).count();
+    let bounded = family.iter().filter(|one| one.is_bounded()).count();
+    let (style, words) = match () {
+        () if !failed.is_empty() => (Style::Bad, format!("NOT AS EXPECTED in {}", failed.len())),
+        () if cut > 0 => (Style::Warn, format!("CUT OFF in {cut}")),
+        () if bounded > 0 => (Style::Good, format!("as expected, {bounded} searched in part")),
+        () => (Style::Good, "as expected, exhaustive".into()),
+    };
+    console.print_line(&family_row([
+        family.first().map_or("", |one| one.model.family().name()),
+        &family.len().to_string(),
+        &count(reports().map(|report| report.unique).sum()),
+        &seconds(reports().map(|report| report.seconds).sum()),
+        &console.style(style, &words),
+    ]));
+    for one in failed.into_iter().take(PROBLEMS_MAX) {
+        for problem in &one.problems {
+            let problem = console.style(Style::Bad, problem);
+            console.print_line(&format!("    {}: {problem}", one.model.name));
+        }
+    }
+}
+
+fn family_row([family, models, states, time, verdict]: [&str; 5]) -> String {
+    format!("{family:<28} {models:>6} {states:>12} {time:>8}  {verdict}")
 }
 
 /// Prints the line of one model, and differences from the expected result.
@@ -75,7 +119,7 @@ pub fn line(console: &Console, one: &ModelResult) {
         time,
         rate,
         size,
-        end(report.end),
+        if one.is_bounded() { "in part" } else { end(report.end) },
         &verdict,
     ]));
     problems(console, one);
@@ -120,11 +164,12 @@ pub fn outcome(one: &ModelResult, report: &Report) -> (Style, String) {
         return (Style::Warn, format!("nothing found before: {}", bound(report.end)));
     }
     let words = match one.model.expected {
+        _ if one.is_bounded() => "nothing found",
         ExpectedVerdict::Holds => "holds, as expected",
         ExpectedVerdict::Violated(_) => "refuted, as expected",
     };
     match one.model.expected_size {
-        (0, 0) if !subject().is_user_service => {
+        (0, 0) if catalogue::find(one.model.name).is_some() && !subject().is_user_service => {
             (Style::Warn, format!("{words} (no expected count)"))
         }
         _ => (Style::Good, words.into()),
@@ -146,7 +191,7 @@ fn row(cells: [&str; 9]) -> String {
 /// The counts to paste into the catalogue.
 pub fn print_expected_sizes(console: &Console, all: &[ModelResult]) {
     console.print_line("");
-    for one in all {
+    for one in all.iter().filter(|one| one.model.states_max.is_none()) {
         match one.report.as_ref().filter(|report| report.is_exhaustive()) {
             Some(r) => console.print_line(&format!(
                 "        name: \"{}\",  pinned: ({}, {}),",

@@ -3,7 +3,7 @@
 use crate::verify::ModelResult;
 use chinwag_models::{
     engine::Report,
-    model::{Model, NetworkModel},
+    model::{Links, Model, NetworkModel},
     node::ClientAction,
     properties::{Premise, TERMINATION, premise_of},
 };
@@ -27,7 +27,10 @@ fn happened(report: &Report, kind: &str) -> bool {
 /// The kinds of actions that the model of a complete search allows, and that it never took.
 pub fn unused_actions(one: &ModelResult) -> Vec<&'static str> {
     match &one.report {
-        Some(report) if report.is_exhaustive() => unused(one.model, report),
+        // A generated model does not promise that each of its features takes effect.
+        Some(report) if report.is_exhaustive() && one.model.states_max.is_none() => {
+            unused(one.model, report)
+        }
         _ => Vec::new(),
     }
 }
@@ -43,15 +46,16 @@ fn allowed(model: &Model) -> Vec<&'static str> {
     let updates =
         says(|line| matches!(line, ClientAction::Update(_) | ClientAction::Independent(_)));
     let queries = says(|line| matches!(line, ClientAction::Query | ClientAction::AsyncQuery));
-    let has_peers = model.writable + model.read_only > 1;
+    let has_partners = model.writable + model.read_only > 1 && model.links != Links::Only(&[]);
+    let gossips = updates && has_partners && !model.late_gossip;
     let kinds = [
         ("update", updates),
         ("update reply", updates),
         ("query", queries),
         ("query reply", queries),
         ("tell", says(|line| matches!(line, ClientAction::Tell(_)))),
-        ("gossip timer", updates && has_peers),
-        ("gossip", updates && has_peers),
+        ("gossip timer", gossips),
+        ("gossip", gossips),
         ("pull", model.pulls),
         ("retry", model.retries > 0),
         ("crash", model.restarts > 0 || model.crashes.iter().any(|times| *times > 0)),

@@ -2,18 +2,18 @@
 
 use crate::{
     CliError, CommandResult, Exit,
-    cli::Cli,
+    cli::{Cli, Custom, Engine},
     console::{Console, Style, plural},
-    json, names, report,
+    custom, json, names, report,
     runner::{self, Panicked, PathResult, SearchLimits, SearchRunner},
     show,
     subject::subject,
     summary::{self, Vacuous},
-    table,
+    table, with_stateright,
 };
 use chinwag_models::{
     engine::{End, Finding, Report},
-    model::{ExpectedVerdict, Model},
+    model::{ExpectedVerdict, Family, Model},
     mutants::Mutant,
     reachability::required_witnesses,
     render::Run,
@@ -37,7 +37,13 @@ impl ModelResult {
     /// Returns whether the search was skipped or cut off by a bound.
     pub fn is_cut_off(&self) -> bool {
         let cut = |r: &Report| !matches!(r.end, End::Exhaustive | End::Violation);
-        !self.panicked && self.report.as_ref().is_none_or(cut)
+        !self.panicked && !self.is_bounded() && self.report.as_ref().is_none_or(cut)
+    }
+
+    /// Returns whether the search of a generated model ended at the number of states that it should visit.
+    pub fn is_bounded(&self) -> bool {
+        self.model.states_max.is_some()
+            && self.report.as_ref().is_some_and(|r| r.end == End::States)
     }
 
     /// Returns whether the search stopped at a violation, and so left states unvisited.
@@ -63,25 +69,42 @@ pub fn verify(cli: &Cli, console: &Console) -> CommandResult {
     let shard = cli.shard.unwrap_or(Shard::ALL);
     let models = (0..).zip(chosen).filter(|(place, _)| shard.contains(*place));
     let models: Vec<_> = models.map(|(_, model)| model).collect();
+    if cli.engine == Some(Engine::Stateright) {
+        return with_stateright::verify(&models, mutant, cli, console);
+    }
     let runner = SearchRunner::new(&cli.common);
-    table::heading(console, &models, mutant, cli);
+    let is_whole = cli.models.is_empty() && cli.custom == Custom::default();
+    let is_brief = is_whole && !cli.verbose && !subject().is_user_service;
+    table::heading(console, &models, mutant, cli, is_brief);
     let mut all: Vec<ModelResult> = Vec::new();
-    for model in models {
-        let one = verify_model(&runner, model, mutant);
-        table::line(console, &one);
-        all.push(one);
+    for family in models.chunk_by(|a, b| a.family() == b.family()) {
+        let first = all.len();
+        for model in family {
+            let one = verify_model(&runner, model, mutant);
+            if !is_brief {
+                table::line(console, &one);
+            }
+            all.push(one);
+        }
+        if is_brief {
+            table::family_line(console, &all[first..]);
+        }
     }
     let mut shown = Vec::new();
-    for one in &all {
+    // One mistake usually shows in hundreds of pairs.
+    let is_pair = |one: &&ModelResult| one.model.family() == Family::Pairs;
+    let failed_pairs = all.iter().filter(is_pair).filter(|one| !one.problems.is_empty());
+    let pairs = failed_pairs.take(if is_whole { 1 } else { usize::MAX });
+    for one in all.iter().filter(|one| !is_pair(one)).chain(pairs) {
         shown.extend(counterexamples(cli, console, &runner, one, mutant)?);
     }
-    let must_reach = cli.models.is_empty() && mutant.is_none() && !subject().is_user_service;
+    let must_reach = is_whole && mutant.is_none() && !subject().is_user_service;
     // The test for vacuity needs all models, without a bug.
     let vacuous =
         if must_reach && shard == Shard::ALL { Vacuous::find(&all) } else { Vacuous::default() };
     let exit = overall(&all, &vacuous);
     let verdict = summary::verdict(&all, &vacuous, mutant, exit);
-    summary::summary(console, &runner, &all, &vacuous, cli, &verdict);
+    summary::summary(console, &runner, &all, &vacuous, cli, is_brief, &verdict);
     if cli.print_expected {
         table::print_expected_sizes(console, &all);
     }
@@ -111,12 +134,19 @@ fn fingerprint(text: &str) -> u32 {
 }
 
 fn chosen(cli: &Cli) -> Result<Vec<&'static Model>, CliError> {
+    if cli.custom != Custom::default() {
+        return Ok(vec![custom::model(&cli.custom)?]);
+    }
     if !cli.models.is_empty() {
         let named =
             cli.models.iter().enumerate().filter(|(at, name)| !cli.models[..*at].contains(name));
         return named.map(|(_, name)| names::model(name)).collect();
     }
-    Ok(subject().models.iter().filter(|model| cli.deep || !model.deep).collect())
+    let mut all: Vec<_> = subject().models.iter().filter(|model| cli.deep || !model.deep).collect();
+    if !subject().is_user_service {
+        all.sort_by_key(|model| model.family());
+    }
+    Ok(all)
 }
 
 fn overall(all: &[ModelResult], vacuous: &Vacuous) -> Exit {
@@ -161,7 +191,7 @@ fn unseen<'a>(witnesses: &'a [&str], report: &'a Report) -> impl Iterator<Item =
 }
 
 /// Returns the violated properties.
-fn violations(model: &Model, report: &Report) -> Vec<String> {
+pub fn violations(model: &Model, report: &Report) -> Vec<String> {
     let refutes = refuted(model);
     let bad = report.violations().filter(|found| Some(found.property.name) != refutes);
     let line = |found: &Finding| {

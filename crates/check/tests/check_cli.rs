@@ -61,6 +61,63 @@ fn a_model_that_holds_is_as_expected() {
 }
 
 #[test]
+fn options_define_a_model() {
+    let states = |options: &[&str]| {
+        let output = check(&[options, &["--json", "-"]].concat());
+        assert_exit(&output, 0);
+        let report: Value = serde_json::from_str(&stdout(&output)).expect("only JSON is there");
+        report["models"][0]["unique"].as_u64().expect("the model was searched")
+    };
+
+    assert_eq!(states(&["--requests", "u,qq"]), states(&["--model", "monotonic-reads"]));
+    let plain = states(&["--requests", "u"]);
+    for more in [["--replicas", "3"], ["--crashes", "1"], ["--retries", "1"], ["--with", "loss"]] {
+        assert!(states(&[&more[..], &["--requests", "u"]].concat()) > plain, "{more:?}");
+    }
+}
+
+#[test]
+fn impossible_model_is_rejected() {
+    for args in [
+        &["--requests", "ux"][..],
+        &["--requests", "ut5"],
+        &["--replicas", "16"],
+        &["--with", "fog"],
+        &["--with", "outage", "--replicas", "2"],
+        &["--with", "loss,duplicates"],
+        &["--replicas", "3", "--model", "bank"],
+    ] {
+        assert_exit(&check(args), 2);
+    }
+}
+
+#[test]
+fn partial_search_of_a_pair_is_not_called_exhaustive() {
+    let output = check(&["--model", "causal+duplicates"]);
+
+    assert_exit(&output, 0);
+    let said = stdout(&output);
+    assert!(said.contains("in part") && said.contains("only the first"), "{said}");
+    assert!(!said.contains("exhaustive") && !said.contains("Every property holds"), "{said}");
+}
+
+#[test]
+fn whole_run_has_a_line_for_each_family() {
+    let lines = |args: &[&str]| stdout(&check(args)).lines().count();
+
+    assert!(lines(&["--timeout", "0"]) < 25);
+    assert!(lines(&["--timeout", "0", "--verbose"]) > 600);
+}
+
+#[test]
+fn stateright_agrees_on_an_ordered_model() {
+    let output = check(&["--engine", "stateright", "--model", "interest-retry"]);
+
+    assert_exit(&output, 0);
+    assert!(stdout(&output).contains("368  holds in both"), "{}", stdout(&output));
+}
+
+#[test]
 fn timed_out_search_is_not_called_exhaustive() {
     let output = check(&["--model", "two-clients", "--timeout", "0"]);
 

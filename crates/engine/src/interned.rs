@@ -9,7 +9,7 @@ use super::{
     cursor::{Changed, Cursor, GlobalStep},
     options::ModelOptions,
     packed::PackedState,
-    system::{Evaluation, Expectation, System},
+    system::{ALWAYS_BITS, Evaluation, Expectation, System},
     tables::Tables,
     trace::{Action, Snapshot, action_of, snapshot},
     worker::Evaluator,
@@ -214,18 +214,19 @@ fn seen<S: System, const BIT: u32>(model: &Interned<S>, state: &InternedState<S>
     model.check(state).seen >> BIT & 1 == 1
 }
 
-/// `function::<S, 0>` to `function::<S, 63>`.
+/// `function::<S, 0>` to `function::<S, 63>`, and further ones.
 macro_rules! for_each_bit {
     ($function:ident: $($bit:literal)*) => { [$($function::<S, $bit>),*] };
-    ($function:ident) => {
+    ($function:ident, and $($more:literal)*) => {
         for_each_bit!($function:
             0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31
             32 33 34 35 36 37 38 39 40 41 42 43 44 45 46 47 48 49 50 51 52 53 54 55 56 57 58 59 60
-            61 62 63)
+            61 62 63 $($more)*)
     };
 }
 
 impl<S: System> Interned<S> {
-    const HOLDS: [Condition<S>; 64] = for_each_bit!(holds);
-    const SEEN: [Condition<S>; 64] = for_each_bit!(seen);
+    const HOLDS: [Condition<S>; ALWAYS_BITS as usize] =
+        for_each_bit!(holds, and 64 65 66 67 68 69 70 71 72 73 74 75 76 77 78 79);
+    const SEEN: [Condition<S>; 64] = for_each_bit!(seen, and);
 }

@@ -97,7 +97,10 @@ pub struct Report {
     pub fair_states: u64,
     /// Wall-clock seconds.
     pub seconds: f64,
-    /// Bytes of the visited set for each distinct state.
+    /// Bytes of the visited set.
+    pub visited_bytes: u64,
+    /// The most resident memory of the process during this search, divided by the distinct states. It
+    /// includes the program, and memory that earlier searches have not returned to the system.
     pub bytes_per_state: f64,
     /// The most bytes that the engine's own tables took: visited sets, frontier, numbers, memo.
     pub own_bytes: u64,

@@ -5,7 +5,9 @@ use super::{
     cursor::Cursor,
     level::Shared,
     options::Options,
-    report::{End, Finding, Progress, Report, collision_probability, peak_resident_bytes},
+    report::{
+        End, Finding, Progress, Report, collision_probability, peak_resident_bytes, resident_bytes,
+    },
     system::{Evaluation, Expectation, PropertyInfo, System},
     tables::Tables,
     visited::Visited,
@@ -48,6 +50,8 @@ struct Run<'a, S: System> {
     depth: usize,
     levels: Vec<u64>,
     own_bytes: u64,
+    /// The most resident memory at the checks of the bounds.
+    resident_bytes: u64,
     findings: Vec<Finding>,
 }
 
@@ -74,6 +78,7 @@ impl<'a, S: System> Run<'a, S> {
             depth: 0,
             levels: Vec::new(),
             own_bytes: 0,
+            resident_bytes: 0,
             findings: properties.map(finding).collect(),
         }
     }
@@ -135,6 +140,7 @@ impl<'a, S: System> Run<'a, S> {
         }
         let memory = self.own_bytes_now();
         self.own_bytes = self.own_bytes.max(memory);
+        self.resident_bytes = self.resident_bytes.max(resident_bytes());
         if let Some(bound) = self.budget.bound_met(memory) {
             self.cut.get_or_insert(bound);
             self.shared.stop.store(true, Relaxed);
@@ -172,6 +178,7 @@ impl<'a, S: System> Run<'a, S> {
         let sum = |of: fn(&Counts) -> u64| workers.iter().map(|worker| of(&worker.counts)).sum();
         let unique = self.shared.visited.len();
         let own_bytes = self.own_bytes.max(self.own_bytes_now());
+        let peak_bytes = self.resident_bytes.max(resident_bytes()).max(own_bytes);
         let mut kinds: Vec<_> = self.tables.kinds().into_iter().map(|name| (name, 0)).collect();
         for worker in workers {
             for (total, count) in kinds.iter_mut().zip(&worker.counts.kinds) {
@@ -195,7 +202,8 @@ impl<'a, S: System> Run<'a, S> {
             eager_conflicts: workers.iter().map(Worker::eager_conflicts).sum(),
             fair_states: self.shared.known.as_ref().map_or(0, Visited::len),
             seconds: self.budget.elapsed().as_secs_f64(),
-            bytes_per_state: self.shared.visited.bytes() as f64 / unique as f64,
+            visited_bytes: self.shared.visited.bytes(),
+            bytes_per_state: peak_bytes as f64 / unique as f64,
             own_bytes,
             peak_rss: peak_resident_bytes(),
             collision_probability: collision_probability(unique),

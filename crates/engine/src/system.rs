@@ -10,6 +10,9 @@ pub const NODES_MAX: usize = 16;
 /// The bit of [`Evaluation::violated`] that is the engine's own: "gossip terminates".
 pub const TERMINATION: u32 = 127;
 
+/// The number of bits for properties of all states. Stateright needs a function for each of them.
+pub(crate) const ALWAYS_BITS: u32 = 80;
+
 /// A system of communicating nodes: their behaviour and their properties.
 ///
 /// All methods must be pure functions. The engine calls each at most a few times for the same arguments and
@@ -228,8 +231,8 @@ pub struct PropertyInfo {
     pub name: &'static str,
     /// The expectation.
     pub expectation: Expectation,
-    /// The bit of `violated` for `Always` and `Finally`, of `seen` for `Sometimes`. It is below 64, or for
-    /// `Finally` below [`TERMINATION`].
+    /// The bit of `violated` for `Always` and `Finally`, of `seen` for `Sometimes`. It is below 64 for
+    /// `Sometimes`, below 80 for `Always`, and below [`TERMINATION`] for `Finally`.
     pub bit: u32,
 }
 

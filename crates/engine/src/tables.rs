@@ -6,7 +6,8 @@ use super::{
     arena::{Arena, Fingerprinted, Interner},
     options::{ModelOptions, Network},
     system::{
-        Envelope, Evaluation, Expectation, NODES_MAX, Receivers, System, TERMINATION, Transition,
+        ALWAYS_BITS, Envelope, Evaluation, Expectation, NODES_MAX, Receivers, System, TERMINATION,
+        Transition,
     },
 };
 use ahash::RandomState;
@@ -112,13 +113,16 @@ impl Delivery {
 impl<S: System> Tables<S> {
     /// Empty tables.
     ///
-    /// Panics if the system has no node, more than [`NODES_MAX`], or a property with a bit above 62.
+    /// Panics if the system has no node, more than [`NODES_MAX`], or a property whose bit is too high.
     pub fn new(system: Arc<S>, rules: ModelOptions) -> Self {
         let nodes = system.nodes();
         assert!((1..=NODES_MAX).contains(&nodes), "a system has 1 to {NODES_MAX} nodes");
         for property in system.properties() {
-            let end =
-                if property.expectation == Expectation::Finally { TERMINATION } else { u64::BITS };
+            let end = match property.expectation {
+                Expectation::Sometimes => u64::BITS,
+                Expectation::Always => ALWAYS_BITS,
+                Expectation::Finally => TERMINATION,
+            };
             assert!(property.bit < end, "{}: its bit must be below {end}", property.name);
         }
         Tables {

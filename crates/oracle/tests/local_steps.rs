@@ -5,7 +5,7 @@ use super::support;
 use chinwag::protocol::{Limits, rules::STANDARD};
 use chinwag_models::{
     catalogue::{self, CATALOGUE},
-    model::{Model, ServiceKind},
+    model::{Family, Model},
     mutants::{Expected, MUTANTS, Mutant},
     node::DriverMutation,
 };
@@ -58,14 +58,14 @@ fn compare_all(models: &[&Model]) -> (usize, u64) {
     sum.into_inner().expect("no other thread panicked")
 }
 
-/// The proofs do not cover immediate updates.
-fn has_immediate(model: &Model) -> bool {
-    matches!(model.service, ServiceKind::Bank(letters) if letters.contains('i'))
+/// The proofs cover no immediate updates, feeds or held replies, and the models of an outage have low limits.
+fn is_beyond_proofs(model: &Model) -> bool {
+    matches!(model.family(), Family::Immediate | Family::Observed | Family::Outage)
 }
 
 /// Returns the selected models, the largest first.
 fn models(fits: impl Fn(&Model) -> bool) -> Vec<&'static Model> {
-    let mut models: Vec<_> = CATALOGUE.iter().filter(|m| !has_immediate(m) && fits(m)).collect();
+    let mut models: Vec<_> = CATALOGUE.iter().filter(|m| !is_beyond_proofs(m) && fits(m)).collect();
     models.sort_by_key(|model| std::cmp::Reverse(model.expected_size.0));
     models
 }
@@ -75,7 +75,7 @@ fn models(fits: impl Fn(&Model) -> bool) -> Vec<&'static Model> {
 fn steps_in_the_small_models_equal_the_proved_ones() {
     let is_proved = |model: &Model| model.limits == Limits::STANDARD;
     let small = models(|m| m.expected_size.0 <= SMALL_STATES_MAX && !m.deep && is_proved(m));
-    assert_eq!((small.len(), compare_all(&small)), (53, (82_443, 20_316_547)));
+    assert_eq!((small.len(), compare_all(&small)), (56, (89_121, 23_911_242)));
 }
 
 /// Run it with `cargo test --release -p chinwag-oracle --test all -- --ignored larger`.
@@ -159,14 +159,14 @@ fn hunt(oracle: &Oracle, mutant: &Mutant) -> Option<(&'static str, &'static str)
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn every_observable_seeded_bug_of_a_replica_is_found() {
     let oracle = oracle();
-    let of_immediate = |mutant: &Mutant| match mutant.expected {
-        Expected::Killed { model, .. } => catalogue::find(model).is_some_and(has_immediate),
+    let is_unproved = |mutant: &Mutant| match mutant.expected {
+        Expected::Killed { model, .. } => catalogue::find(model).is_some_and(is_beyond_proofs),
         Expected::Equivalent(_) => false,
     };
     let of_managers = |mutant: &&Mutant| {
         mutant.driver == DriverMutation::None
             && !OF_FRONT_ENDS.contains(&mutant.name)
-            && !of_immediate(mutant)
+            && !is_unproved(mutant)
     };
     let mut found = 0;
     let mut missed = BTreeSet::new();
@@ -181,5 +181,5 @@ fn every_observable_seeded_bug_of_a_replica_is_found() {
     }
     let equivalent = MUTANTS.iter().filter(|m| matches!(m.expected, Expected::Equivalent(_)));
     assert_eq!(missed, equivalent.map(|m| m.name).collect());
-    assert_eq!(found, 65);
+    assert_eq!(found, 70);
 }

@@ -3,6 +3,7 @@
 use crate::model::{
     DEFAULTS, ExpectedVerdict, Links, Model, NetworkModel, ReplicaChoice, ServiceKind,
 };
+use chinwag::protocol::Limits;
 
 /// A deposit and two withdrawals.
 pub const BANK: Model = Model {
@@ -118,7 +119,7 @@ pub const INTEREST_TAKEOVER: Model = Model {
     takeovers: true,
     views: 2,
     crashes: &[1],
-    expected_size: (24_765, 34),
+    expected_size: (24_859, 34),
     ..DEFAULTS
 };
 
@@ -156,6 +157,93 @@ pub const INTEREST_RETRY: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0]),
     retries: 1,
     expected_size: (368, 18),
+    ..DEFAULTS
+};
+
+/// Each of two leaders proposes its own withdrawal for the first position.
+pub const COMPETING: Model = Model {
+    name: "bank-competing",
+    purpose: "two of three replicas try to lead at once, each with its own withdrawal",
+    writable: 3,
+    scripts: &["u", "u"],
+    service: ServiceKind::Bank("w"),
+    replica_choice: ReplicaChoice::Home(&[0, 2]),
+    links: Links::Only(&[]),
+    eager: true,
+    expected_size: (244_645, 31),
+    ..DEFAULTS
+};
+
+/// The first leader can return with a higher view.
+pub const COMPETING_VIEWS: Model = Model {
+    name: "bank-competing-views",
+    purpose: "the same with a second round of views, and two replicas that cannot reach each other",
+    views: 2,
+    broken_links: &[(0, 1), (1, 0)],
+    expected_size: (575_819, 37),
+    ..COMPETING
+};
+
+/// Two votes are no majority.
+pub const FOUR_REPLICAS: Model = Model {
+    name: "bank-4-replicas",
+    purpose: "two of four replicas try to lead at once, and cannot reach each other",
+    writable: 4,
+    replica_choice: ReplicaChoice::Home(&[0, 3]),
+    broken_links: &[(0, 3), (3, 0)],
+    expected_size: (9_348, 36),
+    ..COMPETING
+};
+
+/// The leader stops before, during or after the vote.
+pub const OUTAGE: Model = Model {
+    name: "bank-outage",
+    purpose: "a deposit and two withdrawals while the first leader stops forever",
+    writable: 3,
+    scripts: &["uuu"],
+    service: ServiceKind::Bank("wdw"),
+    replica_choice: ReplicaChoice::Home(&[0]),
+    outage: &[0],
+    late_gossip: true,
+    expected_size: (19_676, 26),
+    ..DEFAULTS
+};
+
+/// The others must fill the position for which they have raised their barriers.
+pub const INTEREST_OUTAGE: Model = Model {
+    name: "interest-outage",
+    purpose: "interest and a deposit while the leader stops forever",
+    scripts: &["u", "u"],
+    service: ServiceKind::Bank("id"),
+    replica_choice: ReplicaChoice::Home(&[0, 1]),
+    expected_size: (994, 20),
+    ..OUTAGE
+};
+
+/// The timer of the leader can fire before a barrier is raised.
+pub const INTEREST_DECLINED: Model = Model {
+    name: "interest-declined",
+    purpose: "two payments of interest that the leader declines, because messages are lost",
+    scripts: &["u", "u"],
+    service: ServiceKind::Bank("i"),
+    replica_choice: ReplicaChoice::Home(&[0, 0]),
+    network: NetworkModel::Lossy,
+    limits: Limits { barrier_tries: 2, ..Limits::STANDARD },
+    late_gossip: true,
+    expected_size: (93_314, 23),
+    ..DEFAULTS
+};
+
+/// Requests of all orders wait at one leader.
+pub const INTEREST_BATCH: Model = Model {
+    name: "interest-batch",
+    purpose: "two withdrawals and interest that wait for the same proposal",
+    scripts: &["u", "u", "u"],
+    service: ServiceKind::Bank("wwi"),
+    replica_choice: ReplicaChoice::Home(&[0, 0, 0]),
+    late_gossip: true,
+    eager: true,
+    expected_size: (1_024, 20),
     ..DEFAULTS
 };
 

@@ -151,7 +151,7 @@ pub(super) fn entries(ts: &Timestamp) -> Value {
     json!(ts.entries().map(|(_, count)| count).collect::<Vec<_>>())
 }
 
-pub(super) fn describe_violations(bits: u32) -> Vec<&'static str> {
+pub(super) fn describe_violations(bits: u64) -> Vec<&'static str> {
     let known = [
         (violation::REPLY, "replied with too small a timestamp"),
         (violation::MONOTONE, "a timestamp decreased"),
@@ -188,6 +188,13 @@ pub(super) fn describe_violations(bits: u32) -> Vec<&'static str> {
         ),
         (violation::OUTCOME, "told a client an outcome that differs from its log"),
         (violation::UNCHOSEN, "replied to an ordered update before a majority had accepted it"),
+        (violation::PROMISE, "broke a promise of the vote, or reported one that it had not made"),
+        (violation::MAJORITY, "miscounted its votes, or recorded an update without a majority"),
+        (violation::PROPOSAL, "miscounted the replicas in its view, or made a wrong proposal"),
+        (violation::BARRIER, "miscounted the raised barriers, or did not wait for them"),
+        (violation::EVERYWHERE, "replied to an immediate update that a writable replica may lack"),
+        (violation::PROGRESS, "omitted a step of the vote that was due"),
+        (violation::REPLICATED, "replied before enough replicas had the update"),
     ];
     known.iter().filter(|(bit, _)| bits & bit != 0).map(|(_, words)| *words).collect()
 }

@@ -264,6 +264,11 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
             also(true, format!("gossip only from {}", links.join(", ")));
         }
     }
+    also(model.late_gossip, "timers send gossip only after the last fault".to_owned());
+    let down: Vec<_> = model.outage.iter().map(|id| format!("rm{id}")).collect();
+    also(!down.is_empty(), format!("{} stops forever", down.join(", ")));
+    also(model.ack_replicas > 1, format!("replies wait for {} replicas", model.ack_replicas));
+    also(model.subscribers, "subscribers at every position".to_owned());
     also(model.batch > 0, format!("gossip after {} updates", model.batch));
     also(model.pulls, "replicas request missing records".to_owned());
     let fragments = model.records_per_gossip_max;

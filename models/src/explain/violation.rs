@@ -11,6 +11,7 @@ use super::{capitalised, describe::order};
 use crate::{
     application::{TAGS_MAX, Tag, Tags, name, names},
     node::{ClientNodeState, Dependencies, ReplicaNodeState},
+    properties::subscriptions::{settled, wrong_poll},
     view::View,
 };
 
@@ -51,6 +52,14 @@ pub fn explain_violation(
             [ordered::votes(view), well_formedness::step_violations(was, view)].concat()
         }
         "an immediate update has one place among all updates" => ordered::places(view),
+        "a ballot belongs to one proposal" => ordered::ballots(view),
+        "a majority makes progress while a minority stays down" => {
+            [ordered::ballots(view), final_states::not_answered(view)].concat()
+        }
+        "a subscriber gets every update once and in order" => wrong_polls(view),
+        "a settled update is applied everywhere" | "every update is eventually settled" => {
+            settled_updates(view)
+        }
         "the value contains exactly the updates that its timestamp covers" => {
             timestamps::value_and_ts(view)
         }
@@ -272,6 +281,19 @@ fn own_properties(view: &View<'_>) -> Vec<String> {
         ))
     });
     found.collect()
+}
+
+fn wrong_polls(view: &View<'_>) -> Vec<String> {
+    let pairs = view.replica_pairs();
+    pairs.filter_map(|((id, a), (_, b))| Some(format!("{id:?} {}.", wrong_poll(a, b)?))).collect()
+}
+
+fn settled_updates(view: &View<'_>) -> Vec<String> {
+    let lines = view.replicas.iter().map(|(id, m)| {
+        let tags: Tags = settled(m).map(|r| r.update.op.tag).collect();
+        format!("{id:?} has applied {}, and its service takes {tags:?} for settled.", order(m))
+    });
+    lines.collect()
 }
 
 /// The keys of the records of an operation: `rm0:1 fe0#0 [1,0]`.

@@ -126,7 +126,7 @@ pub struct ClientNodeState {
     /// Ghost: everything, if the model asks for it.
     pub history: Vec<ClientEvent>,
     /// Ghost: properties broken in a step.
-    pub violations: u32,
+    pub violations: u64,
 }
 
 /// Handles a request of a client, and updates its state.

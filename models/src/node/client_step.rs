@@ -31,7 +31,7 @@ pub struct ClientStep<'a> {
 
 impl ClientStep<'_> {
     /// The properties that the step breaks, as bits of [`broken`].
-    pub fn check(&self) -> u32 {
+    pub fn check(&self) -> u64 {
         let invariants = [
             (self.acknowledges_finished_requests(), violation::ACKNOWLEDGED),
             (self.requests_stay_the_same(), violation::SAME_REQUEST),

@@ -6,13 +6,16 @@
 
 mod client;
 mod client_step;
+mod feed;
 mod replacement;
 mod replica;
 mod replica_step;
+pub(crate) mod vote_step;
 
 pub use client::{
     ClientAction, ClientEvent, ClientNode, ClientNodeState, Dependencies, ObservedAnswer,
 };
+pub use feed::FeedState;
 pub use replacement::{MemberState, MembershipEvent, Role, describe_membership_message};
 pub use replica::{ReplicaNode, ReplicaNodeState, UNLIMITED};
 
@@ -86,69 +89,83 @@ pub type Outgoing = (Destination, Message<Application>);
 /// Violations that are visible only in the step that causes them, as bits of `broken`.
 pub mod violation {
     /// A reply to an update does not cover a record of it that the replier holds.
-    pub const REPLY: u32 = 1;
+    pub const REPLY: u64 = 1;
     /// A timestamp of a node went down.
-    pub const MONOTONE: u32 = 1 << 1;
+    pub const MONOTONE: u64 = 1 << 1;
     /// A message left that claims more than was durable.
-    pub const DURABLE: u32 = 1 << 2;
+    pub const DURABLE: u64 = 1 << 2;
     /// A record was journalled twice.
-    pub const JOURNALLED_TWICE: u32 = 1 << 3;
+    pub const JOURNALLED_TWICE: u64 = 1 << 3;
     /// A record of a forgotten identifier came in.
-    pub const LATE_DUPLICATE: u32 = 1 << 4;
+    pub const LATE_DUPLICATE: u64 = 1 << 4;
     /// A replica did not answer a request that it could answer alone.
-    pub const AVAILABLE: u32 = 1 << 5;
+    pub const AVAILABLE: u64 = 1 << 5;
     /// A client did not read its own write.
-    pub const OWN_WRITES: u32 = 1 << 6;
+    pub const OWN_WRITES: u64 = 1 << 6;
     /// A client saw less than it had seen.
-    pub const MONOTONIC_READS: u32 = 1 << 7;
+    pub const MONOTONIC_READS: u64 = 1 << 7;
     /// A client did not see an update that another client had mentioned.
-    pub const CLIENT_MESSAGE: u32 = 1 << 8;
+    pub const CLIENT_MESSAGE: u64 = 1 << 8;
     /// The timestamp of an answer does not cover the dependencies of the query.
-    pub const FRESH: u32 = 1 << 9;
+    pub const FRESH: u64 = 1 << 9;
     /// A read-only replica took an update.
-    pub const READ_ONLY: u32 = 1 << 10;
+    pub const READ_ONLY: u64 = 1 << 10;
     /// An update does not acknowledge exactly the finished requests.
-    pub const ACKNOWLEDGED: u32 = 1 << 11;
+    pub const ACKNOWLEDGED: u64 = 1 << 11;
     /// A request changed while it was in progress, or took the number of another one.
-    pub const SAME_REQUEST: u32 = 1 << 12;
+    pub const SAME_REQUEST: u64 = 1 << 12;
     /// A client did not repeat a request, or sent it to the wrong replica.
-    pub const RETRIED: u32 = 1 << 13;
+    pub const RETRIED: u64 = 1 << 13;
     /// A client was not told of a reply, or more than once.
-    pub const REPORTED: u32 = 1 << 14;
+    pub const REPORTED: u64 = 1 << 14;
     /// A request was held back without need, or overtook one that it must follow.
-    pub const NEEDLESS_WAIT: u32 = 1 << 15;
+    pub const NEEDLESS_WAIT: u64 = 1 << 15;
     /// A session does not cover exactly the replies that its client got.
-    pub const SESSION_TS: u32 = 1 << 16;
+    pub const SESSION_TS: u64 = 1 << 16;
     /// More was kept or sent than the limits allow.
-    pub const LIMIT: u32 = 1 << 17;
+    pub const LIMIT: u64 = 1 << 17;
     /// A timer that is needed does not run, or one runs that nobody needs.
-    pub const TIMERS: u32 = 1 << 18;
+    pub const TIMERS: u64 = 1 << 18;
     /// Gossip did not carry exactly the records that its receiver may lack.
-    pub const GOSSIP: u32 = 1 << 19;
+    pub const GOSSIP: u64 = 1 << 19;
     /// The fragments of a message have another content than the message.
-    pub const FRAGMENTS: u32 = 1 << 20;
+    pub const FRAGMENTS: u64 = 1 << 20;
     /// A replica did not take all that gossip brought.
-    pub const GOSSIP_ACCEPTED: u32 = 1 << 21;
+    pub const GOSSIP_ACCEPTED: u64 = 1 << 21;
     /// Lost state was not reported.
-    pub const LOSS: u32 = 1 << 22;
+    pub const LOSS: u64 = 1 << 22;
     /// A missing update was not requested, or not sent after a request.
-    pub const PULL: u32 = 1 << 23;
+    pub const PULL: u64 = 1 << 23;
     /// A full batch was not sent to every partner.
-    pub const BATCH: u32 = 1 << 24;
+    pub const BATCH: u64 = 1 << 24;
     /// A record stayed in a log although everyone was known to hold it.
-    pub const COLLECTED: u32 = 1 << 25;
+    pub const COLLECTED: u64 = 1 << 25;
     /// The state of a replica is not one that a replica can have.
-    pub const MALFORMED: u32 = 1 << 26;
+    pub const MALFORMED: u64 = 1 << 26;
     /// A request got another reply than it was due, or none.
-    pub const REPLIED: u32 = 1 << 27;
+    pub const REPLIED: u64 = 1 << 27;
     /// A replica waits for the vote on ordered updates without a timer.
-    pub const VOTE_TIMER: u32 = 1 << 28;
+    pub const VOTE_TIMER: u64 = 1 << 28;
     /// The forgotten identifiers differ from those that a discarded record acknowledges.
-    pub const DEDUPLICATION: u32 = 1 << 29;
+    pub const DEDUPLICATION: u64 = 1 << 29;
     /// A reply reports another decision or position than the record of its ordered update.
-    pub const OUTCOME: u32 = 1 << 30;
+    pub const OUTCOME: u64 = 1 << 30;
     /// A reply reports an ordered update that is not chosen yet.
-    pub const UNCHOSEN: u32 = 1 << 31;
+    pub const UNCHOSEN: u64 = 1 << 31;
+    /// A voter broke a promise, or reported one that it had not made.
+    pub const PROMISE: u64 = 1 << 32;
+    /// A leader miscounted its votes, or an ordered update entered a log without a majority.
+    pub const MAJORITY: u64 = 1 << 33;
+    /// A replica led without a majority, or made a proposal that it must not make.
+    pub const PROPOSAL: u64 = 1 << 34;
+    /// A leader miscounted the barriers, or did not wait for them.
+    pub const BARRIER: u64 = 1 << 35;
+    /// The reply to an immediate update left before all voters had the update.
+    pub const EVERYWHERE: u64 = 1 << 36;
+    /// A replica omitted a step of the vote that was due.
+    pub const PROGRESS: u64 = 1 << 37;
+    /// A reply left before enough replicas had its update.
+    pub const REPLICATED: u64 = 1 << 38;
 }
 
 /// An effect of a handler, except the journal.
@@ -156,6 +173,10 @@ pub mod violation {
 pub enum EffectKind {
     /// To start a timer.
     Timers,
+    /// To start the timer of the vote.
+    VoteTimer,
+    /// To hold a reply until enough replicas have its update.
+    Holds,
     /// To tell the client of a reply.
     Reports,
     /// To send a request again.
@@ -173,6 +194,7 @@ impl EffectKind {
     fn drop_from(self, input: &Input<Application>, fx: &mut Effects<Application>) {
         match self {
             EffectKind::Timers => fx.start_timers.clear(),
+            EffectKind::VoteTimer => fx.start_timers.retain(|timer| *timer != Timer::Order),
             EffectKind::Reports => fx.events.clear(),
             EffectKind::Retries if matches!(input, Input::Timer(Timer::Retry { .. })) => {
                 fx.sends.clear()
@@ -181,7 +203,10 @@ impl EffectKind {
             EffectKind::Batches if matches!(input, Input::Message(_, Message::Update(_))) => {
                 fx.sends.retain(|(_, m)| !matches!(m, Message::Gossip(_)));
             }
-            EffectKind::Retries | EffectKind::Batches | EffectKind::Fragments => {}
+            EffectKind::Retries
+            | EffectKind::Batches
+            | EffectKind::Fragments
+            | EffectKind::Holds => {}
         }
     }
 }

@@ -32,6 +32,8 @@ pub enum Role {
     Replacement,
     /// The replica was replaced before the start.
     Removed,
+    /// The replica stops forever at any moment, and nobody replaces it.
+    Failing,
 }
 
 /// The progress of a replica in a replacement.
@@ -104,7 +106,9 @@ impl ReplicaNode {
                     .chain(backup)
                     .collect()
             }
-            (Role::Replaced, MemberState::Restored) => vec![MembershipEvent::Lost],
+            (Role::Replaced, MemberState::Restored) | (Role::Failing, MemberState::Up) => {
+                vec![MembershipEvent::Lost]
+            }
             (Role::Remaining(_), MemberState::Up) => vec![MembershipEvent::RecordReplacement],
             (Role::Replacement, MemberState::Joining { confirmed, asked: false }) => {
                 let peers = self.node.membership.members().filter(|peer| *peer != self.node.id);
@@ -248,13 +252,6 @@ impl ReplicaNode {
         next.forgotten = forgotten;
         next.member_state = MemberState::Reconfigured;
         self.restart_from_disk(next);
-    }
-
-    /// Starts the replica from its disk in its present role.
-    fn restart_from_disk(&self, next: &mut ReplicaNodeState) {
-        let (state, broken) = self.recover(self.protocol_node(next), next.disk.clone());
-        next.state = state;
-        next.violations |= broken;
     }
 
     fn membership_message(&self, to: ReplicaId, body: Vec<u8>) -> Outgoing {

@@ -1,7 +1,7 @@
 //! A replica of a model: the protocol's node, its disk and its ghost state.
 
 use super::{
-    DriverMutation, EffectKind, MemberState, Outgoing, Role,
+    DriverMutation, EffectKind, FeedState, MemberState, Outgoing, Role,
     replica_step::{ReplicaStep, check_start_timers},
     violation,
 };
@@ -9,8 +9,8 @@ use crate::application::Application;
 use chinwag::{
     Order, ReplicaId, RequestId, Service, Timestamp,
     protocol::{
-        Change, Destination, Effects, Event, Gossip, Input, LogRecord, ManagerState, Message,
-        RecordKey, Replica, ReplicaManager, Sequencing,
+        Change, Destination, Effects, Event, Gossip, HeldReplies, Input, LogRecord, ManagerState,
+        Message, RecordKey, Replica, ReplicaManager, Sequencing, Timer,
     },
 };
 use std::{
@@ -35,6 +35,10 @@ pub struct ReplicaNode {
     pub role: Role,
     /// Is each step checked by itself?
     pub step_properties: bool,
+    /// How many replicas must have an update before its client gets the reply.
+    pub ack_replicas: u16,
+    /// Whether the replica keeps a feed for subscribers.
+    pub subscribers: bool,
 }
 
 /// A budget that is never used up.
@@ -55,6 +59,13 @@ pub struct ReplicaNodeState {
     pub member_state: MemberState,
     /// A copy of its disk that may come back.
     pub backup: Option<Box<Replica<Application>>>,
+    /// Timers that the replica needs, but that no handler has started. They never fire. The state lists
+    /// these and not the running ones, because a running timer without a purpose would multiply the states.
+    pub stopped_timers: Vec<Timer>,
+    /// The replies that wait for further replicas, if the model asks for more than one.
+    pub held_replies: Option<HeldReplies<()>>,
+    /// The feed, if the model has subscribers.
+    pub feed: Option<Box<FeedState>>,
     /// Ghost state: the peers that have already got the current gossip. Another copy adds nothing in a
     /// model where messages stay in the network.
     pub gossiped_to: u16,
@@ -65,12 +76,12 @@ pub struct ReplicaNodeState {
     /// Ghost: an update that it had forgotten was requested once more, and refused.
     pub late: bool,
     /// Ghost: properties broken in a step.
-    pub violations: u32,
+    pub violations: u64,
 }
 
 impl ReplicaNodeState {
     /// Compares a reply to an ordered update with the log. Returns the bits of the violated step properties.
-    pub fn check_outcome(&self, sent: &Message<Application>) -> u32 {
+    pub fn check_outcome(&self, sent: &Message<Application>) -> u64 {
         let Message::UpdateReply { id, ts, decided } = sent else { return 0 };
         match self
             .received
@@ -118,24 +129,29 @@ impl ReplicaNode {
     /// The first state.
     pub fn start(&self) -> ReplicaNodeState {
         let empty = Replica::empty(self.node.membership.writable.into());
-        let (state, broken) = self.recover(&self.node, empty.clone());
-        ReplicaNodeState {
-            state,
+        let new_feed = || Box::new(FeedState::new(self.node.rules(), self.node.membership.zero()));
+        let mut local = ReplicaNodeState {
+            state: self.node.start(empty.clone(), &mut Effects::default()),
             disk: empty,
             unwritten: Vec::new(),
             crashes: self.crashes,
             member_state: match self.role {
                 Role::Replacement => MemberState::Joining { confirmed: 0, asked: false },
                 Role::Removed => MemberState::Lost,
-                Role::None | Role::Replaced | Role::Remaining(_) => MemberState::Up,
+                Role::None | Role::Failing | Role::Replaced | Role::Remaining(_) => MemberState::Up,
             },
             backup: None,
+            stopped_timers: Vec::new(),
+            held_replies: None,
+            feed: self.subscribers.then(new_feed),
             gossiped_to: 0,
             received: BTreeMap::new(),
             forgotten: BTreeSet::new(),
             late: false,
-            violations: broken,
-        }
+            violations: 0,
+        };
+        self.restart_from_disk(&mut local);
+        local
     }
 
     /// One handler, its journal and its sends: one atomic step.
@@ -164,6 +180,13 @@ impl ReplicaNode {
         if self.step_properties {
             next.violations |= ReplicaStep { node, before, input: &input, after, fx: &fx }.check();
         }
+        next.stopped_timers = stopped_timers(node, &next.state, &fx, |timer| {
+            let was_needed = timer != Timer::Order || node.awaits_order(before);
+            was_needed && !local.stopped_timers.contains(&timer) && input != Input::Timer(timer)
+        });
+        if let Some(feed) = &mut next.feed {
+            feed.note(&fx.processed, &next.state.replica);
+        }
         let found_out = fx.events.iter().any(|event| matches!(event, Event::StateLost { .. }));
         if local.member_state == MemberState::Restored && found_out {
             next.member_state = MemberState::Lost;
@@ -172,26 +195,73 @@ impl ReplicaNode {
         if local.member_state == MemberState::Restored {
             fx.sends.retain(|(_, message)| !matches!(message, Message::Gossip(_)));
         }
-        let sends = self.fragment(fx.sends, &mut next.violations);
+        let mut sends = self.fragment(fx.sends, &mut next.violations);
         next.observe(local, &fx.journal);
         next.violations |= self.check_sends(local, &next, &input, &sends);
         next.gossiped_to = self.gossiped_to(local, &next, &input, &sends);
+        self.hold_replies(&mut next, &mut sends);
         (next, sends)
     }
 
-    /// Starts the replica from its disk. Returns the violated step properties, too.
-    pub(super) fn recover(
-        &self,
-        node: &ReplicaManager,
-        saved: Replica<Application>,
-    ) -> (ManagerState<Application>, u32) {
+    /// Returns the timers that may be running, each with whether the replica has a reason to act on it.
+    pub fn timers(&self, local: &ReplicaNodeState) -> Vec<(Timer, bool)> {
+        let node = self.protocol_node(local);
+        let is_due = |timer| match timer {
+            Timer::Gossip { to } => node.has_reason(&local.state, to),
+            Timer::Order | Timer::Retry { .. } => node.awaits_order(&local.state),
+        };
+        let all = gossip_timers(node).chain([Timer::Order]);
+        let running =
+            all.filter(|timer| local.is_active() && !local.stopped_timers.contains(timer));
+        running.map(|timer| (timer, is_due(timer))).collect()
+    }
+
+    /// Returns the running timers on which the replica has a reason to act.
+    pub fn due_timers(&self, local: &ReplicaNodeState) -> impl Iterator<Item = Timer> + use<> {
+        self.timers(local).into_iter().filter_map(|(timer, is_due)| is_due.then_some(timer))
+    }
+
+    /// Starts the replica from its disk in its present role.
+    pub(super) fn restart_from_disk(&self, next: &mut ReplicaNodeState) {
+        let node = self.protocol_node(next);
         let mut fx = Effects::default();
-        let state = node.start(saved, &mut fx);
+        next.state = node.start(next.disk.clone(), &mut fx);
         if self.driver == DriverMutation::Drops(EffectKind::Timers) {
             fx.start_timers.clear();
         }
-        let broken = if self.step_properties { check_start_timers(node, &state, &fx) } else { 0 };
-        (state, broken)
+        if self.step_properties {
+            next.violations |= check_start_timers(node, &next.state, &fx);
+        }
+        next.stopped_timers = stopped_timers(node, &next.state, &fx, |_| false);
+        next.held_replies =
+            (self.ack_replicas > 1).then(|| HeldReplies::new(node.id, self.ack_replicas));
+        if let Some(feed) = &mut next.feed {
+            feed.restart(&next.state.replica);
+        }
+    }
+
+    /// Holds and releases replies as a host does, and checks that enough replicas have their updates.
+    fn hold_replies(&self, next: &mut ReplicaNodeState, sends: &mut Vec<Outgoing>) {
+        let Some(held) = &mut next.held_replies else { return };
+        let state = &next.state;
+        if self.driver != DriverMutation::Drops(EffectKind::Holds) {
+            sends.retain(|(_, message)| match message {
+                Message::UpdateReply { id, ts, .. } => !held.hold(*id, ts, (), state),
+                _ => true,
+            });
+        }
+        sends.extend(held.release(state, |()| true));
+        for (_, message) in sends {
+            let Message::UpdateReply { ts, .. } = message else { continue };
+            let has_it = |id: &ReplicaId| {
+                let is_me = *id == self.node.id;
+                let known = &state.known_by_peer[id.index()];
+                if is_me { state.replica.replica_ts() } else { known }.covers(ts)
+            };
+            if self.node.membership.places().filter(has_it).count() < self.ack_replicas.into() {
+                next.violations |= violation::REPLICATED;
+            }
+        }
     }
 
     /// Stops the replica between two steps, and starts it again from its disk.
@@ -201,9 +271,7 @@ impl ReplicaNode {
         let mut next = local.clone();
         next.unwritten.clear();
         next.gossiped_to = 0;
-        let (state, broken) = self.recover(self.protocol_node(local), local.disk.clone());
-        next.state = state;
-        next.violations |= broken;
+        self.restart_from_disk(&mut next);
         if local.crashes != UNLIMITED {
             next.crashes -= 1;
         }
@@ -219,7 +287,7 @@ impl ReplicaNode {
     ) -> u16 {
         let was = &before.state;
         let is = &next.state;
-        let timer = |to| *input == Input::Timer(chinwag::protocol::Timer::Gossip { to });
+        let timer = |to| *input == Input::Timer(Timer::Gossip { to });
         let sent = |to| {
             sends
                 .iter()
@@ -267,7 +335,7 @@ impl ReplicaNode {
         }
     }
 
-    fn fragment(&self, sends: Vec<Outgoing>, broken: &mut u32) -> Vec<Outgoing> {
+    fn fragment(&self, sends: Vec<Outgoing>, broken: &mut u64) -> Vec<Outgoing> {
         let mut whole = |(to, message)| match message {
             Message::Gossip(gossip) => {
                 let mut cut = gossip.clone().fragments(self.records_per_gossip_max, |_| 1);
@@ -275,7 +343,7 @@ impl ReplicaNode {
                     cut.truncate(1);
                 }
                 if self.step_properties {
-                    *broken |= check_fragments(&gossip, &cut);
+                    *broken |= check_fragments(&gossip, &cut, self.records_per_gossip_max);
                 }
                 cut.into_iter().map(|g| (to, Message::Gossip(g))).collect()
             }
@@ -290,7 +358,7 @@ impl ReplicaNode {
         next: &ReplicaNodeState,
         input: &Input<Application>,
         sends: &[Outgoing],
-    ) -> u32 {
+    ) -> u64 {
         let mut found = 0;
         let durable = next.disk.replica_ts();
         for (_, message) in sends {
@@ -351,6 +419,24 @@ impl ReplicaNode {
     }
 }
 
+/// Returns the timers that a replica needs after a step, and that neither still run nor were started.
+fn stopped_timers(
+    node: &ReplicaManager,
+    state: &ManagerState<Application>,
+    fx: &Effects<Application>,
+    still_runs: impl Fn(Timer) -> bool,
+) -> Vec<Timer> {
+    let runs = |timer: &Timer| {
+        (still_runs(*timer) || fx.start_timers.contains(timer)) && !fx.cancel_timers.contains(timer)
+    };
+    let needed = gossip_timers(node).chain(node.awaits_order(state).then_some(Timer::Order));
+    needed.filter(|timer| !runs(timer)).collect()
+}
+
+fn gossip_timers(node: &ReplicaManager) -> impl Iterator<Item = Timer> {
+    node.membership.members().filter(|to| *to != node.id).map(|to| Timer::Gossip { to })
+}
+
 fn reply_to_proposals(sends: &mut Vec<Outgoing>) {
     for (_, message) in sends.clone() {
         let Message::Sequencing(Sequencing::Propose(proposal)) = message else { continue };
@@ -371,8 +457,12 @@ fn is_late_duplicate(local: &ReplicaNodeState, input: &Input<Application>) -> bo
 }
 
 /// Returns whether the fragments have the same content as their message, and none claims more than it
-/// carries.
-fn check_fragments(whole: &Gossip<Application>, cut: &[Gossip<Application>]) -> u32 {
+/// carries or has more than `records_max` records.
+fn check_fragments(
+    whole: &Gossip<Application>,
+    cut: &[Gossip<Application>],
+    records_max: usize,
+) -> u64 {
     let Some((last, others)) = cut.split_last() else { return violation::FRAGMENTS };
     let carries = |g: &Gossip<Application>| {
         let mut ts = Timestamp::zero(whole.ts.len());
@@ -389,6 +479,9 @@ fn check_fragments(whole: &Gossip<Application>, cut: &[Gossip<Application>]) -> 
     };
     let rest = Gossip { log: last.log.clone(), ..whole.clone() };
     let all = cut.iter().flat_map(|g| &g.log);
-    let holds = others.iter().all(is_part) && *last == rest && all.eq(&whole.log);
+    let holds = cut.iter().all(|g| g.log.len() <= records_max)
+        && others.iter().all(is_part)
+        && *last == rest
+        && all.eq(&whole.log);
     if holds { 0 } else { violation::FRAGMENTS }
 }

@@ -3,8 +3,8 @@
 //!
 //! `ReplicaNode` keeps the ghost state for properties over time.
 
-use super::violation;
-use crate::application::Application;
+use super::{violation, vote_step::VoteStep};
+use crate::application::{Application, Value};
 use chinwag::{
     AppliedUpdate, Order, ReplicaId, RequestId, Service, Timestamp,
     protocol::{
@@ -20,6 +20,7 @@ use std::{
 type State = ManagerState<Application>;
 
 /// One step of a replica.
+#[derive(Clone, Copy)]
 pub struct ReplicaStep<'a> {
     /// The replica.
     pub node: &'a ReplicaManager,
@@ -35,7 +36,7 @@ pub struct ReplicaStep<'a> {
 
 impl ReplicaStep<'_> {
     /// The properties that the step breaks, as bits of [`broken`].
-    pub fn check(&self) -> u32 {
+    pub fn check(&self) -> u64 {
         let invariants = [
             (self.replies_correctly() && self.keeps_queries(), violation::REPLIED),
             (self.is_well_formed() && self.computes_its_value(), violation::MALFORMED),
@@ -53,7 +54,7 @@ impl ReplicaStep<'_> {
         invariants
             .iter()
             .filter(|(holds, _)| !holds)
-            .fold(0, |found, (_, invariant)| found | invariant)
+            .fold(VoteStep::check(self), |found, (_, invariant)| found | invariant)
     }
 
     fn peers(&self) -> impl Iterator<Item = ReplicaId> + use<> {
@@ -66,7 +67,7 @@ impl ReplicaStep<'_> {
     }
 
     /// Returns whether the timestamp counts more updates of this replica than the replica has.
-    fn is_beyond(&self, ts: &Timestamp) -> bool {
+    pub(super) fn is_beyond(&self, ts: &Timestamp) -> bool {
         self.is_writable() && ts.get(self.node.id) > self.before.replica.count_of(self.node.id)
     }
 
@@ -101,7 +102,7 @@ impl ReplicaStep<'_> {
             })
         };
         match self.input {
-            // An ordered update gets its reply only after it has a position.
+            // `vote_step.rs` checks the replies to ordered updates.
             Input::Message(_, Message::Update(update))
                 if Application::order(&update.op) != Order::Causal =>
             {
@@ -143,7 +144,9 @@ impl ReplicaStep<'_> {
 
     /// Is the state one that a replica can have, with its index of waiting updates?
     fn is_well_formed(&self) -> bool {
-        self.after.replica.is_sound(self.node.membership.writable.into())
+        let replica = &self.after.replica;
+        replica.is_sound(self.node.membership.writable.into())
+            && replica.pending_count() == replica.pending().count()
     }
 
     /// The records that were in the log before, or came in this step.
@@ -196,7 +199,8 @@ impl ReplicaStep<'_> {
             let Update { id, prev, op, .. } = &record.update;
             value.apply(AppliedUpdate { op, id: *id, prev, ts: &record.ts });
         }
-        value == *is
+        // `Service::settled` changes this value too, and has properties of its own.
+        value == *is || matches!(is.value, Value::Settled(_))
     }
 
     /// Client requests do not exceed the limits. Updates from gossip were checked by another replica.
@@ -292,7 +296,15 @@ impl ReplicaStep<'_> {
         let known = &self.before.known_by_peer[from.index()];
         let is_old = known.covers(&gossip.ts) && *known != gossip.ts;
         let answers = !gossip.asks || is_old || self.node.has_reason(self.after, from);
-        *self.after.replica.replica_ts() == reached && self.after.known_by_peer == table && answers
+        // Each change of the journal costs a sync.
+        let is_empty = |change: &Change<_>| match change {
+            Change::Log { records, .. } => records.is_empty(),
+            _ => false,
+        };
+        !self.fx.journal.iter().any(is_empty)
+            && *self.after.replica.replica_ts() == reached
+            && self.after.known_by_peer == table
+            && answers
     }
 
     /// A peer that knows more updates of this replica than the replica itself shows that the replica has
@@ -318,7 +330,7 @@ impl ReplicaStep<'_> {
     /// A replica requests the first missing dependency of a request from the replica that accepted it, and
     /// answers such requests.
     fn pulls_missing_updates(&self) -> bool {
-        // The vote on ordered updates requests more.
+        // The vote on ordered updates requests more: see `vote_step.rs`.
         let is_vote = matches!(self.input, Input::Message(_, Message::Sequencing(_)));
         if is_vote
             || self.after.sequencer.offered.is_some()
@@ -403,8 +415,7 @@ impl ReplicaStep<'_> {
         restarts && self.fx.cancel_timers.is_empty()
     }
 
-    /// The models fire the timer of the vote whenever a replica waits for the vote, but a host fires it only
-    /// if a step has started it. So a step starts it if the wait begins, or goes on after a timeout.
+    /// A step starts the timer of the vote if a wait for the vote begins, or goes on after a timeout.
     fn vote_timer_runs(&self) -> bool {
         let has_fired = *self.input == Input::Timer(Timer::Order);
         let still_runs = self.node.awaits_order(self.before) && !has_fired;
@@ -418,7 +429,7 @@ fn starts_vote_timer(node: &ReplicaManager, state: &State, fx: &Effects<Applicat
 }
 
 /// Does a replica that starts begin to gossip to every peer, and to wait for an unfinished vote?
-pub fn check_start_timers(node: &ReplicaManager, state: &State, fx: &Effects<Application>) -> u32 {
+pub fn check_start_timers(node: &ReplicaManager, state: &State, fx: &Effects<Application>) -> u64 {
     if !starts_vote_timer(node, state, fx) {
         return violation::VOTE_TIMER;
     }

@@ -1,14 +1,10 @@
 //! Convergence: all replicas become equal and idle. These are safety properties of idle states, because
 //! stateright's `eventually` misses violations at joins and cycles of the state graph.
 
-use crate::{
-    application::{Application, Tags},
-    node::ReplicaNodeState,
-    view::View,
-};
+use crate::{application::Tags, node::ReplicaNodeState, view::View};
 use chinwag::{
-    Order, RequestId, Service,
-    protocol::{LogRecord, Replica, Request},
+    RequestId, Service,
+    protocol::{LogRecord, Replica},
 };
 
 /// After a step, no update or query with met dependencies is still blocked.
@@ -91,14 +87,10 @@ fn lost_updates(view: &View<'_>) -> Tags {
     }
     let blocked = || view.clients.iter().filter(|c| view.waits_for_lost(&c.state.ts));
     let stuck = blocked().any(|c| c.required.is_some());
-    // An ordered update gets no position without its dependencies, and later requests wait for its reply.
-    let is_ordered = |request: &Request<Application>| match request {
-        Request::Update(op) | Request::Independent(op) => Application::order(op) != Order::Causal,
-        Request::Query(()) | Request::Tell { .. } => false,
-    };
-    let unordered =
-        blocked().filter(|c| c.state.in_flight.values().any(|sent| is_ordered(&sent.request)));
-    let alone = unordered.fold(alone, |all, c| all.union(Tags(c.own.0 & !c.acknowledged.0)));
+    // Without its dependencies, an ordered update gets no position, and a causal one can be refused for lack
+    // of room. Later requests wait for its reply.
+    let unanswered = blocked().filter(|c| !c.state.in_flight.is_empty());
+    let alone = unanswered.fold(alone, |all, c| all.union(Tags(c.own.0 & !c.acknowledged.0)));
     let unasked = Tags(view.constants.updates.0 & !asked_for.0);
     alone.union(if stuck { unasked } else { Tags::default() })
 }

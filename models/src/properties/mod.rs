@@ -11,6 +11,7 @@ pub(crate) mod ordered;
 mod premises;
 mod sessions;
 mod step_properties;
+pub(crate) mod subscriptions;
 mod witnesses;
 
 pub use convergence::acknowledged_identifiers;
@@ -125,6 +126,16 @@ pub const PROPERTIES: &[Property] = properties! {
     Always Node "a full batch goes to every partner at once"                                     => step_properties::batches_are_sent;
     Always Node "a log record is discarded once every replica is known to have it"               => step_properties::logs_are_collected;
     Always Node "discarding a record removes the identifiers that it acknowledges"               => step_properties::acknowledged_identifiers_are_dropped;
+    Always Node "a voter keeps its promises"                                                    => step_properties::promises_are_kept;
+    Always Node "a majority has accepted each recorded position"                                => step_properties::majority_has_accepted;
+    Always Node "a new leader completes the newest proposal of a majority"                      => step_properties::leaders_propose_correctly;
+    Always Node "an immediate update is proposed after all barriers are raised"                 => step_properties::barriers_are_awaited;
+    Always Node "the reply to an immediate update waits for all writable replicas"              => step_properties::immediate_replies_wait;
+    Always Node "the vote takes each step that is due"                                          => step_properties::vote_makes_progress;
+    Always Node "a reply waits until enough replicas have the update"                           => step_properties::replies_wait_for_replicas;
+    Always Pair "a ballot belongs to one proposal"                                              => ordered::ballots_are_unique;
+    Always Pair "a subscriber gets every update once and in order"                              => subscriptions::subscribers_get_every_update_once;
+    Always Pair "a settled update is applied everywhere"                                        => subscriptions::settled_updates_are_applied;
     Always Node "each request gets the correct reply"                                            => step_properties::replies_are_correct;
     Always Idle "idle replicas are equal"                                                        => convergence::idle_is_equal;
     Always End  "every update is eventually applied everywhere"                                  => convergence::all_applied_everywhere;
@@ -132,6 +143,8 @@ pub const PROPERTIES: &[Property] = properties! {
     Always End  "every query is eventually answered"                                             => convergence::all_answered;
     Always End  "logs are eventually empty"                                                      => convergence::logs_become_empty;
     Always End  "the deduplication table eventually holds only unacknowledged updates"           => convergence::deduplication_table_empties;
+    Always End  "every update is eventually settled"                                            => subscriptions::all_settled;
+    Always End  "a majority makes progress while a minority stays down"                         => ordered::majority_makes_progress;
 
     Sometimes Node "an update is applied"                                                           => witnesses::an_update_is_applied;
     Sometimes Pair "an update is applied at two replicas"                                           => witnesses::an_update_is_applied_at_two;
@@ -153,6 +166,11 @@ pub const PROPERTIES: &[Property] = properties! {
     Sometimes Node "a late duplicate arrives"                                                       => witnesses::a_late_duplicate;
     Sometimes Node "a client is told about an update before it has read it"                         => witnesses::client_message_before_read;
     Sometimes Pair "a value timestamp covers an update that is not applied yet"                     => witnesses::covered_out_of_order;
+    Sometimes Pair "two proposals compete for one position"                                        => witnesses::proposals_compete;
+    Sometimes Pair "a new leader completes the proposal of another one"                            => witnesses::a_proposal_is_inherited;
+    Sometimes Pair "a subscriber can change to a replica with further updates"                     => witnesses::a_subscriber_can_change;
+    Sometimes Node "an update is settled"                                                          => witnesses::an_update_is_settled;
+    Sometimes Node "a reply waits for another replica"                                             => witnesses::a_reply_is_held;
     Sometimes Idle "two updates are applied everywhere"                                             => witnesses::two_updates_are_everywhere;
 };
 
@@ -161,6 +179,9 @@ pub const TERMINATION: Invariant = Invariant { name: "gossip terminates" };
 
 /// The property that checks the `always(..)` of users' models.
 pub const SERVICE_INVARIANTS: &str = "values have the properties of their service";
+
+/// The property of final states that is also judged if some replicas cannot reach each other.
+pub const MAJORITY_PROGRESS: &str = "a majority makes progress while a minority stays down";
 
 /// A property and its explanation.
 #[derive(Clone, Copy, Debug)]
@@ -176,11 +197,14 @@ pub fn invariants() -> impl Iterator<Item = Invariant> {
     table.chain([TERMINATION])
 }
 
-/// Is the property checked for each step by itself, by the handler's input and effects?
+/// Returns whether only the models judge the property: by the input and the effects of each step, or by
+/// state that simulated and recorded replicas lack.
 pub fn is_step_property(property_name: &str) -> bool {
     let first = index_of("an update acknowledges exactly the finished requests");
     let last = index_of("each request gets the correct reply");
-    index_of(property_name).is_some_and(|at| first <= Some(at) && Some(at) <= last)
+    let is_final =
+        [MAJORITY_PROGRESS, "every update is eventually settled"].contains(&property_name);
+    is_final || index_of(property_name).is_some_and(|at| first <= Some(at) && Some(at) <= last)
 }
 
 /// The place of a property in the table.

@@ -3,10 +3,16 @@
 use super::step_properties::holds_in_steps;
 use crate::{
     application::{Application, Tag, Tags, Value},
-    node::{ReplicaNodeState, violation},
+    node::{
+        ReplicaNodeState, violation,
+        vote_step::{is_unfinished, open},
+    },
     view::{Record, View},
 };
-use chinwag::{Order, ReplicaId, Service};
+use chinwag::{
+    Order, ReplicaId, Service,
+    protocol::{InFlight, Proposal, Request},
+};
 
 /// Each update has one position and one decision, and every reply to its client reports them.
 /// See `docs/properties.md#an-ordered-update-has-one-outcome`.
@@ -69,6 +75,51 @@ pub fn immediate_updates_have_one_place(view: &View<'_>) -> bool {
             places.is_none_or(|(in_a, in_b)| in_a == in_b)
         })
     })
+}
+
+/// Two proposals with the same ballot have the same updates, so a vote for a ballot is unambiguous.
+/// See `docs/properties.md#a-ballot-belongs-to-one-proposal`.
+pub fn ballots_are_unique(view: &View<'_>) -> bool {
+    let agree = |a, b| proposals(a).all(|p| proposals(b).all(|q| p.ballot != q.ballot || p == q));
+    !view.constants.step_properties || view.all_pairs().all(|(a, b)| agree(a, b))
+}
+
+/// Returns the proposals that a replica has accepted, or for which it collects votes.
+pub fn proposals(manager: &ReplicaNodeState) -> impl Iterator<Item = &Proposal<Application>> {
+    let accepted = manager.state.replica.votes().accepted.iter();
+    accepted.chain(open(&manager.state)).map(|proposal| &**proposal)
+}
+
+/// The running replicas finish every vote, become equal, and have every position that a client knows. They
+/// answer each request whose dependencies they have, but the reply to a recorded immediate update waits.
+/// See `docs/properties.md#a-majority-makes-progress-while-a-minority-stays-down`.
+pub fn majority_makes_progress(view: &View<'_>) -> bool {
+    if !view.constants.outage {
+        return true;
+    }
+    let membership = view.constants.membership;
+    let voters = || view.replicas.iter().filter(|(id, _)| membership.is_writable(*id));
+    voters().all(|(_, m)| {
+        let replica = &m.state.replica;
+        let may_wait = |sent: &InFlight<Application>| {
+            let is_recorded = match &sent.request {
+                Request::Update(op) | Request::Independent(op) => immediate(m).any(|t| t == op.tag),
+                Request::Query(()) | Request::Tell { .. } => false,
+            };
+            is_recorded || !replica.value_ts().covers(&sent.prev)
+        };
+        let ordered = replica.value_ts().ordered();
+        !is_unfinished(&m.state)
+            && voters().all(|(_, other)| other.applied() == m.applied())
+            && view.clients.iter().all(|c| c.state.in_flight.values().all(may_wait))
+            && view.clients.iter().all(|c| c.state.ts.ordered() <= ordered || is_barred(view))
+    })
+}
+
+/// Returns whether a stopped replica has raised its barrier. A client can then know a position that the
+/// others have never heard of, together with a causal update that is lost.
+fn is_barred(view: &View<'_>) -> bool {
+    view.lost.iter().any(|(_, m)| m.state.replica.votes().barrier > 0)
 }
 
 /// The immediate updates that a replica has received.

@@ -45,11 +45,41 @@ const PREMISES: &[(Premise, &[&str])] = &[
             "an ordered update has one outcome",
             "an ordered update survives the loss of a replica",
             "no balance is ever negative",
+            "the vote takes each step that is due",
         ],
     ),
     (
+        Premise::Witness("two proposals compete for one position"),
+        &[
+            "a voter keeps its promises",
+            "a majority has accepted each recorded position",
+            "a ballot belongs to one proposal",
+        ],
+    ),
+    (
+        Premise::Witness("a new leader completes the proposal of another one"),
+        &["a new leader completes the newest proposal of a majority"],
+    ),
+    (
+        Premise::Witness("a subscriber can change to a replica with further updates"),
+        &["a subscriber gets every update once and in order"],
+    ),
+    (
+        Premise::Witness("an update is settled"),
+        &["a settled update is applied everywhere", "every update is eventually settled"],
+    ),
+    (
+        Premise::Witness("a reply waits for another replica"),
+        &["a reply waits until enough replicas have the update"],
+    ),
+    (Premise::Action("lost"), &["a majority makes progress while a minority stays down"]),
+    (
         Premise::Witness("an immediate update is applied at two replicas"),
-        &["an immediate update has one place among all updates"],
+        &[
+            "an immediate update has one place among all updates",
+            "an immediate update is proposed after all barriers are raised",
+            "the reply to an immediate update waits for all writable replicas",
+        ],
     ),
     (
         Premise::Witness("an update waits for its dependencies"),

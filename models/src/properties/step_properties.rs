@@ -1,5 +1,5 @@
 //! Properties of a single step: each is checked where the step is taken (`node/client_step.rs`,
-//! `node/replica_step.rs`), and a node remembers that it broke one.
+//! `node/replica_step.rs`, `node/vote_step.rs`), and a node remembers that it broke one.
 
 use crate::{node::violation, view::View};
 
@@ -65,16 +65,37 @@ holds_in_steps! {
     /// No record stays in a log that everyone is known to hold.
     /// See `docs/properties.md#a-log-record-is-discarded-once-every-replica-is-known-to-have-it`.
     logs_are_collected => COLLECTED;
+    /// A voter never returns to an earlier view, ballot or barrier, and reports only durable promises.
+    /// See `docs/properties.md#a-voter-keeps-its-promises`.
+    promises_are_kept => PROMISE;
+    /// A leader counts exactly the votes for its proposal, and only chosen proposals enter a log.
+    /// See `docs/properties.md#a-majority-has-accepted-each-recorded-position`.
+    majority_has_accepted => MAJORITY;
+    /// A replica leads after a majority has joined its view, and proposes their newest proposal first.
+    /// See `docs/properties.md#a-new-leader-completes-the-newest-proposal-of-a-majority`.
+    leaders_propose_correctly => PROPOSAL;
+    /// A leader proposes an immediate update alone, after all barriers, or declines it after the last try.
+    /// See `docs/properties.md#an-immediate-update-is-proposed-after-all-barriers-are-raised`.
+    barriers_are_awaited => BARRIER;
+    /// The client of an immediate update gets the reply when all writable replicas are known to have it.
+    /// See `docs/properties.md#the-reply-to-an-immediate-update-waits-for-all-writable-replicas`.
+    immediate_replies_wait => EVERYWHERE;
+    /// A replica answers, announces and repeats the messages of the vote, and waits only for a reason.
+    /// See `docs/properties.md#the-vote-takes-each-step-that-is-due`.
+    vote_makes_progress => PROGRESS;
+    /// With `ack_replicas`, a reply leaves only when that many replicas are known to have the update.
+    /// See `docs/properties.md#a-reply-waits-until-enough-replicas-have-the-update`.
+    replies_wait_for_replicas => REPLICATED;
 }
 
 /// Returns whether no node has violated this step property, including replicas that have lost their state
 /// since.
-fn holds_for_all(view: &View<'_>, invariant: u32) -> bool {
+fn holds_for_all(view: &View<'_>, invariant: u64) -> bool {
     holds_in_steps(view, invariant) && view.lost.iter().all(|(_, m)| m.violations & invariant == 0)
 }
 
 /// Returns whether no client or serving replica has violated this step property.
-pub(super) fn holds_in_steps(view: &View<'_>, invariant: u32) -> bool {
+pub(super) fn holds_in_steps(view: &View<'_>, invariant: u64) -> bool {
     let replicas = view.replicas.iter().map(|(_, m)| m.violations);
     replicas.chain(view.clients.iter().map(|c| c.violations)).all(|broken| broken & invariant == 0)
 }

@@ -1,12 +1,15 @@
 //! Situations that must occur, because properties would otherwise be trivially true.
 
-use super::ordered::{immediate, ordered};
+use super::{
+    ordered::{immediate, ordered, proposals},
+    subscriptions::settled,
+};
 use crate::{
     application::Tags,
     node::{Dependencies, ReplicaNodeState},
     view::{Record, View},
 };
-use chinwag::protocol::RecordKey;
+use chinwag::protocol::{HeldReplies, RecordKey};
 
 /// A replica has applied an update.
 pub fn an_update_is_applied(view: &View<'_>) -> bool {
@@ -139,4 +142,44 @@ pub fn covered_out_of_order(view: &View<'_>) -> bool {
 /// All replicas hold the same two updates or more, and there is nothing left to do.
 pub fn two_updates_are_everywhere(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, m)| m.order().len() >= 2)
+}
+
+/// Two replicas hold proposals with different updates for the same position.
+pub fn proposals_compete(view: &View<'_>) -> bool {
+    let records = |m| proposals(m).flat_map(|proposal| &proposal.records);
+    view.replica_pairs().any(|((_, a), (_, b))| {
+        records(a).any(|r| records(b).any(|s| r.key() == s.key() && r.update.id != s.update.id))
+    })
+}
+
+/// Two leaders have proposed the same records.
+pub fn a_proposal_is_inherited(view: &View<'_>) -> bool {
+    view.replica_pairs().any(|((_, a), (_, b))| {
+        proposals(a).any(|p| {
+            proposals(b)
+                .any(|q| p.ballot.view.leader != q.ballot.view.leader && p.records == q.records)
+        })
+    })
+}
+
+/// A replica with a feed has applied the updates of another one, and more.
+pub fn a_subscriber_can_change(view: &View<'_>) -> bool {
+    view.replica_pairs().any(|((_, a), (_, b))| {
+        let is_ahead = b.applied().is_subset(a.applied()) && b.applied() != a.applied();
+        a.feed.is_some() && !b.order().is_empty() && is_ahead
+    })
+}
+
+/// A service has learnt that an update is settled.
+pub fn an_update_is_settled(view: &View<'_>) -> bool {
+    view.replicas.iter().any(|(_, m)| settled(m).next().is_some())
+}
+
+/// A replica holds a reply, because too few replicas have the update.
+pub fn a_reply_is_held(view: &View<'_>) -> bool {
+    view.replicas.iter().any(|(id, m)| {
+        m.held_replies
+            .as_ref()
+            .is_some_and(|held| *held != HeldReplies::new(*id, held.ack_replicas()))
+    })
 }

@@ -11,7 +11,7 @@ use crate::{
     application::{Application, name},
     engine::{self, Envelope, Expectation, PropertyInfo, System as _, Trace},
     explain::{self, Action, Snapshot},
-    model::{Links, Model, ReplicaChoice, ServiceKind},
+    model::{Family, Links, Model, ReplicaChoice, ServiceKind},
     mutants::Mutant,
     node::{ClientAction, ClientNodeState, MembershipEvent, NodeState, ReplicaNodeState},
     system::{NodeEvent, System},
@@ -62,6 +62,8 @@ pub fn is_exportable(model: &Model) -> bool {
     let waits = |script: &&str| !script.contains('a');
     model.replaced_before.is_empty()
         && model.restarts == 0
+        && model.outage.is_empty()
+        && model.family() != Family::Observed
         && model.limits == Limits::STANDARD
         && model.scripts.iter().all(waits)
 }
@@ -141,7 +143,7 @@ fn service(model: &Model) -> String {
         ServiceKind::Board => "board",
         ServiceKind::Bank(letters) => return format!("bank {letters}"),
         ServiceKind::NaiveBank => "bank-naive",
-        ServiceKind::User(_) => return format!("of {}", model.name),
+        ServiceKind::Settling(_) | ServiceKind::User(_) => return format!("of {}", model.name),
     };
     name.to_owned()
 }

@@ -9,10 +9,7 @@ use crate::{
     properties::Scope,
     system::UNANSWERED_RETRIES_MAX,
 };
-use chinwag::{
-    ReplicaId,
-    protocol::{Input, Timer},
-};
+use chinwag::protocol::{Input, Timer};
 
 /// Maximum number of rounds in which every node sends its messages. The longest scenario needs a few.
 const ROUNDS_MAX: usize = 50;
@@ -64,12 +61,7 @@ impl<F: SystemUnderTest> Cluster<F> {
         for (node, (actor, local)) in self.nodes.iter().zip(&self.locals).enumerate() {
             match (actor, local) {
                 (Node::Replica(actor), NodeState::Replica(local)) => {
-                    let speaker = actor.protocol_node(local);
-                    let is_peer = |to: &ReplicaId| *to != speaker.id && local.is_active();
-                    let peers = speaker.membership.members().filter(is_peer);
-                    let due_to = |to: &ReplicaId| speaker.has_reason(&local.state, *to);
-                    due.extend(peers.filter(due_to).map(|to| (node, Timer::Gossip { to })));
-                    due.extend(speaker.awaits_order(&local.state).then_some((node, Timer::Order)));
+                    due.extend(actor.due_timers(local).map(|timer| (node, timer)));
                 }
                 (_, NodeState::Client(_)) if patiently => {}
                 (_, NodeState::Client(local))

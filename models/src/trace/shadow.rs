@@ -73,6 +73,8 @@ impl Shadow {
             commutative: lawful,
             updates: asked,
             replaced,
+            step_properties: false,
+            outage: false,
         };
         let manager = |node| ReplicaNode {
             node,
@@ -82,6 +84,8 @@ impl Shadow {
             driver: DriverMutation::None,
             role: Role::None,
             step_properties: false,
+            ack_replicas: 1,
+            subscribers: false,
         };
         let replicas: Vec<_> = nodes.map(manager).collect();
         let locals = replicas.iter().map(|manager| NodeState::Replica(manager.start())).collect();

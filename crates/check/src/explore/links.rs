@@ -3,7 +3,7 @@
 use super::FIRST_MODEL;
 use crate::subject::subject;
 use chinwag_models::{
-    model::ExpectedVerdict,
+    model::{ExpectedVerdict, Family, Model},
     mutants::{Expected, MUTANTS},
     properties::{Kind, PROPERTIES},
     scenario::{NamedScenario, SCENARIOS},
@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 
 /// Everything that the page lists.
 pub fn catalogue() -> Value {
-    let models = subject().models.iter().filter(|model| !model.deep).map(|model| {
+    let is_listed = |model: &&Model| !model.deep && model.family() != Family::Pairs;
+    let models = subject().models.iter().filter(is_listed).map(|model| {
         let refutes = match model.expected {
             ExpectedVerdict::Violated(property_name) => Some(property_name),
             ExpectedVerdict::Holds => None,
@@ -71,4 +72,9 @@ const WITNESS_MODELS: &[(&str, &str)] = &[
     ("a late duplicate arrives", "late-duplicates"),
     ("a client is told about an update before it has read it", "client-messages"),
     ("a value timestamp covers an update that is not applied yet", "loss"),
+    ("two proposals compete for one position", "bank-competing"),
+    ("a new leader completes the proposal of another one", "bank-competing"),
+    ("a subscriber can change to a replica with further updates", "subscribers"),
+    ("an update is settled", "settled"),
+    ("a reply waits for another replica", "held-replies"),
 ];

@@ -145,7 +145,11 @@ fn model(one: &ModelResult) -> Vec<String> {
                 seconds(r.seconds),
                 size,
             ];
-            (numbers, table::end(r.end), table::outcome(one, r))
+            (
+                numbers,
+                if one.is_bounded() { "in part" } else { table::end(r.end) },
+                table::outcome(one, r),
+            )
         }
         None if one.panicked => (Default::default(), "-", (Style::Bad, "PANICKED".into())),
         None => {

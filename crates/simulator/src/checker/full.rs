@@ -70,6 +70,8 @@ impl Checker for FullChecker {
             commutative: lawful,
             updates: asked,
             replaced,
+            step_properties: false,
+            outage: false,
         };
         let local = |id| {
             let empty = Replica::empty(membership.writable.into());
@@ -85,6 +87,9 @@ impl Checker for FullChecker {
                 received: Default::default(),
                 forgotten: Default::default(),
                 late: false,
+                stopped_timers: Vec::new(),
+                held_replies: None,
+                feed: None,
                 violations: 0,
             }
         };
@@ -337,7 +342,7 @@ impl FullChecker {
         before: &ReplicaNodeState,
         step: &HostStep<'_, Application>,
         durable: &Timestamp,
-    ) -> u32 {
+    ) -> u64 {
         let mut found = 0;
         let alone = self.config.ack_replicas == 1;
         for (_, message) in &step.messages.sent {

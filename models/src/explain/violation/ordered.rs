@@ -2,7 +2,7 @@
 
 use crate::{
     application::{name, names},
-    properties::ordered::{immediate, ordered, vote_without_dependencies},
+    properties::ordered::{immediate, ordered, proposals, vote_without_dependencies},
     view::View,
 };
 
@@ -14,6 +14,12 @@ pub fn positions(view: &View<'_>) -> Vec<String> {
         (!all.is_empty()).then(|| format!("{id:?} has ordered {all}."))
     });
     lines.collect()
+}
+
+/// Lists the proposals that each replica has accepted or made.
+pub fn ballots(view: &View<'_>) -> Vec<String> {
+    let replicas = view.replicas.iter();
+    replicas.flat_map(|(id, m)| proposals(m).map(move |p| format!("{id:?} has {p:?}."))).collect()
 }
 
 /// Lists the votes for updates with missing dependencies.

@@ -227,7 +227,7 @@ pub fn before_and_after<'v>(
 fn new_violators<'v>(
     was: &'v View<'_>,
     view: &'v View<'_>,
-    invariant: u32,
+    invariant: u64,
 ) -> impl Iterator<Item = (ReplicaId, &'v ReplicaNodeState)> {
     let broke = before_and_after(was, view)
         .filter(move |(_, a, b)| (b.violations & !a.violations) & invariant != 0);

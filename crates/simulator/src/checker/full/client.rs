@@ -197,7 +197,7 @@ impl FullClient {
 pub(super) fn operation(serves: ServiceKind) -> Operations {
     Operations::Of(match serves {
         ServiceKind::User(all) => return Operations::User(all),
-        ServiceKind::Transcript | ServiceKind::NaiveBank => {
+        ServiceKind::Transcript | ServiceKind::NaiveBank | ServiceKind::Settling(_) => {
             |tag| Op { tag, payload: Payload::Noop }
         }
         ServiceKind::Bank(letters) => return Operations::Bank(letters),

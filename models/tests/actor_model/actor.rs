@@ -1,13 +1,13 @@
 //! A node as an actor.
 
-use crate::{
-    application::Application,
-    node::{Node, NodeState, Outgoing},
-};
 use chinwag::{
     ReplicaId,
     protocol::{ClientId, Destination, Input, Membership, Message, Sender, Timer},
     testing::actor::Sortable,
+};
+use chinwag_models::{
+    application::Application,
+    node::{Node, NodeState, Outgoing},
 };
 use stateright::actor::{Actor, Id, Out, model_timeout};
 use std::borrow::Cow;
@@ -69,8 +69,11 @@ impl NodeActor {
     }
 
     fn step(&self, state: &mut Cow<'_, NodeState>, input: Input<Application>, o: &mut Out<Self>) {
-        // A pull that finds nothing is used up all the same.
-        let acts = matches!(input, Input::Message(_, Message::Pull { .. } | Message::Query { .. }));
+        // A pull that finds nothing is used up all the same, and a timeout without an effect is a step.
+        let acts = matches!(
+            input,
+            Input::Message(_, Message::Pull { .. } | Message::Query { .. }) | Input::Timer(_)
+        );
         let (next, sends) = self.0.step(state, input);
         self.send(sends, o);
         if next != **state {
@@ -94,6 +97,7 @@ impl Actor for NodeActor {
         self.send(sends, o);
         match &local {
             NodeState::Replica(_) => {
+                o.set_timer(Timer::Order, model_timeout());
                 let peers = self.membership().members().filter(|to| to.index() != usize::from(id));
                 for to in peers {
                     o.set_timer(Timer::Gossip { to }, model_timeout());
@@ -114,8 +118,8 @@ impl Actor for NodeActor {
     }
 
     fn on_timeout(&self, _: Id, state: &mut Cow<'_, NodeState>, timer: &Timer, o: &mut Out<Self>) {
-        if let Timer::Gossip { .. } = timer {
-            o.set_timer(*timer, model_timeout()); // It always runs.
+        if let Timer::Gossip { .. } | Timer::Order = timer {
+            o.set_timer(*timer, model_timeout()); // The state of the node decides whether it fires.
         }
         self.step(state, Input::Timer(*timer), o);
     }

@@ -1,35 +1,38 @@
 //! A model as a plain stateright `ActorModel`, to test the engine. It shares only the nodes, the
-//! properties and the models with the engine, and has no reductions.
+//! properties and the bounds of the models with the engine, and has no reductions.
 //!
 //! Some actions go beyond stateright's own: requests to any replica, crashes, and a network in which only
 //! some messages can repeat.
 
 mod actor;
 
-pub use actor::{Msg, NodeActor};
-
-use crate::{
+use actor::{ANY_REPLICA, ANY_WRITABLE, Msg, NodeActor};
+use chinwag::protocol::{Membership, Message, Rules, Timer};
+use chinwag_models::{
+    engine::System as _,
     model::{Model, NetworkModel},
     node::{DriverMutation, Node, NodeState},
     properties::{Kind, PROPERTIES, Property, Scope},
+    system::{NodeEvent, System},
     view::{Constants, View},
-};
-use actor::{ANY_REPLICA, ANY_WRITABLE};
-use chinwag::{
-    ReplicaId,
-    protocol::{Membership, Message, Rules, Timer},
 };
 use stateright::Model as _;
 use stateright::actor::{
     ActorModel, ActorModelAction, ActorModelState, Envelope, Id, LossyNetwork, Network,
 };
-use std::{borrow::Cow, sync::Arc};
+use std::{
+    borrow::Cow,
+    collections::HashMap,
+    sync::{Arc, Mutex},
+};
 
 /// A state.
 pub type UnreducedState = ActorModelState<NodeActor, ()>;
 
 /// An action.
 pub type UnreducedAction = ActorModelAction<Msg, Timer, ()>;
+
+type Events = HashMap<(usize, Arc<NodeState>), Vec<NodeEvent>, ahash::RandomState>;
 
 type Envelopes = Network<Msg>;
 
@@ -40,8 +43,10 @@ pub struct UnreducedModel {
     net: NetworkModel,
     membership: Membership,
     constants: Constants,
-    /// See [`Model::retries_forever`].
-    retries_forever: bool,
+    /// The bounds on timers and crashes.
+    system: Arc<System>,
+    /// The events of each node in each of its states, which are expensive to find.
+    events: Arc<Mutex<Events>>,
 }
 
 impl UnreducedModel {
@@ -72,7 +77,14 @@ impl UnreducedModel {
         let net = model.network;
         let membership = model.membership();
         let constants = model.constants();
-        Self { inner, net, membership, constants, retries_forever: model.retries_forever() }
+        Self {
+            inner,
+            net,
+            membership,
+            constants,
+            system: Arc::new(System::new(model, rules, disk)),
+            events: Arc::default(),
+        }
     }
 
     /// The state of each node.
@@ -110,35 +122,24 @@ impl UnreducedModel {
         }
     }
 
-    /// Hides gossip timers without a reason or with already sent gossip (`ReplicaNodeState::gossiped_to`),
-    /// because they change nothing. Where messages can be lost permanently, repetition matters and stays.
-    /// Also hides repetitions and crashes beyond the bounds of the model.
-    fn is_enabled(&self, state: &UnreducedState, action: &UnreducedAction) -> bool {
-        match action {
-            ActorModelAction::Timeout(id, Timer::Gossip { to }) => {
-                let NodeState::Replica(local) = &*state.actor_states[usize::from(*id)] else {
-                    unreachable!("only replicas have gossip timers")
-                };
-                let said = self.net != NetworkModel::Lossy && local.gossiped_to >> to.0 & 1 == 1;
-                !said && self.has_reason(state, usize::from(*id), *to)
-            }
-            ActorModelAction::Timeout(id, Timer::Retry { .. }) => {
-                matches!(&*state.actor_states[usize::from(*id)], NodeState::Client(c) if c.retries > 0)
-            }
-            ActorModelAction::Crash(id) => {
-                matches!(&*state.actor_states[usize::from(*id)], NodeState::Replica(m) if m.crashes > 0)
-            }
-            _ => true,
-        }
-    }
-
-    fn has_reason(&self, state: &UnreducedState, manager: usize, to: ReplicaId) -> bool {
-        match (&self.inner.actors[manager].0, &*state.actor_states[manager]) {
-            (Node::Replica(node), NodeState::Replica(local)) => {
-                node.node.has_reason(&local.state, to)
-            }
-            _ => false,
-        }
+    /// Removes the timers and crashes that are beyond the bounds of the model.
+    fn retain_enabled(&self, state: &UnreducedState, actions: &mut Vec<UnreducedAction>) {
+        let mut known = self.events.lock().expect("no other thread panicked");
+        let enabled = state.actor_states.iter().enumerate().map(|(id, local)| {
+            let events = known.entry((id, Arc::clone(local)));
+            events.or_insert_with(|| self.system.events(id, local)).clone()
+        });
+        let enabled: Vec<_> = enabled.collect();
+        actions.retain(|action| {
+            let (id, event) = match action {
+                ActorModelAction::Timeout(id, timer) => {
+                    (usize::from(*id), NodeEvent::Timer(*timer))
+                }
+                ActorModelAction::Crash(id) => (usize::from(*id), NodeEvent::Crash),
+                _ => return true,
+            };
+            enabled[id].contains(&event)
+        });
     }
 
     /// Delivers a message. One that was addressed to any replica is first addressed to this one. One that
@@ -194,12 +195,7 @@ impl UnreducedModel {
     /// Returns whether the system is idle: no delivery changes anything, and no node has a reason to send a
     /// message.
     pub fn is_idle(&self, state: &UnreducedState) -> bool {
-        let speaks = |node: usize| match &*state.actor_states[node] {
-            NodeState::Replica(_) => {
-                self.membership.members().any(|to| self.has_reason(state, node, to))
-            }
-            NodeState::Client(client) => self.retries_forever && !client.state.in_flight.is_empty(),
-        };
+        let speaks = |node: usize| !self.system.fair(node, &state.actor_states[node]).is_empty();
         if (0..state.actor_states.len()).any(speaks) {
             return false;
         }
@@ -217,6 +213,7 @@ impl UnreducedModel {
         let holds = || (property.holds)(&View::of(&self.constants, all()));
         match (property.scope, property.kind) {
             (Scope::Node | Scope::Pair, _) => holds(),
+            (Scope::Idle, kind) if !self.constants.connected => kind == Kind::Always,
             (Scope::Idle, Kind::Always) => holds() || !self.is_idle(state),
             (Scope::Idle, Kind::Sometimes) => holds() && self.is_idle(state),
             (Scope::End, _) => unreachable!("no continuation is followed here"),
@@ -238,7 +235,7 @@ impl stateright::Model for UnreducedModel {
 
     fn actions(&self, state: &UnreducedState, actions: &mut Vec<UnreducedAction>) {
         self.inner.actions(state, actions);
-        actions.retain(|action| self.is_enabled(state, action));
+        self.retain_enabled(state, actions);
         let mut anywhere = Vec::new();
         for envelope in state.network.iter_deliverable() {
             for taker in self.possible_receivers(envelope.dst).into_iter().flatten() {
@@ -311,9 +308,10 @@ fn condition<const N: usize>(model: &UnreducedModel, state: &UnreducedState) -> 
 macro_rules! conditions { ($($n:literal)*) => { [$(condition::<$n>),*] }; }
 
 /// One for each property and some to spare.
-const CONDITIONS: [Condition; 96] = conditions!(
+const CONDITIONS: [Condition; 112] = conditions!(
     0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31 32 33 34
     35 36 37 38 39 40 41 42 43 44 45 46 47 48 49 50 51 52 53 54 55 56 57 58 59 60 61 62 63 64 65 66 67
-    68 69 70 71 72 73 74 75 76 77 78 79 80 81 82 83 84 85 86 87 88 89 90 91 92 93 94 95);
+    68 69 70 71 72 73 74 75 76 77 78 79 80 81 82 83 84 85 86 87 88 89 90 91 92 93 94 95 96 97 98 99
+    100 101 102 103 104 105 106 107 108 109 110 111);
 
 const _: () = assert!(PROPERTIES.len() <= CONDITIONS.len());

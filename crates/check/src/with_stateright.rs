@@ -1,0 +1,92 @@
+//! Searches the small models with the checker of stateright, and compares its verdicts with those of the
+//! engine.
+
+use crate::{
+    CliError, CommandResult, Exit,
+    cli::Cli,
+    console::{Console, Style, count, plural, seconds},
+    runner::{self, Panicked, SearchLimits, SearchRunner},
+    summary::Conclusion,
+};
+use chinwag_models::{
+    engine::{Expectation, Interned, Report},
+    model::{Family, Model},
+    mutants::Mutant,
+};
+use stateright::{Checker, Model as _};
+use std::collections::BTreeSet;
+
+/// Stateright searches larger models only if `--model` names them, because it keeps whole states.
+const STATES_MAX: u64 = 20_000;
+
+/// Verifies models with both checkers. Any difference between them is a violation.
+pub fn verify(
+    models: &[&'static Model],
+    mutant: Option<&'static Mutant>,
+    cli: &Cli,
+    console: &Console,
+) -> CommandResult {
+    if mutant.is_some() || cli.common.report.is_some() || cli.common.trace_dir.is_some() {
+        let why = "--engine stateright has no --mutant, --report or --trace-dir";
+        return Err(CliError(why.into()));
+    }
+    let is_small =
+        |model: &Model| model.family() != Family::Pairs && model.expected_size.0 <= STATES_MAX;
+    let runner = SearchRunner::new(&cli.common);
+    console.print_line(&console.style(Style::Bold, &row("model", "unique", "verdict")));
+    let mut exits = Vec::new();
+    for model in models.iter().filter(|model| !cli.models.is_empty() || is_small(model)) {
+        // The engine does not count the states before an immediate reply, and stateright would.
+        let model = Model { eager: false, final_invariants: false, ..(*model).clone() };
+        let limits = SearchLimits { keep_going: true, states_max: None };
+        let report = runner.search(&runner::tables(&model, None), model.name, limits);
+        let (exit, style, words) = match &report {
+            Ok(report) if report.is_exhaustive() => compare(&model, report),
+            Ok(_) => (Exit::CutOff, Style::Warn, "CUT OFF".into()),
+            Err(Panicked(text)) => (Exit::Internal, Style::Bad, text.clone()),
+        };
+        let unique = report.map_or_else(|_| String::new(), |report| count(report.unique));
+        console.print_line(&row(model.name, &unique, &console.style(style, &words)));
+        exits.push(exit);
+    }
+    let worst =
+        [Exit::Violation, Exit::Internal, Exit::CutOff].into_iter().find(|e| exits.contains(e));
+    let (style, head) = match worst {
+        None => (Style::Good, "AS EXPECTED."),
+        Some(Exit::CutOff) => (Style::Warn, "CUT OFF."),
+        Some(_) => (Style::Bad, "NOT AS EXPECTED."),
+    };
+    let agreed = exits.iter().filter(|exit| **exit == Exit::AsExpected).count();
+    let words = format!(
+        "In {agreed} of {}, stateright found the same number of states, the same violations and the \
+         same situations as chinwag's engine ({}). Stateright judges no properties of the end of a run.",
+        plural(exits.len(), "model"),
+        seconds(runner.seconds())
+    );
+    console.print_line("");
+    Conclusion { style, head, paragraphs: vec![words] }.print(console);
+    Ok(worst.unwrap_or(Exit::AsExpected))
+}
+
+fn compare(model: &Model, report: &Report) -> (Exit, Style, String) {
+    let checker = Interned::over(runner::tables(model, None)).checker().spawn_bfs().join();
+    let theirs: BTreeSet<_> = checker.discoveries().into_keys().collect();
+    let judged = report.findings.iter().filter(|f| f.property.expectation != Expectation::Finally);
+    let ours: BTreeSet<_> = judged.filter(|f| f.depth.is_some()).map(|f| f.property.name).collect();
+    let unique = checker.unique_state_count() as u64;
+    if unique != report.unique || ours != theirs {
+        let differing: Vec<_> = ours.symmetric_difference(&theirs).collect();
+        let words =
+            format!("DIFFERENT: stateright has {unique} states; other verdicts: {differing:?}");
+        return (Exit::Violation, Style::Bad, words);
+    }
+    match (crate::verify::violations(model, report).first(), report.violations().next()) {
+        (Some(problem), _) => (Exit::Violation, Style::Bad, problem.clone()),
+        (None, Some(_)) => (Exit::AsExpected, Style::Good, "refuted by both, as expected".into()),
+        (None, None) => (Exit::AsExpected, Style::Good, "holds in both".into()),
+    }
+}
+
+fn row(model: &str, unique: &str, verdict: &str) -> String {
+    format!("{model:<21} {unique:>11}  {verdict}")
+}

@@ -1,0 +1,51 @@
+//! The models of subscriptions, of `Service::settled`, and of replies that wait for several replicas.
+
+use crate::model::{DEFAULTS, Model, ReplicaChoice, ServiceKind};
+
+/// The third update can overtake the second one, which is blocked.
+pub const SUBSCRIBERS: Model = Model {
+    name: "subscribers",
+    purpose: "subscribers that change their replica at any time, with short feeds and a crash",
+    scripts: &["uu", "u"],
+    replica_choice: ReplicaChoice::Route(&[&[0, 1], &[1]]),
+    crashes: &[1],
+    subscribers: true,
+    expected_size: (18_140, 23),
+    ..DEFAULTS
+};
+
+/// A position can cover only one of the two records of an update.
+pub const SUBSCRIBERS_SENT_TWICE: Model = Model {
+    name: "subscribers-twice",
+    purpose: "subscribers, and updates that both replicas record",
+    scripts: &["uu"],
+    replica_choice: ReplicaChoice::Home(&[0]),
+    copies: 2,
+    subscribers: true,
+    expected_size: (26_613, 27),
+    ..DEFAULTS
+};
+
+/// Collection passes a blocked record, which is not settled yet.
+pub const SETTLED: Model = Model {
+    name: "settled",
+    purpose: "a service that remembers which updates are settled",
+    scripts: &["uu", "u"],
+    replica_choice: ReplicaChoice::Route(&[&[0, 1], &[1]]),
+    service: ServiceKind::Settling("c"),
+    expected_size: (2_639, 21),
+    ..DEFAULTS
+};
+
+/// The reply can cover a dependency that its replica lacks.
+pub const HELD_REPLIES: Model = Model {
+    name: "held-replies",
+    purpose: "replies that wait until two of three replicas have the update",
+    writable: 3,
+    scripts: &["u"],
+    replica_choice: ReplicaChoice::Home(&[0]),
+    ack_replicas: 2,
+    crashes: &[1],
+    expected_size: (13_259, 23),
+    ..DEFAULTS
+};

@@ -1,0 +1,70 @@
+//! The feed of a replica in a model, with the positions at which subscribers can have left this replica.
+//!
+//! Subscribers are no nodes, because a poll changes nothing at a replica. Instead, a property polls every
+//! feed from every position: see `properties/subscriptions.rs`.
+
+use crate::application::{Application, Tags};
+use chinwag::{
+    Timestamp,
+    protocol::{Feed, ProcessedRecord, Replica, Rules},
+};
+use std::hash::{Hash, Hasher};
+
+/// The feed of a replica, and ghost state about its subscribers.
+#[derive(Clone, Debug)]
+pub struct FeedState {
+    /// The protocol's feed.
+    pub feed: Feed<Application>,
+    /// Ghost: each position that the feed has reached, with the updates that were applied by then.
+    pub positions: Vec<(Timestamp, Tags)>,
+    /// Ghost: the value timestamp at the last start. The feed has no earlier updates.
+    pub started_at: Timestamp,
+    /// The rules of the replica, which are equal in all states of a search.
+    pub rules: &'static Rules,
+}
+
+impl FeedState {
+    /// Starts the feed of a new replica.
+    pub(super) fn new(rules: &'static Rules, zero: Timestamp) -> Self {
+        let feed = Feed::starting_at(rules, &zero);
+        Self { feed, positions: vec![(zero.clone(), Tags::default())], started_at: zero, rules }
+    }
+
+    /// Starts the feed again, as a replica does that recovers from a checkpoint.
+    pub(super) fn restart(&mut self, replica: &Replica<Application>) {
+        self.feed = Feed::starting_at(self.rules, replica.value_ts());
+        self.started_at = replica.value_ts().clone();
+        self.note(&[], replica);
+    }
+
+    /// Adds the records of a step that has led to this replica.
+    pub(super) fn note(
+        &mut self,
+        processed: &[ProcessedRecord<Application>],
+        replica: &Replica<Application>,
+    ) {
+        self.feed.note(processed);
+        let position = (self.feed.reached().clone(), Tags::of(&replica.value().order));
+        if !self.positions.contains(&position) {
+            self.positions.push(position);
+        }
+    }
+
+    fn variables(&self) -> impl Eq + Hash {
+        (&self.feed, &self.positions, &self.started_at)
+    }
+}
+
+impl PartialEq for FeedState {
+    fn eq(&self, other: &Self) -> bool {
+        self.variables() == other.variables()
+    }
+}
+
+impl Eq for FeedState {}
+
+impl Hash for FeedState {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.variables().hash(state);
+    }
+}

@@ -1,0 +1,181 @@
+//! Small models for all pairs of features, so that a new feature meets every other one.
+//!
+//! A feature is a kind of request, a fault, a setting or a low limit. The models of the catalogue are written
+//! by hand, and are larger.
+
+use crate::model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, ServiceKind};
+use std::sync::LazyLock;
+
+/// The search of a pair ends after about this number of states, which are those nearest to the start. Each
+/// of them is still followed to the end of a run without further faults.
+pub const PAIR_STATES_MAX: u64 = 2_000;
+
+/// One way in which a model can differ from two replicas without faults.
+#[derive(Clone, Copy, Debug)]
+pub struct Feature {
+    /// The name, which is a half of the names of its models.
+    pub name: &'static str,
+    /// The requests of each client: see [`Model::with_requests`].
+    requests: &'static [&'static str],
+    /// The change of the model. A kind of request has none, and its requests replace those of a feature
+    /// that has one.
+    change: Option<fn(&mut Model)>,
+}
+
+impl Feature {
+    /// Adds a fault, a setting or a limit to a model. Returns `false` for a kind of request.
+    pub fn add_to(&self, model: &mut Model) -> bool {
+        self.change.map(|change| change(model)).is_some()
+    }
+}
+
+const fn requests(name: &'static str, requests: &'static [&'static str]) -> Feature {
+    Feature { name, requests, change: None }
+}
+
+const fn setting(
+    name: &'static str,
+    requests: &'static [&'static str],
+    change: fn(&mut Model),
+) -> Feature {
+    Feature { name, requests, change: Some(change) }
+}
+
+/// All features. `tell` is the first one, because its requests name the second client.
+#[rustfmt::skip]
+pub const FEATURES: &[Feature] = &[
+    requests("tell", &["ut1", "wq"]),
+    requests("query", &["uq"]),
+    requests("causal", &["uu"]),
+    requests("independent", &["ii"]),
+    requests("forced", &["fq"]),
+    requests("two-forced", &["f", "f"]),
+    requests("dependent-forced", &["uf"]),
+    requests("immediate", &["m", "u"]),
+    requests("two-immediate", &["m", "m"]),
+    setting("one-replica", &["uq"], |m| m.writable = 1),
+    setting("three-replicas", &["u"], |m| m.writable = 3),
+    setting("ring", &["u"], |m| { m.writable = 3; m.links = Links::Ring }),
+    setting("read-only", &["uq"], |m| m.read_only = 1),
+    setting("replace", &["uq"], |m| { m.writable = 3; m.replaces = true }),
+    setting("outage", &["f"], |m| { m.writable = 3; m.outage = &[0]; m.late_gossip = true }),
+    setting("loss", &["uq"], |m| m.network = NetworkModel::Lossy),
+    setting("duplicates", &["uq"], |m| m.network = NetworkModel::DuplicatesAll),
+    setting("crash", &["uq"], |m| m.crashes = &[1, 1]),
+    setting("retry", &["uq"], |m| m.retries = 1),
+    setting("sent-twice", &["uq"], |m| m.copies = 2),
+    setting("client-restart", &["uu"], |m| m.restarts = 1),
+    setting("forged", &["u", "u"], |m| { m.forges_dependencies = true; m.gives_up = true }),
+    setting("takeover", &["f"], |m| { m.views = 2; m.takeovers = true }),
+    setting("batch", &["uu"], |m| m.batch = 1),
+    setting("pull", &["uq"], |m| m.pulls = true),
+    setting("fragments", &["uu"], |m| m.records_per_gossip_max = 1),
+    setting("subscribers", &["uu"], |m| m.subscribers = true),
+    setting("settled", &["uu"], |m| m.service = ServiceKind::Settling("c")),
+    setting("held-replies", &["uu"], |m| m.ack_replicas = 2),
+    setting("limit-in-flight", &["ii"], |m| m.limits.in_flight = 1),
+    setting("limit-blocked", &["uu", "uu"], |m| m.limits.pending_updates = 1),
+    setting("limit-queries", &["uq", "uq"], |m| m.limits.waiting_queries = 1),
+    setting("limit-gossip", &["uu"], |m| { m.limits.gossip_records = 1; m.limits.answer_records = 1 }),
+    setting("limit-proposal", &["f", "f"], |m| m.limits.ordered_batch = 1),
+    setting("limit-bytes", &["f", "f"], |m| m.limits.ordered_batch_bytes = 1),
+    setting("limit-barrier", &["m"], |m| m.limits.barrier_tries = 2),
+];
+
+/// Groups of features that exclude each other, with the reason.
+const EXCLUSIVE: &[(&[&str], &str)] = &[
+    (
+        &["one-replica", "three-replicas", "ring", "replace", "outage"],
+        "both set the number of replicas",
+    ),
+    (&["loss", "duplicates"], "both set the network"),
+    (&["replace", "read-only"], "a cluster with read-only replicas replaces none"),
+    (&["ring", "read-only"], "a ring has no link to a read-only replica"),
+    (&["replace", "forged"], "the properties cannot tell a lost update from an invented one"),
+    (&["one-replica", "held-replies"], "a single replica cannot wait for a second one"),
+];
+
+/// The models of all pairs that are not left out.
+pub static PAIRS: LazyLock<Vec<Model>> =
+    LazyLock::new(|| pairs().filter_map(|(a, b)| combine(a, b).ok()).collect());
+
+/// Returns the name of each pair without a model, and the reason.
+pub fn left_out() -> impl Iterator<Item = (String, &'static str)> {
+    pairs().filter_map(|(a, b)| Some((format!("{}+{}", a.name, b.name), combine(a, b).err()?)))
+}
+
+/// Returns the reason why two of these features exclude each other, if they do.
+pub fn conflict(features: &[&str]) -> Option<&'static str> {
+    let count = |names: &[&str]| names.iter().filter(|name| features.contains(name)).count();
+    EXCLUSIVE.iter().find(|(names, _)| count(names) > 1).map(|(_, reason)| *reason)
+}
+
+fn pairs() -> impl Iterator<Item = (&'static Feature, &'static Feature)> {
+    (1..).zip(FEATURES).flat_map(|(next, a)| FEATURES[next..].iter().map(move |b| (a, b)))
+}
+
+fn combine(a: &Feature, b: &Feature) -> Result<Model, &'static str> {
+    if let Some(reason) = conflict(&[a.name, b.name]) {
+        return Err(reason);
+    }
+    let mut model = Model {
+        name: format!("{}+{}", a.name, b.name).leak(),
+        purpose: "a pair of features",
+        states_max: Some(PAIR_STATES_MAX),
+        ..DEFAULTS
+    };
+    a.add_to(&mut model);
+    b.add_to(&mut model);
+    complete(model.with_requests(&requests_of(a, b)).expect("the features have valid requests"))
+}
+
+/// Adapts the clients of a model to its features.
+///
+/// # Errors
+///
+/// Gives the reason if the models cannot combine these features.
+pub fn complete(model: Model) -> Result<Model, &'static str> {
+    if model.replaces && model.service.has_order() {
+        return Err("the model of a replacement does not pass on the promises of the vote");
+    }
+    // Only a client with a home sends its copies and repetitions to different replicas for certain.
+    let needs_homes = model.copies > 1 || !model.outage.is_empty();
+    if !needs_homes {
+        return Ok(model);
+    }
+    let homes = (0..model.scripts.len() as u16).map(|client| client % model.writable.min(2));
+    Ok(Model { replica_choice: ReplicaChoice::Home(homes.collect::<Vec<_>>().leak()), ..model })
+}
+
+/// Returns the requests of the kinds of requests in a pair. Two settings get the requests of the one that
+/// needs ordered updates, or else more requests.
+fn requests_of(a: &Feature, b: &Feature) -> Vec<&'static str> {
+    let demand = |feature: &&Feature| {
+        let letters = feature.requests.concat();
+        (feature.change.is_none(), letters.contains('m'), letters.contains('f'), letters.len())
+    };
+    match (a.change, b.change) {
+        (None, None) => [a.requests, b.requests].concat(),
+        _ => std::cmp::max_by_key(a, b, demand).requests.to_vec(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_pair_has_a_model_or_a_reason() {
+        let count = FEATURES.len() * (FEATURES.len() - 1) / 2;
+
+        assert_eq!(PAIRS.len() + left_out().count(), count);
+        assert!(left_out().count() < count / 10);
+    }
+
+    #[test]
+    fn pair_has_both_features() {
+        let model = PAIRS.iter().find(|model| model.name == "immediate+crash").unwrap();
+
+        assert_eq!((model.service, model.crashes), (ServiceKind::Bank("id"), &[1, 1][..]));
+    }
+}

@@ -1,0 +1,90 @@
+//! Properties of the information that a replica gives to subscribers and to its service.
+
+use crate::{
+    application::{FENCE, Tag, Tags, Value},
+    node::{FeedState, ReplicaNodeState},
+    view::{Record, View},
+};
+use chinwag::{Timestamp, protocol::Unseen};
+
+/// A subscriber that comes from any position of any replica gets exactly the updates that it has not seen,
+/// in the order of this replica, however many old updates the feed has forgotten.
+/// See `docs/properties.md#a-subscriber-gets-every-update-once-and-in-order`.
+pub fn subscribers_get_every_update_once(view: &View<'_>) -> bool {
+    view.replica_pairs().all(|((_, a), (_, b))| wrong_poll(a, b).is_none())
+}
+
+/// Describes a poll at `here` with a wrong result, from a position of `here` or of `other`.
+pub fn wrong_poll(here: &ReplicaNodeState, other: &ReplicaNodeState) -> Option<String> {
+    let (own, foreign) = here.feed.as_ref().zip(other.feed.as_ref())?;
+    let FeedState { feed, started_at, rules, .. } = &**own;
+    let value_ts = here.state.replica.value_ts();
+    if feed.reached() != value_ts {
+        return Some(format!(
+            "has its feed at {:?}, and its value at {value_ts:?}",
+            feed.reached()
+        ));
+    }
+    for kept in (0..=feed.len()).rev() {
+        let mut short = feed.clone();
+        short.forget_while(rules, |feed| feed.len() > kept);
+        for (position, seen) in own.positions.iter().chain(&foreign.positions) {
+            let is_complete = kept == feed.len() && position.covers(started_at);
+            let result = short.unseen(rules, position);
+            let is_right = match &result {
+                Unseen::NotYet => !value_ts.covers(position),
+                Unseen::TooOld => value_ts.covers(position) && position != value_ts && !is_complete,
+                Unseen::Updates(updates) => {
+                    let told = updates.iter().map(|(_, op)| op.tag).filter(|tag| *tag != FENCE);
+                    seen.is_subset(here.applied()) && told.eq(unseen(here, *seen))
+                }
+            };
+            if !is_right || short.len() != kept {
+                return Some(format!(
+                    "has applied {:?} and keeps {kept} of them in its feed. A subscriber at \
+                     {position:?} has seen {seen:?}, and gets {result:?}",
+                    here.applied()
+                ));
+            }
+        }
+    }
+    None
+}
+
+fn unseen(replica: &ReplicaNodeState, seen: Tags) -> impl Iterator<Item = Tag> {
+    replica.order().iter().copied().filter(move |tag| !seen.contains(*tag))
+}
+
+/// Every replica has applied the updates that [`Service::settled`](chinwag::Service::settled) has reported.
+/// See `docs/properties.md#a-settled-update-is-applied-everywhere`.
+pub fn settled_updates_are_applied(view: &View<'_>) -> bool {
+    let membership = view.constants.membership;
+    view.replica_pairs().all(|((i, a), (j, b))| {
+        let matters = membership.is_writable(i) || membership.is_writable(j);
+        settled(a)
+            .map(|r| r.update.op.tag)
+            .all(|tag| a.applied().contains(tag) && (!matters || b.applied().contains(tag)))
+    })
+}
+
+/// In the end, the service knows that all of its updates are settled, so that it keeps no tombstones.
+/// See `docs/properties.md#every-update-is-eventually-settled`.
+pub fn all_settled(view: &View<'_>) -> bool {
+    view.replicas.iter().all(|(_, m)| {
+        let replica = &m.state.replica;
+        let Value::Settled(entries) = &replica.value().value else { return true };
+        covers(entries, replica.value_ts())
+    })
+}
+
+/// Returns the records that the service of a replica takes for settled.
+pub fn settled(replica: &ReplicaNodeState) -> impl Iterator<Item = &Record> {
+    let value = &replica.state.replica.value().value;
+    replica.records().filter(move |r| matches!(value, Value::Settled(all) if covers(all, &r.ts)))
+}
+
+fn covers(entries: &[(u16, u64)], ts: &Timestamp) -> bool {
+    ts.entries().all(|(origin, count)| {
+        count == 0 || entries.iter().any(|entry| entry.0 == origin.0 && entry.1 >= count)
+    })
+}
