@@ -1,0 +1,249 @@
+#!/usr/bin/env python3
+"""Measures how many mistakes in src/protocol the properties of `check` find (docs/internals/mutation.md).
+
+Takes a random sample of the mutants of `cargo mutants`, and compiles all of them into one copy of the workspace,
+each behind a switch. For each mutant, it searches the models of `check` up to the first violated property.
+Expected state counts and reachability checks play no part. It also lists the branches that no model takes.
+
+Needs `cargo install cargo-mutants`. Prints a line for each mutant and branch, and a table by part.
+"""
+
+import argparse
+import collections
+import json
+import os
+import random
+import re
+import resource
+import shutil
+import subprocess
+import sys
+
+ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+
+# The first pattern that matches "file function" names the part.
+PARTS = [
+    ("outside the models", r"failures|restoring|lineage|is_held_back|migrated|with_value|add_votes|::map|with_op"
+                           r"|is_sound|is_stamped|Refusal::|Membership::replaced| Node::|give_up|stalled|on_cancel"
+                           r"|watermarks|Feed<S>::(bytes|note_within_limit)"),
+    ("feed, settled, held replies", r"feed\.rs|held_replies|Replica<S>::settle"),
+    ("positions and barriers", r"positions\.rs|barrier"),
+    ("vote", r"sequencer\.rs|phase\.rs|ReplicaManager::handle"),
+    ("gossip", r"gossip\.rs|Gossip<S>"),
+    ("clients", r"front_end\.rs|FrontEnd::"),
+    ("causal updates, members", r""),
+]
+
+# Printing and sorting decide nothing.
+NO_DECISION = re.compile(r"Debug for|_cmp\b|::rank\b|::kind\b|assert_no_panic|with_rules")
+
+# cargo-mutants guesses these constructors, and none of them exists.
+GUESSED = re.compile(r"(?<!Box)(?<!Vec)(?<!Map)(?<!Arc)::(new|from|from_iter)\(")
+
+SWITCH = """//! The switch between the mutants.
+#![allow(missing_docs)]
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+pub static ACTIVE: AtomicUsize = AtomicUsize::new(usize::MAX);
+pub static REACHED: [AtomicBool; 4096] = [const { AtomicBool::new(false) }; 4096];
+pub fn reach(id: usize) { REACHED[id].store(true, Relaxed) }
+pub fn is_on(id: usize) -> bool { reach(id); ACTIVE.load(Relaxed) == id }
+"""
+
+JUDGE = """//! Searches the models on standard input, each with its bound, up to the first violation.
+use chinwag::{protocol::rules::STANDARD, switch};
+use chinwag_models::{catalogue::CATALOGUE, engine::{Options, Tables}, model::ExpectedVerdict, pairs::PAIRS};
+use chinwag_models::{node::DriverMutation, system::{System, search}};
+use std::sync::{Arc, atomic::Ordering::Relaxed};
+fn main() {
+    let all = || CATALOGUE.iter().chain(PAIRS.iter()).filter(|m| !m.deep && m.expected == ExpectedVerdict::Holds);
+    let Some(mutant) = std::env::args().nth(1) else {
+        for m in all() { println!("{} {}", m.name, m.states_max.unwrap_or(0)); }
+        return;
+    };
+    all().count();
+    switch::ACTIVE.store(mutant.parse().unwrap_or(usize::MAX), Relaxed);
+    for line in std::io::stdin().lines().map(Result::unwrap) {
+        let (name, states) = line.split_once(' ').unwrap();
+        let system = System::new(all().find(|m| m.name == name).unwrap(), &STANDARD, DriverMutation::None);
+        let rules = system.rules();
+        let options = Options { threads: 1, liveness: true, states_max: states.parse().ok(), ..Options::default() };
+        let report = search(&Tables::new(Arc::new(system), rules), &options, &mut |_| {});
+        if let Some(found) = report.violations().next() {
+            return println!("found {name}: {}", found.property.name);
+        }
+        let reached = (0..4096).filter(|id| switch::REACHED[*id].swap(false, Relaxed));
+        println!("{name} {:?}", reached.collect::<Vec<_>>());
+    }
+}
+"""
+
+FIRST_BRANCH = 2048  # The identifiers of mutants are lower.
+BLOCK = re.compile(r"^\s*(\} else\b.*|(if|for|while) .*|.* => |.*\belse |)\{$")
+ARM = re.compile(r"^(\s*[^/]* => )(.*[^{(\[]),$")
+
+
+def offset(text, at):
+    return sum(len(line) for line in text.splitlines(True)[: at["line"] - 1]) + at["column"] - 1
+
+
+def body_of(text, function):
+    """Returns the range of a function's body, within its braces, and its signature."""
+    start, end = (offset(text, function["span"][side]) for side in ("start", "end"))
+    head = re.compile(r"^\s*(pub(\([^)]*\))? )?(const )?fn ", re.M).search(text, text.rfind("\n", 0, start)).start()
+    brace = text.index("{", head)
+    return brace + 1, end - 1, text[head:brace]
+
+
+def with_probes(path, text, start, end, branches):
+    """Returns a part of a file, with a probe at the beginning of the body and of each branch."""
+    def probe(number, line):
+        branches.append(f"{path}:{number}: {line.strip()}")
+        return f" crate::switch::reach({FIRST_BRANCH + len(branches) - 1}); "
+
+    first = text.count("\n", 0, start) + 1
+    lines = text[start:end].split("\n")
+    for at, line in enumerate(lines):
+        if at == 0:
+            lines[at] = probe(first, re.findall(r"fn \w+", text[:start])[-1]) + line
+        elif BLOCK.match(line) and not re.search(r"= match |=> match ", line):
+            lines[at] = line + probe(first + at, line if line.strip() != "{" else lines[at - 1])
+        elif re.search(r"else \{ (return|continue)", line):
+            lines[at] = line.replace("else {", "else {" + probe(first + at, line), 1)
+        elif (arm := ARM.match(line)) and arm[2].count("(") == arm[2].count(")"):
+            lines[at] = f"{arm[1]}{{{probe(first + at, line)}{arm[2]} }},"
+    return "\n".join(lines)
+
+
+def write_sources(copy, functions, sample):
+    """Writes the protocol with the mutants of `sample`. Returns the branches."""
+    branches = []
+    for path, spans in functions.items():
+        text = open(os.path.join(ROOT, path)).read()
+        result, done = "", 0
+        for function in sorted(spans.values(), key=lambda function: function["span"]["start"]["line"]):
+            start, end, signature = body_of(text, function)
+            if "const fn" in signature:
+                continue
+            # Two closures never have the same type.
+            tail = ".collect::<Vec<_>>().into_iter()" if re.search(r"-> impl \w*Iterator", signature) else ""
+            result += text[done:start]
+            for number, mutant in sample.items():
+                if (mutant["file"], mutant["function"]) == (path, function):
+                    left, right = (offset(text, mutant["span"][side]) for side in ("start", "end"))
+                    if mutant["genre"] == "StructField":
+                        right += text[right] == ","
+                    body = text[start:left] + mutant["replacement"] + text[right:end]
+                    result += f"\n// mutant {number}\nif crate::switch::is_on({number}) {{ return ({{{body}}}){tail}; }}"
+                    result += "\n// end\n"
+            result += f"({{{with_probes(path, text, start, end, branches)}}}){tail}"
+            done = end
+        open(os.path.join(copy, path), "w").write(result + text[done:])
+    return branches
+
+
+def build(copy, target):
+    """Builds the judge. Returns the mutants that do not compile."""
+    command = "cargo build --release -p chinwag-check -p chinwag-models --bin judge --message-format json"
+    built = subprocess.run(command.split(), cwd=copy, env={**os.environ, "CARGO_TARGET_DIR": target},
+                           capture_output=True, text=True)
+    wrong, others = set(), []
+    for line in built.stdout.splitlines():
+        message = json.loads(line).get("message") or {}
+        if message.get("level") == "error":
+            marks = []
+            for span in message["spans"]:
+                if span["file_name"].startswith("src/protocol"):
+                    before = open(os.path.join(copy, span["file_name"])).readlines()[: span["line_start"]]
+                    marks += re.findall(r"^// (mutant \d+|end)$", "".join(before), re.M)[-1:]
+            numbers = {int(mark.split()[1]) for mark in marks if mark != "end"}
+            wrong |= numbers
+            others += [] if numbers else [message["rendered"]]
+    if built.returncode and not wrong:
+        sys.exit("".join(others) + built.stderr[-2000:])
+    return wrong
+
+
+def search(judge, mutant, models, seconds):
+    """Returns the verdict for a mutant, its details, and the lines of the judge."""
+    def limit():
+        resource.setrlimit(resource.RLIMIT_CPU, (seconds, seconds))
+        resource.setrlimit(resource.RLIMIT_AS, (4 << 30, 4 << 30))
+
+    work = "".join(f"{name} {states}\n" for name, states in models)
+    ran = subprocess.run([judge, str(mutant)], input=work, capture_output=True, text=True, preexec_fn=limit)
+    lines = ran.stdout.splitlines()
+    if lines and lines[-1].startswith("found "):
+        return "property", lines[-1].removeprefix("found "), lines
+    if ran.returncode:
+        return "crash", (ran.stderr.strip().splitlines() or ["no end"])[0], lines
+    return "missed", "", lines
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--sample", type=int, default=200, help="mutants, including those that do not compile")
+    parser.add_argument("--states", type=int, default=20_000, help="bound for each model of the catalogue")
+    parser.add_argument("--pair-states", type=int, default=2_000, help="bound for each pair of features")
+    parser.add_argument("--seconds", type=int, default=300, help="processor time for each mutant")
+    parser.add_argument("--only", default="", help="judge only the sampled mutants with this regex in their names")
+    options = parser.parse_args()
+
+    listing = "cargo mutants --list --json --package chinwag --file src/protocol/**".split()
+    listed = json.loads(subprocess.run(listing, cwd=ROOT, capture_output=True, check=True).stdout)
+    listed = {m["name"]: m for m in listed if m["function"] and not NO_DECISION.search(m["name"])}
+    functions = collections.defaultdict(dict)
+    for mutant in listed.values():
+        functions[mutant["file"]][str(mutant["function"])] = mutant["function"]
+    candidates = [m for _, m in sorted(listed.items()) if not GUESSED.search(m["replacement"])]
+    sample = dict(enumerate(random.Random(options.seed).sample(candidates, min(options.sample, len(candidates)))))
+    print(f"{len(sample)} of {len(candidates)} mutants, seed {options.seed}", flush=True)
+    for number, mutant in list(sample.items()):
+        if "const fn" in body_of(open(os.path.join(ROOT, mutant["file"])).read(), mutant["function"])[2]:
+            print("not tried, because a constant has no switch:", sample.pop(number)["name"])
+
+    target = os.environ.get("CARGO_TARGET_DIR", os.path.join(ROOT, "target"))
+    copy = os.path.join(target, "mutation-check")
+    shutil.rmtree(copy, ignore_errors=True)
+    shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns("target", ".git"))
+    os.makedirs(os.path.join(copy, "models/src/bin"), exist_ok=True)
+    open(os.path.join(copy, "models/src/bin/judge.rs"), "w").write(JUDGE)
+    open(os.path.join(copy, "src/switch.rs"), "w").write(SWITCH)
+    open(os.path.join(copy, "src/lib.rs"), "a").write("pub mod switch;\n")
+    while True:
+        branches = write_sources(copy, functions, sample)
+        wrong = build(copy, target)
+        if not wrong:
+            break
+        sample = {number: mutant for number, mutant in sample.items() if number not in wrong}
+    print(f"{len(sample)} compile", flush=True)
+
+    judge = os.path.join(target, "release", "judge")
+    listed = [line.split() for line in subprocess.check_output([judge], text=True).splitlines()]
+    catalogue = [name for name, bound in listed if bound == "0"]
+    pairs = [(name, min(int(bound), options.pair_states)) for name, bound in listed if bound != "0"]
+    complete = [(name, options.states) for name in catalogue] + pairs
+    verdict, why, lines = search(judge, "none", complete, 100 * options.seconds)
+    assert verdict == "missed", f"the protocol itself fails: {why}"
+    reached = {name: set(json.loads(ids)) for name, ids in (line.split(" ", 1) for line in lines)}
+    taken = set().union(*reached.values())
+    never = [branch for number, branch in enumerate(branches, FIRST_BRANCH) if number not in taken]
+    print(*(f"never taken: {branch}" for branch in never), f"{len(never)} of {len(branches)} branches", sep="\n")
+
+    table = collections.defaultdict(collections.Counter)
+    for number, mutant in sample.items():
+        if re.search(options.only, mutant["name"]):
+            # Short searches find most mutants. A model that never calls the function cannot find one.
+            models = [(name, 300) for name in catalogue] + complete
+            models = [model for model in models if number in reached[model[0]]]
+            verdict, why, _ = search(judge, number, models, options.seconds)
+            place = f"{mutant['file']} {mutant['function']['function_name']}"
+            part = next(part for part, pattern in PARTS if re.search(pattern, place))
+            table[part][verdict] += 1
+            print(f"{verdict:8} | {number} | {part} | {mutant['name']} | {why if models else 'never called'}", flush=True)
+    print("\n| Part | Mutants | Found by a property | Crash or no end | Not found |\n|---|--:|--:|--:|--:|")
+    for part, n in sorted(table.items()):
+        print(f"| {part} | {n.total()} | {n['property']} | {n['crash']} | {n['missed']} |")
+
+
+main()
