@@ -1,5 +1,9 @@
-//! Replicas and clients as stateright actors, so that you can check your own service with the deployed
-//! handlers. Ghost state, reductions and a search of its own are left to `chinwag-models`.
+//! Replicas and clients as stateright actors, so that you can check, explore and run your own service with
+//! the deployed handlers. Ghost state, reductions and a search of its own are left to `chinwag-models`.
+//!
+//! [`Party`] is the actor. [`Parties::of`] makes a cluster for stateright's checker and explorer, and
+//! [`Parties::at`] gives the same actors addresses for `stateright::actor::spawn`. `examples/actors.rs` shows
+//! all three uses.
 //!
 //! ```
 //! use chinwag::testing::{Request, actor::{Actors, Parties, equal_timestamps_equal_answers}};
@@ -32,6 +36,8 @@
 //!   not: a replica repeats its gossip until an acknowledgement arrives, and each copy counts.
 //! - `max_crashes` bounds how many parties are down *at one time*, not how often they crash. Clients crash
 //!   too, and such a client is gone. Keep the model finite with `within_boundary` where that is too much.
+//! - Spawned actors keep their state in memory only, and their messages are neither encrypted nor split into
+//!   datagrams. So start and stop all of them together, and use `chinwag serve` or `Server` for real data.
 //! - A run that met a bound passes `assert_properties`. It is not a proof.
 //!
 //! [`Network::new_unordered_duplicating`]: stateright::actor::Network::new_unordered_duplicating
@@ -42,15 +48,31 @@ use crate::protocol::{
     Service, Timer, Timestamp,
 };
 use derive_where::derive_where;
-use stateright::actor::{Actor, ActorModel, Id, Out, model_timeout};
-use std::{borrow::Cow, cmp::Ordering, sync::Arc};
+use serde::{Deserialize, Serialize};
+use stateright::actor::{Actor, ActorModel, Id, Out};
+use std::{
+    borrow::Cow,
+    cmp::Ordering,
+    net::SocketAddrV4,
+    ops::Range,
+    sync::{Arc, mpsc},
+    time::Duration,
+};
+
+/// The durations of the timers of spawned actors. They vary, so that replicas do not all try to lead at once.
+/// The checker ignores them, and fires a timer at any moment.
+const TIMEOUT: Range<Duration> = Duration::from_millis(100)..Duration::from_millis(300);
 
 /// A stateright model whose actors are replicas and clients.
 pub type Actors<S> = ActorModel<Party<S>, (), ()>;
 
+/// Actors with their addresses, as `stateright::actor::spawn` takes them.
+pub type Addressed<S> = Vec<(Id, Party<S>)>;
+
 /// A message with the total order that stateright requires. The order says nothing about causality.
-#[derive(Clone, PartialEq)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[derive_where(Eq, Hash; S: Hashable)]
+#[serde(bound = "")]
 pub struct Sortable<S: Service>(pub Message<S>);
 
 impl<S: Hashable> Ord for Sortable<S> {
@@ -71,12 +93,28 @@ impl<S: Service> std::fmt::Debug for Sortable<S> {
     }
 }
 
-/// A party of the cluster: an actor.
+/// A replica or a client as an actor.
 ///
-/// The actor with [`Id`] n is replica n; clients come after the last one, in the order of their
-/// names.
+/// In a model, the actor with [`Id`] n is replica n, and the clients follow in the order of their numbers.
 #[derive(Clone, Debug)]
-pub enum Party<S: Service> {
+pub struct Party<S: Service> {
+    /// The settings of the replica or the client.
+    pub role: Role<S>,
+    /// Only for an actor of [`Parties::at`].
+    deployment: Option<Deployment<S>>,
+}
+
+/// The surroundings of a spawned actor.
+#[derive(Clone, Debug)]
+struct Deployment<S: Service> {
+    /// The addresses of all actors, in the order of a model.
+    addresses: Arc<[Id]>,
+    answers: mpsc::Sender<Answered<S>>,
+}
+
+/// The settings of a [`Party`].
+#[derive(Clone, Debug)]
+pub enum Role<S: Service> {
     /// A replica.
     Manager(ReplicaManager),
     /// A client with its front end.
@@ -99,12 +137,40 @@ impl<S: Hashable> Parties<S> {
     /// replica and never time out. Change the result if you need other settings.
     pub fn of(membership: Membership, clients: Vec<Vec<Request<S>>>) -> Vec<Party<S>> {
         let managers =
-            membership.members().map(|id| Party::Manager(ReplicaManager::new(id, membership)));
+            membership.members().map(|id| Role::Manager(ReplicaManager::new(id, membership)));
         let clients = clients.into_iter().enumerate().map(|(n, requests)| {
             let front_end = FrontEnd::new(ClientId(n as u64), 0, membership, Routing::Any);
-            Party::Client { front_end, requests, retries: 0 }
+            Role::Client { front_end, requests, retries: 0 }
         });
-        managers.chain(clients).collect()
+        managers.chain(clients).map(|role| Party { role, deployment: None }).collect()
+    }
+
+    /// Gives each party of [`Parties::of`] the address at the same index, for `stateright::actor::spawn`.
+    /// Also returns a channel with the answers that the clients get.
+    ///
+    /// The clients then repeat each request until it is answered. A client that can use any replica begins
+    /// with the first one, because stateright would delay a random choice by up to 10 seconds.
+    ///
+    /// # Panics
+    ///
+    /// If the numbers of parties and addresses differ.
+    pub fn at(
+        addresses: &[SocketAddrV4],
+        parties: Vec<Party<S>>,
+    ) -> (Addressed<S>, mpsc::Receiver<Answered<S>>) {
+        assert_eq!(addresses.len(), parties.len(), "each party needs one address");
+        let addresses: Arc<[Id]> = addresses.iter().copied().map(Id::from).collect();
+        let (answers, receiver) = mpsc::channel();
+        let deployment = Deployment { addresses: Arc::clone(&addresses), answers };
+        let deployed = parties.into_iter().map(|Party { mut role, .. }| {
+            if let Role::Client { front_end, .. } = &mut role
+                && front_end.routing == Routing::Any
+            {
+                front_end.routing = Routing::Home(ReplicaId(0));
+            }
+            Party { role, deployment: Some(deployment.clone()) }
+        });
+        (addresses.iter().copied().zip(deployed).collect(), receiver)
     }
 }
 
@@ -198,18 +264,40 @@ pub fn equal_timestamps_equal_answers<S: Hashable>(
 
 impl<S: Hashable> Party<S> {
     fn membership(&self) -> Membership {
-        match self {
-            Party::Manager(manager) => manager.membership,
-            Party::Client { front_end, .. } => front_end.membership,
+        match &self.role {
+            Role::Manager(manager) => manager.membership,
+            Role::Client { front_end, .. } => front_end.membership,
         }
     }
 
-    fn sender(&self, id: Id) -> Sender {
-        let id = usize::from(id);
-        let managers = usize::from(self.membership().replicas);
-        match id.checked_sub(managers) {
-            None => Sender::Replica(ReplicaId(id as u16)),
+    /// Returns the party with this identifier, unless it is a stranger's address.
+    fn sender(&self, id: Id) -> Option<Sender> {
+        let index = match &self.deployment {
+            Some(deployment) => deployment.addresses.iter().position(|known| *known == id)?,
+            None => usize::from(id),
+        };
+        Some(match index.checked_sub(self.membership().replicas.into()) {
+            None => Sender::Replica(ReplicaId(index as u16)),
             Some(client) => Sender::FrontEnd(ClientId(client as u64)),
+        })
+    }
+
+    /// Sends a message to the party with this index in a model, if there is one.
+    fn send(&self, index: usize, message: Sortable<S>, o: &mut Out<Self>) {
+        let to = match &self.deployment {
+            Some(deployment) => deployment.addresses.get(index).copied(),
+            None => Some(Id::from(index)),
+        };
+        if let Some(to) = to {
+            o.send(to, message);
+        }
+    }
+
+    /// Saves the state for a crash in a model. A spawned actor saves nothing, because stateright writes its
+    /// files without a sync, and not atomically.
+    fn save(&self, saved: impl FnOnce() -> Saved<S>, o: &mut Out<Self>) {
+        if self.deployment.is_none() {
+            o.save(saved());
         }
     }
 
@@ -221,18 +309,18 @@ impl<S: Hashable> Party<S> {
     fn step(&self, state: &mut Cow<'_, PartyState<S>>, input: Input<S>, o: &mut Out<Self>) {
         let mut next = state.clone().into_owned();
         let mut fx = Effects::default();
-        match (self, &mut next) {
-            (Party::Manager(manager), PartyState::Manager { state, disk }) => {
+        match (&self.role, &mut next) {
+            (Role::Manager(manager), PartyState::Manager { state, disk }) => {
                 manager.handle(state, input, &mut fx);
                 fx.assert_no_panic();
                 for change in &fx.journal {
                     disk.commit(manager.rules(), change);
                 }
                 if !fx.journal.is_empty() {
-                    o.save(Saved::Replica(disk.clone()));
+                    self.save(|| Saved::Replica(disk.clone()), o);
                 }
             }
-            (Party::Client { front_end, .. }, PartyState::Client { state, answers, .. }) => {
+            (Role::Client { front_end, .. }, PartyState::Client { state, answers, .. }) => {
                 front_end.handle(state, input, &mut fx);
                 answers.extend(fx.events.drain(..).filter_map(|event| match event {
                     Event::Answered { id, answer, ts } => Some(Answered { id, answer, ts }),
@@ -243,6 +331,12 @@ impl<S: Hashable> Party<S> {
                 }));
             }
             _ => unreachable!("a party's state has the party's kind"),
+        }
+        if let Some(deployment) = &self.deployment {
+            for answer in &next.answers()[state.answers().len()..] {
+                // The program need not listen.
+                let _ = deployment.answers.send(answer.clone());
+            }
         }
         self.emit(fx, o);
         // Stateright detects a no-op by an untouched `Cow`, not by comparing values.
@@ -256,16 +350,16 @@ impl<S: Hashable> Party<S> {
         for (copy, (to, message)) in fx.sends.into_iter().enumerate() {
             let message = Sortable(message);
             match to {
-                Destination::Replica(id) => o.send(Id::from(id.index()), message),
+                Destination::Replica(id) => self.send(id.index(), message, o),
                 Destination::FrontEnd(id) => {
-                    o.send(Id::from(usize::from(replicas) + id.0 as usize), message);
+                    self.send(usize::from(replicas) + id.0 as usize, message, o);
                 }
                 Destination::AnyReplica => choose(copy, replicas, message, o),
                 Destination::AnyWritable => choose(copy, writable, message, o),
             }
         }
         for timer in fx.start_timers {
-            o.set_timer(timer, model_timeout());
+            o.set_timer(timer, TIMEOUT);
         }
         for timer in fx.cancel_timers {
             o.cancel_timer(timer);
@@ -292,18 +386,18 @@ impl<S: Hashable> Actor for Party<S> {
 
     fn on_start(&self, _: Id, saved: &Option<Saved<S>>, o: &mut Out<Self>) -> PartyState<S> {
         let mut fx = Effects::default();
-        let state = match self {
-            Party::Manager(manager) => {
+        let state = match &self.role {
+            Role::Manager(manager) => {
                 let disk = match saved {
                     Some(Saved::Replica(replica)) => replica.clone(),
                     _ => Replica::empty(manager.membership.writable.into()),
                 };
                 PartyState::Manager { state: manager.start(disk.clone(), &mut fx), disk }
             }
-            Party::Client { front_end, requests, retries } => {
+            Role::Client { front_end, requests, retries } => {
                 let mut state = front_end.start(front_end.membership.zero());
                 if saved.is_none() {
-                    o.save(Saved::Started);
+                    self.save(|| Saved::Started, o);
                     for request in requests {
                         front_end.on_request(&mut state, request.clone(), &mut fx);
                     }
@@ -323,7 +417,9 @@ impl<S: Hashable> Actor for Party<S> {
         message: Sortable<S>,
         o: &mut Out<Self>,
     ) {
-        self.step(state, Input::Message(self.sender(src), message.0), o);
+        if let Some(sender) = self.sender(src) {
+            self.step(state, Input::Message(sender, message.0), o);
+        }
     }
 
     fn on_timeout(
@@ -333,9 +429,9 @@ impl<S: Hashable> Actor for Party<S> {
         timer: &Timer,
         o: &mut Out<Self>,
     ) {
-        if let PartyState::Client { retries, .. } = &**state {
+        if let (PartyState::Client { retries, .. }, None) = (&**state, &self.deployment) {
             if *retries == 0 {
-                return o.set_timer(*timer, model_timeout()); // Out of patience: nothing happened.
+                return o.set_timer(*timer, TIMEOUT); // Out of patience: nothing happened.
             }
             let PartyState::Client { retries, .. } = state.to_mut() else { unreachable!() };
             *retries -= 1;
@@ -350,13 +446,13 @@ impl<S: Hashable> Actor for Party<S> {
         choice: &Choice<S>,
         o: &mut Out<Self>,
     ) {
-        o.send(Id::from(choice.to.index()), choice.message.clone());
+        self.send(choice.to.index(), choice.message.clone(), o);
     }
 
     fn name(&self) -> String {
-        match self {
-            Party::Manager(manager) => format!("{:?}", manager.id),
-            Party::Client { front_end, .. } => format!("{:?}", front_end.id),
+        match &self.role {
+            Role::Manager(manager) => format!("{:?}", manager.id),
+            Role::Client { front_end, .. } => format!("{:?}", front_end.id),
         }
     }
 }
