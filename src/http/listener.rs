@@ -48,7 +48,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 
 /// The settings of a server, which all of its connections share.
 pub(super) struct Listener<T> {
-    /// Answers the requests. A router for a single handler would cost 3 % of the time of a request.
+    /// Answers the requests. A router for a single handler would cost 3 % more instructions.
     pub service: T,
     /// The settings of the protocol, including the limits for the head of a request.
     pub http: http1::Builder,
