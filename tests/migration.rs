@@ -333,7 +333,7 @@ fn old_client_learns_the_decision_of_a_new_replica() {
             Message::<second::List>::UpdateReply { id, ts: config.membership().zero(), decided };
         let sent =
             config.codec().for_service_version(1).datagrams(Sender::Replica(ReplicaId(0)), &reply);
-        session.handle_datagram(Duration::ZERO, &sent.unwrap()[0]);
+        session.handle_message(Duration::ZERO, &sent.unwrap()[0]);
         let end = session.poll_completion().expect("the client can read the reply");
         end.result.map(drop).map_err(|error| error.to_string())
     });

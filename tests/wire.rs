@@ -182,7 +182,7 @@ fn gossip_with_long_records_is_one_limited_message() {
     let sent = codec().datagrams(sender, &Message::Gossip(gossip.clone())).unwrap();
 
     gossip.log.pop();
-    let read: Vec<_> = sent.iter().map(|bytes| codec().decode_long(bytes).unwrap().1).collect();
+    let read: Vec<_> = sent.iter().map(|bytes| codec().decode(bytes).unwrap().1).collect();
     assert!(read == [Packet::Message(Message::Gossip(gossip))]);
 }
 
@@ -194,7 +194,7 @@ fn answer_beyond_the_limit_is_reported() {
         let reply =
             Message::<Store>::QueryReply { id: hosts::request(1), ts: GROUP.zero(), answer };
         let sent = codec.datagrams(Sender::Replica(ReplicaId(0)), &reply).unwrap();
-        matches!(codec.decode_long::<Store>(&sent[0]).unwrap().1, Packet::AnswerTooLarge { .. })
+        matches!(codec.decode::<Store>(&sent[0]).unwrap().1, Packet::AnswerTooLarge { .. })
     };
 
     assert_eq!([4, 5].map(is_reported), [false, true]);
@@ -270,9 +270,8 @@ fn deeply_nested_request_is_malformed() {
     let flat = codec().encode(Sender::FrontEnd(id.front_end), &query).unwrap();
     let (head, query_and_types) = flat.split_at(flat.len() - 5);
 
-    let read = |depth| {
-        codec().decode_long::<Nest>(&[head, &vec![1; depth], query_and_types].concat()).err()
-    };
+    let read =
+        |depth| codec().decode::<Nest>(&[head, &vec![1; depth], query_and_types].concat()).err();
 
     assert_eq!([100, 1_000_000].map(read), [None, Some(DecodeError::Data)]);
 }

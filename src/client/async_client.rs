@@ -3,8 +3,8 @@
 use super::{AsyncConnection, ClientBuilder, ConnectError};
 use crate::{
     config::Config,
-    protocol::{RequestId, Service},
-    session::{Acknowledged, ClientError, Route},
+    protocol::{Order, RequestId, Service},
+    session::{Acknowledged, ClientError, Operation, Route},
     wire::{Notification, SessionError, SessionToken, Since, SubscribeError},
 };
 use std::{
@@ -38,7 +38,7 @@ use std::{
 /// includes the wait for earlier ones. For parallel requests, connect several clients. While 10,000 calls are
 /// in progress, further ones fail with [`ClientError::QueueFull`].
 ///
-/// The client has no background task. Each future that is polled drives the requests of all clones. So a
+/// The client needs no task of the runtime. Each future that is polled drives the requests of all clones. So a
 /// future that nobody polls delays no other one, and neither does the wait for a notification.
 ///
 /// # Dropped futures
@@ -120,6 +120,18 @@ impl<S: Service> AsyncClient<S> {
         self.connection.catch_up(None).await.map(drop)
     }
 
+    /// Makes the session see the updates that the nearest writable replica has applied, without waiting for
+    /// distant ones.
+    ///
+    /// A new session can call this in the place of the catch-up before its first update. That update then
+    /// replaces only the values at this replica, and stays beside those that are still on their way from
+    /// other sites. Errors are those of `catch_up`.
+    pub async fn catch_up_nearest(&self) -> Result<(), ClientError> {
+        self.connection.execute(Operation::CatchUpNearest(Some(Order::Causal))).await?;
+        self.connection.with_session(|session| session.build_on_latest(false));
+        Ok(())
+    }
+
     /// Makes the session see every ordered update that was acknowledged before, and all other updates that
     /// the reachable replicas hold now.
     ///
@@ -182,7 +194,7 @@ impl<S: Service> AsyncClient<S> {
 }
 
 impl<S: Service> ClientBuilder<AsyncClient<S>> {
-    /// Looks up the names of the replicas, and opens a socket.
+    /// Looks up the names of the replicas. The first request connects to them.
     pub async fn connect(self) -> Result<AsyncClient<S>, ConnectError> {
         let connection = Arc::new(AsyncConnection::connect(self).await?);
         Ok(AsyncClient { connection, known_failures: AtomicU64::new(0) })

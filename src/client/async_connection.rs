@@ -5,14 +5,11 @@
 //! steps loses nothing.
 
 use super::{
-    AsyncClient, ClientBuilder, ConnectError, Connection, POSTED_MAX,
+    AsyncClient, ClientBuilder, ConnectError, POSTED_MAX, QuicConnection,
     connection::{OperationResult, acknowledgement, answer},
 };
 use crate::{
-    net::{
-        Channel, Clock, LOOKUP_POLL, Process, SystemClock, Transport,
-        socket::{as_seen_from, canonical, is_transient},
-    },
+    net::{Clock, LOOKUP_POLL, Process},
     protocol::{ClientId, Order, RequestId, Service, Timestamp},
     session::{
         Acknowledged, CausalContext, ClientError, IdempotencyKey, Operation, OperationId, Output,
@@ -21,19 +18,14 @@ use crate::{
     wire::{Notification, SessionError, SessionToken, Since, Status, SubscribeError},
 };
 use std::{
-    future::poll_fn,
-    io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
-    pin::pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
-    task::Poll,
+    task::Wake,
     time::Duration,
 };
 use tokio::{
-    net::UdpSocket,
     runtime::Handle,
     sync::Notify,
     time::{sleep, timeout},
@@ -42,11 +34,11 @@ use tokio::{
 /// The session behind an [`AsyncClient`], which documents its requests. The HTTP server uses the further
 /// methods.
 pub struct AsyncConnection<S: Service> {
-    connection: Mutex<TokioConnection<S>>,
-    socket: Arc<UdpSocket>,
-    /// Wakes all futures after a step that may have ended their operations, or changed the next deadline.
-    changed: Notify,
-    /// The client identifier as the transport knows it: see [`Channel::begin_session`].
+    connection: Mutex<QuicConnection<S>>,
+    /// Wakes all futures after a message, and after a step that may have ended their operations or changed
+    /// the next deadline.
+    changed: Arc<Changes>,
+    /// The client identifier as the transport knows it: see `ClientTransport::begin_session`.
     seed: ClientId,
     /// A copy outside the lock, because the child of a `fork` may find the lock held forever.
     process: Process,
@@ -55,7 +47,13 @@ pub struct AsyncConnection<S: Service> {
     last_failure: Mutex<Option<ClientError>>,
 }
 
-type TokioConnection<S> = Connection<S, Channel<Socket>, SystemClock>;
+struct Changes(Notify);
+
+impl Wake for Changes {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_waiters();
+    }
+}
 
 impl<S: Service> AsyncConnection<S> {
     pub(crate) async fn connect(
@@ -65,13 +63,11 @@ impl<S: Service> AsyncConnection<S> {
         while addresses.must_wait() {
             sleep(LOOKUP_POLL).await;
         }
-        let socket = Socket::bind(addresses.needs_ipv6()).await.map_err(ConnectError::System)?;
-        let shared_socket = Arc::clone(&socket.socket);
-        let (connection, seed) = builder.open(addresses, socket)?;
+        let changed = Arc::new(Changes(Notify::new()));
+        let (connection, seed) = builder.open(addresses, Some(Arc::clone(&changed).into()))?;
         Ok(Self {
             connection: Mutex::new(connection),
-            socket: shared_socket,
-            changed: Notify::new(),
+            changed,
             seed,
             process: Process::current(),
             failure_count: AtomicU64::new(0),
@@ -115,12 +111,12 @@ impl<S: Service> AsyncConnection<S> {
         let client = connection.transport.begin_session(self.seed);
         connection.session.restart(connection.clock.now(), client);
         connection.take_output();
-        self.changed.notify_waiters();
+        self.changed.0.notify_waiters();
     }
 
     pub(crate) fn subscribe(&self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
         self.lock().subscribe(query, since)?;
-        self.changed.notify_waiters();
+        self.changed.0.notify_waiters();
         Ok(())
     }
 
@@ -240,15 +236,15 @@ impl<S: Service> AsyncConnection<S> {
             _keyed = Some(KeyedTransport(self));
         }
         let id = self.lock_in_own_process()?.submit(operation);
-        self.changed.notify_waiters();
+        self.changed.0.notify_waiters();
         Call { owner: self, id: id?, has_ended: false }.result().await
     }
 
-    fn lock_in_own_process(&self) -> Result<MutexGuard<'_, TokioConnection<S>>, ClientError> {
+    fn lock_in_own_process(&self) -> Result<MutexGuard<'_, QuicConnection<S>>, ClientError> {
         if self.process.is_current() { Ok(self.lock()) } else { Err(ClientError::Forked) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, TokioConnection<S>> {
+    fn lock(&self) -> MutexGuard<'_, QuicConnection<S>> {
         self.connection.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -256,11 +252,9 @@ impl<S: Service> AsyncConnection<S> {
 impl<S: Service> Drop for AsyncConnection<S> {
     fn drop(&mut self) {
         let connection = self.connection.get_mut().unwrap_or_else(PoisonError::into_inner);
-        if !self.process.is_current() {
-            // Closing the socket would remove it from the event queue that the parent process shares.
-            std::mem::forget(Arc::clone(&self.socket));
-        } else if let (Some(background), Ok(runtime)) =
-            (connection.take_background(), Handle::try_current())
+        if self.process.is_current()
+            && let (Some(background), Ok(runtime)) =
+                (connection.take_background(), Handle::try_current())
         {
             // Dropping the background sender waits for its queue, which must not block other tasks.
             runtime.spawn_blocking(|| drop(background));
@@ -277,7 +271,7 @@ struct Call<'a, S: Service> {
 
 impl<S: Service> Call<'_, S> {
     async fn result(mut self) -> OperationResult<S> {
-        let AsyncConnection { changed, socket, .. } = self.owner;
+        let changed = &self.owner.changed.0;
         loop {
             let (wait, change) = {
                 let connection = &mut *self.owner.lock();
@@ -285,23 +279,18 @@ impl<S: Service> Call<'_, S> {
                     self.has_ended = true;
                     return result;
                 }
+                // Created under the lock and before the inbox is read, so that it misses no later step of
+                // another future, and no later message.
+                let change = changed.notified();
                 let has_received = connection.receive(Duration::ZERO);
                 let now = connection.clock.now();
                 if connection.handle_timeouts(now) || has_received {
                     changed.notify_waiters();
                     continue;
                 }
-                // Created under the lock, so that it misses no later step of another future.
-                (connection.next_deadline(now).saturating_sub(now), changed.notified())
+                (connection.next_deadline(now).saturating_sub(now), change)
             };
-            let mut change = pin!(change);
-            let mut readable = pin!(socket.readable());
-            let event = poll_fn(|context| {
-                let is_ready = readable.as_mut().poll(context).is_ready()
-                    || change.as_mut().poll(context).is_ready();
-                if is_ready { Poll::Ready(()) } else { Poll::Pending }
-            });
-            let _ = timeout(wait, event).await;
+            let _ = timeout(wait, change).await;
         }
     }
 }
@@ -313,7 +302,7 @@ impl<S: Service> Drop for Call<'_, S> {
         }
         let Ok(mut connection) = self.owner.lock_in_own_process() else { return };
         let _ = connection.cancel(self.id);
-        self.owner.changed.notify_waiters();
+        self.owner.changed.0.notify_waiters();
     }
 }
 
@@ -323,42 +312,5 @@ struct KeyedTransport<'a, S: Service>(&'a AsyncConnection<S>);
 impl<S: Service> Drop for KeyedTransport<'_, S> {
     fn drop(&mut self) {
         self.0.lock().transport.begin_session(self.0.seed);
-    }
-}
-
-/// A socket whose calls never block.
-struct Socket {
-    socket: Arc<UdpSocket>,
-    is_ipv6: bool,
-}
-
-impl Socket {
-    async fn bind(is_ipv6: bool) -> io::Result<Self> {
-        let socket = if is_ipv6 {
-            UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?
-        } else {
-            UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?
-        };
-        // Until then, tokio would refuse to send, and the first request would be lost.
-        socket.writable().await?;
-        Ok(Self { socket: Arc::new(socket), is_ipv6 })
-    }
-}
-
-impl Transport for Socket {
-    fn send(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
-        self.socket.try_send_to(bytes, as_seen_from(self.is_ipv6, to)).map(drop)
-    }
-
-    fn receive(
-        &mut self,
-        buffer: &mut [u8],
-        _: Duration,
-    ) -> io::Result<Option<(usize, SocketAddr)>> {
-        match self.socket.try_recv_from(buffer) {
-            Ok((length, from)) => Ok(Some((length, canonical(from)))),
-            Err(error) if is_transient(error.kind()) => Ok(None),
-            Err(error) => Err(error),
-        }
     }
 }

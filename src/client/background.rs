@@ -1,12 +1,12 @@
 //! Sends the updates of `post` on a thread, so that they need no further call of their client.
 //!
-//! The thread has a session and a socket of its own. Each update carries the timestamp of its client, and the
+//! The thread has a session of its own. Each update carries the timestamp of its client, and the
 //! client's next request waits for the thread and merges its timestamp. So both act as one session.
 
-use super::{Connection, UdpConnection, random_client_id};
+use super::{Connection, QuicConnection, random_client_id};
 use crate::{
     config::{self, Config},
-    net::{self, Clock, Process, Role, STOP_POLL, SystemClock},
+    net::{ClientOptions, ClientTransport, Clock, Process, STOP_POLL, SystemClock},
     protocol::{Refusal, RequestId, Serial, Service},
     session::{CausalContext, ClientError, Operation, Route, Session},
 };
@@ -75,15 +75,17 @@ impl<S: Service> BackgroundSender<S> {
     /// Starts the thread for the updates of this session.
     pub fn start(config: &Config, session: &Session<S>) -> io::Result<Self> {
         let mut setup = session.setup();
-        let socket = net::client_transport(setup.replicas.iter().flatten())?;
+        let is_ipv6 = setup.replicas.iter().flatten().any(|address| address.is_ipv6());
         let (mut lookups, found) = config.lookups();
-        lookups.is_ipv6 = socket.local_addr()?.is_ipv6();
-        let mut transport = config::sealed(config, Role::Client, socket)?;
+        lookups.is_ipv6 = is_ipv6;
+        let mut transport =
+            ClientTransport::open(ClientOptions { is_ipv6, ..config::client_options(config)? })?;
         setup.front_end = transport.begin_session(random_client_id()?);
         let serial = Serial { incarnation: setup.incarnation.into(), number: 0 };
         let next = RequestId { front_end: setup.front_end, serial };
         let timeout = setup.give_up_after;
         let mut connection = Connection::new(setup, transport, SystemClock::default());
+        connection.session.begin_at_nearest();
         connection.continue_lookups(lookups, found);
         if let Some(replica) = session.preferred() {
             connection.prefer(replica);
@@ -217,7 +219,7 @@ impl<S: Service> Shared<S> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn run(&self, mut connection: UdpConnection<S>) {
+    fn run(&self, mut connection: QuicConnection<S>) {
         while let Some(posted) = self.next() {
             let id = posted.id;
             let Some(result) = self.send(&mut connection, posted) else { return };
@@ -247,7 +249,7 @@ impl<S: Service> Shared<S> {
     /// Repeats an update until it is stored or finally refused. Returns `None` when the client has ended.
     fn send(
         &self,
-        connection: &mut UdpConnection<S>,
+        connection: &mut QuicConnection<S>,
         posted: Posted<S>,
     ) -> Option<Result<(), ClientError>> {
         connection.session.adopt(&posted.context);

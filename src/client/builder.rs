@@ -1,18 +1,17 @@
 //! Connects a client to the cluster that a configuration describes.
 
-use super::{Client, Connection};
+use super::{Client, Connection, QuicConnection};
 use crate::{
     config::{self, Config},
     net::{
-        self, Channel, Clock, Found, KeyFile, LOOKUP_POLL, Lookups, Role, SystemClock, Transport,
+        ClientOptions, ClientTransport, Clock, Found, IN_PROCESS, InProcess, KeyFile, LOOKUP_POLL,
+        Lookups, SystemClock,
     },
     protocol::{ClientId, Service, Timestamp},
     session::{ClientSetup, Session},
     wire::{SessionError, SessionToken},
 };
-use std::{io, marker::PhantomData, net::SocketAddr, thread, time::Duration};
-
-type ChannelConnection<S, T> = Connection<S, Channel<T>, SystemClock>;
+use std::{io, marker::PhantomData, net::SocketAddr, task::Waker, thread, time::Duration};
 
 /// How long a client waits for the result of a request, unless its builder sets another time.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,6 +62,7 @@ pub struct ClientBuilder<C> {
     seen: Timestamp,
     /// `None` stands for the key ring of the configuration.
     keys: Option<KeyFile>,
+    in_process: Option<InProcess>,
     client: PhantomData<fn() -> C>,
 }
 
@@ -82,6 +82,7 @@ impl<C> ClientBuilder<C> {
             client_id: None,
             seen: config.membership().zero(),
             keys: None,
+            in_process: None,
             client: PhantomData,
         }
     }
@@ -116,32 +117,49 @@ impl<C> ClientBuilder<C> {
         Self { keys, ..self }
     }
 
+    /// Reaches the replica of the configuration inside this process, if there is a way to it.
+    #[cfg(feature = "http")]
+    pub(crate) fn in_process(mut self, in_process: Option<InProcess>) -> Self {
+        if let (Some(replica), Some(_)) = (&self.config.replica, &in_process) {
+            self.config.replicas[usize::from(replica.id)] = IN_PROCESS.to_string();
+        }
+        Self { in_process, ..self }
+    }
+
     /// Begins to look up the names of the replicas.
     pub(super) fn look_up(&self) -> Addresses {
         let (lookups, found) = self.config.lookups();
         Addresses { clock: SystemClock::default(), lookups, found }
     }
 
-    /// Creates the session on this socket. Also returns its identifier as the transport knows it: see
-    /// [`Channel::begin_session`].
-    pub(super) fn open<S: Service, T: Transport>(
+    /// Creates the session. Also returns its identifier as the transport knows it: see
+    /// [`ClientTransport::begin_session`]. With a `waker`, the session never waits for its transport.
+    pub(super) fn open<S: Service>(
         self,
         addresses: Addresses,
-        socket: T,
-    ) -> Result<(ChannelConnection<S, T>, ClientId), ConnectError> {
-        let Self { config, timeout, token, client_id, seen, mut keys, .. } = self;
+        waker: Option<Waker>,
+    ) -> Result<(QuicConnection<S>, ClientId), ConnectError> {
+        let Self { config, timeout, token, client_id, seen, keys, in_process, .. } = self;
         let remote = addresses.known().find(|address| !address.ip().is_loopback());
         if let (Some(address), None) = (remote, &config.key_file) {
             return Err(ConnectError::Unencrypted(*address));
         }
-        if keys.is_none() {
-            keys = config::key_file(&config, Role::Client).map_err(ConnectError::Keys)?;
+        let options = match keys {
+            None => config::client_options(&config).map_err(ConnectError::Keys)?,
+            keys => {
+                let congestion_control = config.congestion_control.unwrap_or_default();
+                ClientOptions { keys, congestion_control, ..ClientOptions::default() }
+            }
+        };
+        let is_ipv6 = addresses.known().any(SocketAddr::is_ipv6);
+        let options = ClientOptions { is_ipv6, is_async: waker.is_some(), in_process, ..options };
+        let mut transport = ClientTransport::open(options).map_err(ConnectError::System)?;
+        if let Some(waker) = waker {
+            transport.set_waker(waker);
         }
-        let mut channel = config::sealed_with(&config, keys, Role::Client, socket)
-            .map_err(ConnectError::System)?;
         let seed = client_id.map_or_else(random_client_id, Ok).map_err(ConnectError::System)?;
         let setup = ClientSetup {
-            front_end: channel.begin_session(seed),
+            front_end: transport.begin_session(seed),
             incarnation: 0,
             codec: config.codec(),
             earlier: config.earlier_codecs(),
@@ -152,13 +170,13 @@ impl<C> ClientBuilder<C> {
         };
         let mut session = Session::new(setup, seen);
         session.build_on_latest(true);
+        session.begin_at_nearest();
         if let Some(token) = token {
             session.merge_token(&token).map_err(ConnectError::Token)?;
         }
-        let is_ipv6 = addresses.needs_ipv6();
         let Addresses { clock, mut lookups, found } = addresses;
         lookups.is_ipv6 = is_ipv6;
-        let mut connection = Connection::of(session, channel, clock);
+        let mut connection = Connection::of(session, transport, clock);
         connection.continue_lookups(lookups, found);
         connection.allow_background(config);
         Ok((connection, seed))
@@ -166,14 +184,13 @@ impl<C> ClientBuilder<C> {
 }
 
 impl<S: Service> ClientBuilder<Client<S>> {
-    /// Looks up the names of the replicas, and opens a socket.
+    /// Looks up the names of the replicas. The first request connects to them.
     pub fn connect(self) -> Result<Client<S>, ConnectError> {
         let mut addresses = self.look_up();
         while addresses.must_wait() {
             thread::sleep(LOOKUP_POLL);
         }
-        let socket = net::client_transport(addresses.known()).map_err(ConnectError::System)?;
-        let (connection, _) = self.open(addresses, socket)?;
+        let (connection, _) = self.open(addresses, None)?;
         Ok(Client { connection })
     }
 }
@@ -183,10 +200,6 @@ impl Addresses {
     pub fn must_wait(&mut self) -> bool {
         self.found.extend(self.lookups.take());
         self.lookups.must_wait(&self.found, self.clock.now())
-    }
-
-    pub fn needs_ipv6(&self) -> bool {
-        self.known().any(SocketAddr::is_ipv6)
     }
 
     fn known(&self) -> impl Iterator<Item = &SocketAddr> {

@@ -10,9 +10,7 @@ use crate::{
         Acknowledged, ClientError, ClientSetup, Completion, Operation, OperationId, Output, Route,
         Session, Transmit,
     },
-    wire::{
-        DATAGRAM_BYTES_MAX, Notification, SessionError, SessionToken, Since, Status, SubscribeError,
-    },
+    wire::{Notification, SessionError, SessionToken, Since, Status, SubscribeError},
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -70,7 +68,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         }
     }
 
-    /// Lets `post` open a further socket to the cluster with this configuration.
+    /// Lets `post` open a further session with the cluster with this configuration.
     pub(super) fn allow_background(&mut self, config: Config) {
         self.config = Some(Box::new(config));
     }
@@ -163,6 +161,14 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         self.call(Operation::CatchUp(None)).map(drop)
     }
 
+    /// Makes the session see the updates of the nearest replica that can serve a request of this order, or
+    /// with `None` a query. The first update then asks no further replica.
+    pub fn catch_up_nearest(&mut self, order: Option<Order>) -> Result<(), ClientError> {
+        self.call(Operation::CatchUpNearest(order))?;
+        self.build_on_latest(false);
+        Ok(())
+    }
+
     /// Catches up, and also makes the session see every ordered update that was acknowledged before.
     pub fn synchronize(&mut self) -> Result<(), ClientError> {
         self.wait_for_posted(0).map_err(ClientError::for_later_request)?;
@@ -234,10 +240,13 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
 
     pub(super) fn submit(&mut self, operation: Operation<S>) -> Result<OperationId, ClientError> {
         self.check_process()?;
-        // A status that has waited in the socket can be from a cluster that was deleted since.
-        let reads_statuses = matches!(operation, Operation::CatchUp(_) | Operation::Synchronize);
-        if reads_statuses || self.session.expects_datagrams() {
-            self.drain_socket();
+        // A status that has waited in the inbox can be from a cluster that was deleted since.
+        let reads_statuses = matches!(
+            operation,
+            Operation::CatchUp(_) | Operation::CatchUpNearest(_) | Operation::Synchronize
+        );
+        if reads_statuses || self.session.expects_messages() {
+            self.drain_inbox();
         }
         let id = self.session.submit(self.clock.now(), operation)?;
         self.take_output();
@@ -268,6 +277,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
             }
         }
         if is_due {
+            self.session.measure_links(|address| self.transport.link(address));
             self.session.handle_timeout(now);
             self.take_output();
         }
@@ -282,15 +292,14 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
 
     /// Waits at most `wait` for a datagram, and handles it. Returns whether one has arrived.
     pub(super) fn receive(&mut self, wait: Duration) -> bool {
-        let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
-        let Ok(Some((length, _))) = self.transport.receive(&mut buffer, wait) else { return false };
-        self.session.handle_datagram(self.clock.now(), &buffer[..length]);
+        let Ok(Some((_, bytes))) = self.transport.receive(wait) else { return false };
+        self.session.handle_message(self.clock.now(), &bytes);
         self.take_output();
         true
     }
 
     /// Handles the datagrams that have arrived.
-    fn drain_socket(&mut self) {
+    fn drain_inbox(&mut self) {
         for _ in 0..DRAINED_MAX {
             if !self.receive(Duration::ZERO) {
                 return;
@@ -303,13 +312,14 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         loop {
             while let Some(Transmit { to, bytes }) = self.session.poll_transmit() {
                 // A datagram that cannot be sent counts as lost, because timers repeat it.
-                let _ = self.transport.send(to, &bytes);
+                let _ = self.transport.send(to.into(), bytes);
             }
+            let _ = self.transport.flush();
             let Some(Completion { id, mut result, sent_to }) = self.session.poll_completion()
             else {
                 return;
             };
-            // An encrypted channel holds datagrams back until their receiver has answered its hello.
+            // The transport holds messages back until the handshake with their receiver is complete.
             if let Err(ClientError::OutcomeUnknown { id: request, .. }) = result
                 && self.transport.take_back(&sent_to)
             {
@@ -394,18 +404,18 @@ pub(super) fn answer<S: Service>(output: Output<S>) -> S::Answer {
 mod tests {
     use super::*;
     use crate::{
-        net::{self, Channel, SystemClock},
+        net::{ClientOptions, ClientTransport, SystemClock},
         services::Counter,
         session::tests::setup,
     };
 
     #[test]
     fn client_of_another_process_sends_nothing() {
-        let address = ([127, 0, 0, 1], 9).into();
-        let mut channel = Channel::new(net::client_transport([&address]).unwrap(), None);
-        channel.reserve_for(Process::OTHER);
+        let address = std::net::SocketAddr::from(([127, 0, 0, 1], 9));
+        let mut transport = ClientTransport::open_alone(ClientOptions::default()).unwrap();
+        transport.set_process(Process::OTHER);
         let mut client =
-            Connection::<Counter, _, _>::new(setup(Some(9)), channel, SystemClock::default());
+            Connection::<Counter, _, _>::new(setup(Some(9)), transport, SystemClock::default());
         client.process = Process::OTHER;
 
         let errors = [
@@ -420,7 +430,7 @@ mod tests {
             errors.iter().all(|error| matches!(error, Some(ClientError::Forked))),
             "{errors:?}"
         );
-        assert!(client.transport.send(address, b"").is_err());
-        assert!(client.transport.receive(&mut [0], Duration::ZERO).is_err());
+        assert!(client.transport.send(address.into(), Vec::new()).is_err());
+        assert!(client.transport.receive(Duration::ZERO).is_err());
     }
 }

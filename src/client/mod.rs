@@ -26,15 +26,15 @@ pub use session_file::{SessionFile, SessionFileError};
 
 use crate::{
     config::Config,
-    net::{Channel, SystemClock, UdpTransport},
-    protocol::{RequestId, Service},
+    net::{ClientTransport, SystemClock},
+    protocol::{Order, RequestId, Service},
     session::{Acknowledged, ClientError, Route},
     wire::{Notification, SessionError, SessionToken, Since, SubscribeError},
 };
 use std::{fmt, time::Duration};
 
 /// The connection of a [`Client`].
-pub type UdpConnection<S> = Connection<S, Channel<UdpTransport>, SystemClock>;
+pub type QuicConnection<S> = Connection<S, ClientTransport, SystemClock>;
 
 /// A blocking client of a cluster: one session.
 ///
@@ -52,7 +52,7 @@ pub type UdpConnection<S> = Connection<S, Channel<UdpTransport>, SystemClock>;
 /// # }
 /// ```
 pub struct Client<S: Service> {
-    connection: UdpConnection<S>,
+    connection: QuicConnection<S>,
 }
 
 impl<S: Service> fmt::Debug for Client<S> {
@@ -115,6 +115,16 @@ impl<S: Service> Client<S> {
     /// answered, or the cluster has not issued a token of the session.
     pub fn catch_up(&mut self) -> Result<(), ClientError> {
         self.connection.catch_up()
+    }
+
+    /// Makes the session see the updates that the nearest writable replica has applied, without waiting for
+    /// distant ones.
+    ///
+    /// A new session can call this in the place of the catch-up before its first update. That update then
+    /// replaces only the values at this replica, and stays beside those that are still on their way from
+    /// other sites. Errors are those of `catch_up`.
+    pub fn catch_up_nearest(&mut self) -> Result<(), ClientError> {
+        self.connection.catch_up_nearest(Some(Order::Causal))
     }
 
     /// Makes the session see every ordered update that was acknowledged before, and all other updates that
@@ -182,7 +192,7 @@ impl<S: Service> Client<S> {
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 impl<S: Service> std::ops::Deref for Client<S> {
-    type Target = UdpConnection<S>;
+    type Target = QuicConnection<S>;
 
     fn deref(&self) -> &Self::Target {
         &self.connection

@@ -7,7 +7,7 @@ use crate::{
     protocol::{ReplicaId, Sender, Service, Timestamp},
     session::ClientSetup,
     storage::{Backup, BackupError},
-    wire::{ChunkRequest, DATAGRAM_BYTES_MAX, IncomingTransfer, Packet, ValueReport},
+    wire::{ChunkRequest, IncomingSnapshot, Packet, ValueReport},
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -31,23 +31,22 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         let ClientSetup { front_end, codec, replicas, .. } = self.session.setup();
         let address = replicas[of.index()]?;
         let me = Sender::FrontEnd(front_end);
-        let mut transfer = IncomingTransfer::default();
+        let mut transfer = IncomingSnapshot::default();
         let mut had = 0;
         let mut until = self.clock.now() + timeout;
-        let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
         while self.clock.now() < until {
             let now = self.clock.now();
-            while let Some(wanted) = transfer.ask(now) {
+            if let Some(wanted) = transfer.ask(now) {
                 let request = Packet::<S>::BackupRequest(wanted);
-                let _ = self.transport.send(address, &codec.encode(me, &request).ok()?);
+                let _ = self.transport.send(address.into(), codec.encode(me, &request).ok()?);
             }
             let wait = transfer.ask_at().min(until).saturating_sub(now);
-            let Ok(Some((length, _))) = self.transport.receive(&mut buffer, wait) else { continue };
+            let Ok(Some((_, bytes))) = self.transport.receive(wait) else { continue };
             let now = self.clock.now();
-            let part = match codec.decode::<S>(&buffer[..length]) {
+            let part = match codec.decode::<S>(&bytes) {
                 Ok((Sender::Replica(from), Packet::BackupChunk(part))) if from == of => part,
                 _ => {
-                    self.session.handle_datagram(now, &buffer[..length]);
+                    self.session.handle_message(now, &bytes);
                     continue;
                 }
             };
@@ -55,10 +54,11 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
                 // Lets the replica free the snapshot. If this message is lost, a timeout frees it.
                 let over = Packet::<S>::BackupRequest(ChunkRequest {
                     digest: part.digest,
-                    first: 0,
-                    mask: 0,
+                    offset: 0,
+                    length: 0,
                 });
-                let _ = self.transport.send(address, &codec.encode(me, &over).ok()?);
+                let _ = self.transport.send(address.into(), codec.encode(me, &over).ok()?);
+                let _ = self.transport.flush();
                 return Some(snapshot);
             }
             let has = transfer.progress();
@@ -95,25 +95,28 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
             .filter_map(|replica| Some((*replica, (*replicas.get(replica.index())?)?)))
             .collect();
         let mut again = self.clock.now();
-        let end = again + wait;
-        let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
+        let deadline = again + wait;
+        let mut end = deadline;
         while self.clock.now() < end && !silent.is_empty() {
             let now = self.clock.now();
+            // A distant replica may need a handshake before it can answer.
+            let links = silent.values().filter_map(|address| self.transport.link(*address));
+            end = deadline + links.map(|link| link.round_trip * 2).max().unwrap_or_default();
             if now >= again {
                 for address in silent.values() {
-                    let _ = self.transport.send(*address, &request);
+                    let _ = self.transport.send((*address).into(), request.clone());
                 }
                 again = now + retry_after;
             }
             let wait = again.min(end).saturating_sub(now);
-            let Ok(Some((length, _))) = self.transport.receive(&mut buffer, wait) else { continue };
-            match codec.decode::<S>(&buffer[..length]) {
+            let Ok(Some((_, bytes))) = self.transport.receive(wait) else { continue };
+            match codec.decode::<S>(&bytes) {
                 Ok((Sender::Replica(from), Packet::ValueReport(of_round, report))) => {
                     if of_round == round && silent.remove(&from).is_some() {
                         reports.insert(from, report);
                     }
                 }
-                _ => self.session.handle_datagram(self.clock.now(), &buffer[..length]),
+                _ => self.session.handle_message(self.clock.now(), &bytes),
             }
         }
         reports

@@ -6,19 +6,18 @@
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
-mod channel;
 mod client;
 pub(crate) mod interval;
 mod replaced;
+mod transport;
 
-pub(crate) use channel::sealed_with;
-pub use channel::{key_file, sealed};
 pub use client::{COPIES_MAX, ClientConfig, Hedge, RequestPolicy};
 pub use interval::INTERVAL_MS_MAX;
+pub use transport::{client_options, key_file, replica_options};
 
 use crate::{
     config::interval::interval_problem,
-    net::{Found, Lookups},
+    net::{CongestionControl, Found, Lookups},
     protocol::{Membership, REPLACEABLE_MAX, ReplicaId, Service},
     storage::{Backup, BackupError, DurabilityConfig, Identity},
     wire::{ClusterId, Codec, Schema, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE, WRITABLE_MAX},
@@ -60,13 +59,17 @@ pub struct Config {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[doc(hidden)]
     pub replaced: Vec<u16>,
-    /// The key ring that encrypts datagrams, relative to the file. Without one, datagrams are not encrypted,
+    /// The key ring that authenticates connections, relative to the file. Without one, everybody is accepted,
     /// and only loopback addresses are allowed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_file: Option<PathBuf>,
     /// The size of the largest value, in bytes: 16 KiB to 8 MiB. The default is 1 MiB.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value_bytes_max: Option<usize>,
+    /// How this process finds the rate at which it sends: `"cubic"`, the default, or `"bbr"`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub congestion_control: Option<CongestionControl>,
     /// The section `[replica]`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]

@@ -4,8 +4,9 @@
 //! To the protocol, a held reply is a delayed message. A dropped reply or request is a lost one, and its
 //! client repeats the request.
 
-use super::{Envelope, Observer, outbox::Route, state_machine::StateMachine};
+use super::{Envelope, Observer, state_machine::StateMachine};
 use crate::{
+    net::Address,
     protocol::{
         ClientId, Destination, HeldReplies, ManagerState, Message, ReplicaId, RequestId, Sender,
         Service, Timestamp,
@@ -15,7 +16,6 @@ use crate::{
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
-    net::SocketAddr,
     time::Duration,
 };
 
@@ -32,16 +32,16 @@ const CLIENTS_MAX: usize = 65_536;
 pub(super) struct Clients {
     /// The latest address and the service version of the clients that were active since `earlier` was last
     /// replaced: at most half of all.
-    recent: BTreeMap<ClientId, (SocketAddr, u32)>,
+    recent: BTreeMap<ClientId, (Address, u32)>,
     /// The previous generation of `recent`.
-    earlier: BTreeMap<ClientId, (SocketAddr, u32)>,
+    earlier: BTreeMap<ClientId, (Address, u32)>,
     /// Replies to updates that too few replicas are known to hold, each with the time since which it waits.
     held_replies: HeldReplies<Duration>,
     /// The requests that were blocked at the last check, and the time of the next check.
     blocked: BTreeSet<RequestId>,
     check_at: Duration,
     /// The requests for a status since the last commit, each with its round.
-    status_requests: Vec<(SocketAddr, u32)>,
+    status_requests: Vec<(Address, u32)>,
 }
 
 impl Clients {
@@ -61,7 +61,7 @@ impl Clients {
     }
 
     /// Remembers where to send replies, if the datagram is from a client. Clients have no configured address.
-    pub fn on_datagram<S: Service>(&mut self, envelope: Envelope<'_>) {
+    pub fn on_message<S: Service>(&mut self, envelope: Envelope<'_>) {
         if let Sender::FrontEnd(client) = envelope.sender {
             let version = service_version::<S>(envelope.bytes[VERSION_AT]).unwrap_or(S::version());
             self.set_address(client, envelope.from, version);
@@ -69,7 +69,7 @@ impl Clients {
     }
 
     /// Sets the address of a client, and the version of the service that it uses.
-    pub fn set_address(&mut self, client: ClientId, address: SocketAddr, version: u32) {
+    pub fn set_address(&mut self, client: ClientId, address: Address, version: u32) {
         if let Some(known) = self.recent.get_mut(&client) {
             *known = (address, version);
             return;
@@ -80,9 +80,9 @@ impl Clients {
         self.recent.insert(client, (address, version));
     }
 
-    pub fn route(&self, id: ClientId) -> Option<Route<'static>> {
-        let &(address, version) = self.recent.get(&id).or_else(|| self.earlier.get(&id))?;
-        Some(Route::Client { id, address, version })
+    /// Returns the address of a client, and the version of the service that it uses.
+    pub fn route(&self, id: ClientId) -> Option<(Address, u32)> {
+        self.recent.get(&id).or_else(|| self.earlier.get(&id)).copied()
     }
 
     /// Holds the reply to an update if too few replicas have the update. Returns whether it must wait.
@@ -127,11 +127,11 @@ impl Clients {
         self.check_at = now + QUERY_TIMEOUT;
     }
 
-    pub fn on_status_request(&mut self, from: SocketAddr, round: u32) {
+    pub fn on_status_request(&mut self, from: Address, round: u32) {
         self.status_requests.push((from, round));
     }
 
-    pub fn take_status_requests(&mut self) -> Vec<(SocketAddr, u32)> {
+    pub fn take_status_requests(&mut self) -> Vec<(Address, u32)> {
         mem::take(&mut self.status_requests)
     }
 }
@@ -143,14 +143,14 @@ mod tests {
 
     #[test]
     fn table_is_bounded_and_keeps_the_recent_half() {
-        let at = |n: u64| address(u16::try_from(n % 65_536).unwrap());
+        let at = |n: u64| address(u16::try_from(n % 65_536).unwrap()).into();
         let mut clients = Clients::new(ReplicaId(0), 1, Duration::ZERO);
         let half = (CLIENTS_MAX / 2) as u64;
         for n in 0..3 * half {
             clients.set_address(ClientId(n), at(n), 1);
             // An active client is never evicted, and its latest address counts.
             clients.set_address(ClientId(u64::MAX), at(n), 1);
-            assert_eq!(clients.route(ClientId(u64::MAX)).map(Route::address), Some(at(n)));
+            assert_eq!(clients.route(ClientId(u64::MAX)), Some((at(n), 1)));
         }
         let remembered = |n: &u64| clients.route(ClientId(*n)).is_some();
         let count = (0..3 * half).filter(remembered).count();

@@ -93,6 +93,8 @@ impl HostConfig {
 pub fn replica_manager(config: &Config, replica: &ReplicaConfig) -> ReplicaManager {
     let mut node = ReplicaManager::new(ReplicaId(replica.id), config.membership());
     node.batch = replica.gossip_batch;
+    // Two replicas may reach each other only through a third. The host omits the table while all is well.
+    node.relays = true;
     if replica.durability.ack_replicas > 1 {
         // A reply waits for reports from peers, so they get the update at once.
         node.batch = 1;

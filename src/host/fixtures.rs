@@ -4,6 +4,7 @@ use super::{
     Counters, Envelope, HostConfig, journal::Journal, outbox::Outbox, state_machine::StateMachine,
 };
 use crate::{
+    net::Address,
     protocol::{
         ClientId, Effects, Input, Membership, Message, ReplicaId, ReplicaManager, RequestId,
         Sender, Serial, Update,
@@ -38,7 +39,7 @@ pub fn update(client: u64, of_peer: u64) -> Update<Counter> {
 }
 
 pub fn from_client(now: Duration, client: ClientId) -> Envelope<'static> {
-    Envelope { now, sender: Sender::FrontEnd(client), from: address(9), bytes: &[0; 40] }
+    Envelope { now, sender: Sender::FrontEnd(client), from: address(9).into(), bytes: &[0; 40] }
 }
 
 /// Storage in memory that can be full, and counts its syncs.
@@ -103,9 +104,9 @@ impl Parts {
     }
 
     /// Returns the packets that were queued for a certain address.
-    pub fn sent(&mut self) -> Vec<(SocketAddr, Packet<Counter>)> {
-        let datagrams = self.outbox.take_datagrams(&mut self.observer);
-        datagrams
+    pub fn sent(&mut self) -> Vec<(Address, Packet<Counter>)> {
+        let released = self.outbox.take_released(&mut self.observer);
+        released
             .iter()
             .map(|(to, bytes)| (*to, self.outbox.codec().decode(bytes).unwrap().1))
             .collect()

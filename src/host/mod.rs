@@ -8,7 +8,7 @@
 //!
 //! | Stage | Method here | Part |
 //! |---|---|---|
-//! | decode | `on_datagram` | [`Codec`](crate::wire::Codec) |
+//! | decode | `on_bytes` | [`Codec`](crate::wire::Codec) |
 //! | verify the peer | `verify_peer` | `peers` |
 //! | admit or refuse | `on_message`, `refuse` | `admission` |
 //! | step | `step` | `state_machine` |
@@ -36,15 +36,15 @@ mod subscriptions;
 mod timers;
 mod value_digests;
 
-pub use admission::{Penalties, Shares, WAITING_UPDATES_MAX};
+pub use admission::{Penalties, WAITING_UPDATES_MAX};
 pub use clients::QUERY_TIMEOUT;
 pub use config::{HostConfig, START_GRACE, replica_manager};
 pub use error::HostError;
 pub use journal::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, SPACE_RETRY_INTERVAL};
 pub use observer::{Counters, DropReason, Observer, Step, StepInput};
 pub use peers::{
-    HEARTBEAT_INTERVAL, LOST_AFTER, PULL_INTERVAL, PULLS_MAX, SILENT_AFTER, SILENT_GOSSIP_INTERVAL,
-    SILENT_RECORDS_MAX,
+    HEARTBEAT_INTERVAL, LOST_AFTER, PULL_INTERVAL, PULLS_MAX, QUIET_GOSSIP_INTERVAL, SILENT_AFTER,
+    WINDOW_BYTES_MIN,
 };
 pub use status::lagging_replicas;
 pub(crate) use status::{lags, recorded_by};
@@ -53,23 +53,23 @@ pub use timers::{LEADER_STAGGER, LEADER_TIMEOUT, VOTE_RETRY_INTERVAL};
 pub use value_digests::VALUE_DIGEST_REST_FACTOR;
 
 use crate::{
+    net::{Address, Link},
     protocol::{
-        Destination, Effects, Input as NodeInput, ManagerState, Message, Phase, Refusal, ReplicaId,
-        RequestId, Sender, Sequencing, Service, ServiceTypes, Timer, Votes,
+        Destination, Effects, Gossip, Input as NodeInput, ManagerState, Message, Phase, Refusal,
+        ReplicaId, RequestId, Sender, Sequencing, Service, ServiceTypes, Timer, Update, Votes,
     },
     storage::Storage,
     wire::{
-        Chunk, DATA_PROBLEM_BYTES_MAX, DATAGRAM_BYTES_MAX, DecodeError, Direction, InstanceId,
-        LinkError, Packet, Progress, Readiness, RestoreOffer, Schema, Status, Topic, Transfer,
-        payload,
+        Chunk, DATA_PROBLEM_BYTES_MAX, DecodeError, InstanceId, LAGS_MAX, LinkError, Packet,
+        Readiness, RestoreOffer, Schema, Status, payload,
     },
 };
 use admission::{Admission, Decision, Denial};
 use clients::Clients;
 use journal::Journal;
 use lifecycle::{CopyProgress, Lifecycle};
-use outbox::{Outbox, Route};
-use peers::{Peers, PullHint, Verdict};
+use outbox::Outbox;
+use peers::{Peers, Verdict};
 use snapshots::Snapshots;
 use state_machine::{InterruptedStep, StateMachine};
 use status::Statistics;
@@ -80,6 +80,9 @@ use value_digests::ValueDigests;
 
 /// Maximum number of inputs that share one write to the journal.
 pub const BATCH_INPUTS_MAX: usize = 64;
+
+/// How often the observer gets the measurements of the links.
+const LINK_REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A replica with its storage and timers.
 #[derive(Debug)]
@@ -96,6 +99,7 @@ pub struct Host<S: Service, D, O = ()> {
     subscribers: Subscribers<S>,
     value_digests: ValueDigests,
     observer: (Statistics, O),
+    report_links_at: Duration,
     /// Empty lists for the effects of the next step, so that steps do not allocate them.
     spare_effects: Effects<S>,
 }
@@ -103,10 +107,10 @@ pub struct Host<S: Service, D, O = ()> {
 /// An event for a host to handle.
 #[derive(Clone, Copy, Debug)]
 pub enum Input<'a> {
-    /// A datagram arrived.
-    Datagram {
+    /// A message arrived.
+    Message {
         /// The address of the sender.
-        from: SocketAddr,
+        from: Address,
         /// The content.
         bytes: &'a [u8],
     },
@@ -117,8 +121,8 @@ pub enum Input<'a> {
 /// The outputs of a host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Output {
-    /// Datagrams to send.
-    pub datagrams: Vec<(SocketAddr, Vec<u8>)>,
+    /// The encoded messages to send, each with its receiver.
+    pub messages: Vec<(Address, Vec<u8>)>,
     /// When to call again at the latest.
     pub wake_at: Duration,
 }
@@ -128,7 +132,7 @@ pub struct Output {
 struct Envelope<'a> {
     now: Duration,
     sender: Sender,
-    from: SocketAddr,
+    from: Address,
     bytes: &'a [u8],
 }
 
@@ -167,6 +171,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 config.earlier_codecs,
             ),
             value_digests: ValueDigests::default(),
+            report_links_at: now,
             spare_effects: Effects::default(),
             machine,
             lifecycle,
@@ -201,9 +206,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     pub fn handle_input(&mut self, now: Duration, input: Input<'_>) -> Result<(), HostError> {
         self.admission.on_time(now);
         match input {
-            Input::Datagram { from, bytes } => {
-                self.on_datagram(now, from, bytes, self.outbox.codec().decode(bytes))
-            }
+            Input::Message { from, bytes } => self.on_bytes(now, from, bytes),
             Input::Tick => self.handle_timeout(now),
         }
     }
@@ -217,11 +220,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     pub fn commit(&mut self, now: Duration) -> Result<Output, HostError> {
         self.observer.about_to_commit();
         self.admission.on_time(now);
-        self.peers.pull_missing(
-            now,
-            self.machine.replica().replica_ts(),
-            self.outbox.messages_mut(),
-        );
+        let replica = self.machine.replica();
+        let held = (replica.replica_ts(), replica.votes().view);
+        self.peers.pull_missing(now, held, self.outbox.messages_mut());
         let tells_peers = self.outbox.addresses_peers();
         // If the write fails, these messages are dropped.
         let mut messages = mem::take(self.outbox.messages_mut());
@@ -233,7 +234,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         )?;
         self.store_secret(now)?;
 
-        let datagrams = self.send(now, &mut messages)?;
+        let released = self.send(now, &mut messages)?;
         *self.outbox.messages_mut() = messages;
 
         self.journal.checkpoint_if_due(now, self.machine.replica(), &mut self.observer)?;
@@ -241,7 +242,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.peers.report_lost(now, &mut self.observer);
         let readiness = self.readiness();
         self.observer.committed(self.machine.state(), readiness);
-        Ok(Output { datagrams, wake_at: self.next_deadline(now) })
+        Ok(Output { messages: released, wake_at: self.next_deadline(now) })
     }
 
     /// Syncs the complete journal.
@@ -260,6 +261,25 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Sets the address of a peer. Until then nothing is sent to it.
     pub fn set_peer(&mut self, peer: ReplicaId, address: SocketAddr) {
         self.peers.set_address(peer, address);
+    }
+
+    /// Takes over the measurements of the connection to each peer's address. All timeouts towards peers
+    /// follow from them. Without this call, the peers count as near.
+    pub fn measure_links(&mut self, now: Duration, link: impl Fn(SocketAddr) -> Option<Link>) {
+        self.peers.measure(now, link);
+        self.timers.set_round_trip(self.peers.longest_round_trip());
+        let state = self.machine.state();
+        if state.sequencer.phase == Phase::Follower
+            && self.peers.link(state.replica.votes().view.leader).is_busy()
+        {
+            self.timers.extend_leader_timeout(now);
+        }
+        if now >= self.report_links_at {
+            self.report_links_at = now + LINK_REPORT_INTERVAL;
+            let links: Vec<_> = self.peers.links().collect();
+            let leader_changes = self.observer.0.leader_changes();
+            self.observer.links_measured(&links, leader_changes);
+        }
     }
 
     /// Sets how many log records fit into memory. A host does not measure memory itself.
@@ -311,6 +331,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             data_problem: problem
                 .map(|text| text[..text.floor_char_boundary(DATA_PROBLEM_BYTES_MAX)].into()),
             conflicts: self.peers.conflicts(),
+            links: self.peers.links().take(LAGS_MAX.into()).collect(),
             ..status
         }
     }
@@ -359,15 +380,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     // ---- decode ----
 
-    /// Handles a datagram, or a long message whose transfer is complete.
-    fn on_datagram(
-        &mut self,
-        now: Duration,
-        from: SocketAddr,
-        bytes: &[u8],
-        decoded: Result<(Sender, Packet<S>), DecodeError>,
-    ) -> Result<(), HostError> {
-        let dropped = match decoded {
+    fn on_bytes(&mut self, now: Duration, from: Address, bytes: &[u8]) -> Result<(), HostError> {
+        let dropped = match self.outbox.codec().decode(bytes) {
             Ok((sender, packet)) => {
                 self.on_packet(Envelope { now, sender, from, bytes }, packet)?
             }
@@ -382,7 +396,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn on_undecodable(
         &mut self,
         now: Duration,
-        from: SocketAddr,
+        from: Address,
         bytes: &[u8],
         error: DecodeError,
     ) -> Option<DropReason> {
@@ -397,15 +411,15 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                     self.peers.on_unreadable(now, peer, &packet.problem)
                 }
                 (sender @ Sender::FrontEnd(_), Some(id)) => {
-                    self.clients.on_datagram::<S>(Envelope { now, sender, from, bytes });
+                    self.clients.on_message::<S>(Envelope { now, sender, from, bytes });
                     self.refuse(id, Refusal::Encoding.into(), None);
                     return None;
                 }
                 (Sender::Replica(_), Some(_)) | (Sender::FrontEnd(_), None) => {}
             }
         }
-        if let Some(error) = LinkError::of_decoding(error) {
-            self.peers.on_link_error(now, from, error);
+        if let Some(error) = LinkError::of_decoding(error).filter(|_| from.channel == 0) {
+            self.peers.on_link_error(now, from.socket, error);
         }
         Some(DropReason::Undecodable(error))
     }
@@ -414,11 +428,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn on_packet(&mut self, envelope: Envelope<'_>, packet: Packet<S>) -> Handled {
         let Envelope { now, sender, from, bytes } = envelope;
         if sender == Sender::Replica(self.machine.node().id) {
-            return Ok(Some(DropReason::OwnDatagram));
+            return Ok(Some(DropReason::OwnMessage));
         }
-        if bytes.len() <= DATAGRAM_BYTES_MAX {
-            self.observer.datagram_received(payload::name(&packet), bytes.len());
-        }
+        self.observer.packet_received(payload::name(&packet), bytes.len());
         // The agreement after a restore comes before the verification of peers, because it records them.
         if let Sender::Replica(peer) = sender
             && !matches!(packet, Packet::OfferRequest | Packet::Offer { .. })
@@ -438,9 +450,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.lifecycle.on_votes(peer, Votes { view, accepted, barrier });
             }
             (_, Packet::Message(message)) => return self.on_message(envelope, message),
-            (_, Packet::Transfer(Direction::ToReplica | Direction::BetweenReplicas, transfer)) => {
-                return self.on_transfer(envelope, transfer);
-            }
             (Sender::Replica(peer), Packet::Heartbeat { replica_ts }) => {
                 self.peers.on_heartbeat(peer, &replica_ts, &self.machine, &mut self.outbox);
             }
@@ -471,7 +480,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             (_, Packet::OfferRequest) => {
                 let offer = lifecycle::offer_of(self.machine.replica());
                 self.outbox
-                    .queue_datagram(from, &Packet::Offer { to: InstanceId::of(bytes), offer });
+                    .queue_addressed(from, &Packet::Offer { to: InstanceId::of(bytes), offer });
             }
             (Sender::Replica(peer), Packet::Offer { to, offer })
                 if self.lifecycle.is_restoring() && to == self.outbox.codec().instance =>
@@ -480,7 +489,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             }
             (_, Packet::RestoresRequest) => {
                 let restores = self.machine.replica().restores().to_vec();
-                self.outbox.queue_datagram(from, &Packet::Restores(restores));
+                self.outbox.queue_addressed(from, &Packet::Restores(restores));
             }
             (Sender::Replica(_), Packet::Replaced) => return Err(HostError::Replaced),
             (Sender::FrontEnd(client), Packet::BackupRequest(request)) => {
@@ -512,14 +521,18 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                     &self.lifecycle,
                 ));
             }
-            (_, Packet::StatusRequest { round }) => self.clients.on_status_request(from, round),
+            (_, Packet::StatusRequest { round }) => {
+                self.clients.on_status_request(from, round);
+                // The client may ask its nearest replica for all that this status names.
+                let peers = self.peers.distant_and_behind(now, self.machine.replica().replica_ts());
+                self.timers.start_due(now, peers.into_iter().map(|to| Timer::Gossip { to }));
+            }
             (_, Packet::ValueRequest { round, at }) => {
                 self.value_digests.on_request(from, round, at)
             }
             (
                 _,
-                Packet::Transfer(Direction::ToClient, _)
-                | Packet::Heartbeat { .. }
+                Packet::Heartbeat { .. }
                 | Packet::HeartbeatReply(_)
                 | Packet::SnapshotRequest(_)
                 | Packet::SnapshotChunk(_)
@@ -535,33 +548,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 | Packet::ValueReport(..)
                 | Packet::PollReply { .. },
             ) => return Ok(Some(DropReason::Unexpected)),
-        }
-        Ok(None)
-    }
-
-    fn on_transfer(&mut self, envelope: Envelope<'_>, transfer: Transfer) -> Handled {
-        let Envelope { now, sender, from, .. } = envelope;
-        self.clients.on_datagram::<S>(envelope);
-        match self.outbox.on_transfer(now, sender, from, transfer) {
-            Err(why) => return Ok(Some(why)),
-            Ok(Progress::Complete(bytes)) => {
-                let before = self.machine.replica().replica_ts().clone();
-                self.on_datagram(now, from, &bytes, self.outbox.codec().decode_long(&bytes))?;
-                let replica_ts = self.machine.replica().replica_ts().clone();
-                if let Sender::Replica(peer) = sender
-                    && replica_ts != before
-                {
-                    // The peer has held back further gossip, and must not send these records again.
-                    self.outbox.queue_packet(peer, Packet::Message(Message::Pull { replica_ts }));
-                }
-            }
-            Ok(Progress::NoRoom) => return Ok(Some(DropReason::TransfersFull)),
-            Ok(Progress::Advanced(Topic::Vote)) if matches!(sender, Sender::Replica(_)) => {
-                if matches!(self.machine.state().sequencer.phase, Phase::Follower) {
-                    self.timers.extend_leader_timeout(now);
-                }
-            }
-            Ok(Progress::Advanced(_) | Progress::None) => {}
         }
         Ok(None)
     }
@@ -593,7 +579,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if let Some(why) = peers.verify_history(&arrival, machine, outbox, observer)? {
             return Ok(Some(why));
         }
-        peers.on_verified(peer);
+        peers.on_verified(&arrival, outbox.codec().flow_in(envelope.bytes));
         Ok(None)
     }
 
@@ -601,23 +587,62 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Passes a message to the protocol if it is admitted.
     fn on_message(&mut self, envelope: Envelope<'_>, message: Message<S>) -> Handled {
-        let Envelope { now, sender, bytes, .. } = envelope;
-        self.clients.on_datagram::<S>(envelope);
+        let Envelope { sender, bytes, .. } = envelope;
+        self.clients.on_message::<S>(envelope);
         let is_foreign =
             matches!(sender, Sender::FrontEnd(_)) && self.outbox.codec().names_other_cluster(bytes);
         let Self { admission, machine, lifecycle, journal, observer, .. } = self;
         let candidate = admission::Candidate { envelope, message: &message, is_foreign };
         match admission.check(&candidate, machine, lifecycle, journal, observer)? {
-            Decision::Accept => {
-                let hint = PullHint::of(sender, &message, self.machine.replica().replica_ts());
-                self.peers.before_step(sender, &message, self.machine.replica().replica_ts());
-                self.step(now, NodeInput::Message(sender, message))?;
-                self.peers.after_step(now, hint, self.machine.replica().replica_ts());
-            }
+            Decision::Accept => self.accept(envelope, message)?,
             Decision::Refuse(id, denial) => self.refuse(id, denial, Some((sender, &message))),
             Decision::Drop(why) => return Ok(Some(why)),
         }
         Ok(None)
+    }
+
+    /// Passes an admitted message to the protocol, and notes which records it shows to be missing.
+    fn accept(&mut self, envelope: Envelope<'_>, message: Message<S>) -> Result<(), HostError> {
+        let Envelope { now, sender, .. } = envelope;
+        let held = self.machine.replica().replica_ts();
+        let mut gossip = None;
+        match (sender, &message) {
+            (Sender::Replica(peer), Message::Gossip(Gossip { ts, complete, .. })) => {
+                gossip = Some((peer, complete.then(|| ts.clone()), held.clone()));
+            }
+            (_, Message::Query { prev, .. } | Message::Update(Update { prev, .. })) => {
+                self.peers.on_dependencies(prev, held);
+            }
+            _ => {}
+        }
+        self.step(now, NodeInput::Message(sender, message))?;
+        if let Some((peer, claim, before)) = gossip {
+            let held = (&before, self.machine.replica().replica_ts());
+            self.peers.on_gossip((peer, envelope), claim, held);
+        }
+        Ok(())
+    }
+
+    /// Handles gossip again that has named records before they arrived. To the protocol, this is a delayed
+    /// duplicate.
+    fn repeat_early_gossip(&mut self, now: Duration) -> Result<(), HostError> {
+        while let Some(early) = self.peers.take_early(self.machine.replica().replica_ts()) {
+            let Ok((sender @ Sender::Replica(peer), packet)) =
+                self.outbox.codec().decode(&early.bytes)
+            else {
+                continue;
+            };
+            let envelope = Envelope { now, sender, from: early.from.into(), bytes: &early.bytes };
+            let Self { peers, machine, outbox, observer, .. } = self;
+            // The digests of these records could not be compared before.
+            let arrival = peers::Arrival::new(envelope, peer, &packet);
+            if peers.verify_history(&arrival, machine, outbox, observer)?.is_none()
+                && let Packet::Message(message) = packet
+            {
+                self.on_message(envelope, message)?;
+            }
+        }
+        Ok(())
     }
 
     /// The only exit for a request that the host refuses: writes the reply, the metric and the trace entry.
@@ -652,6 +677,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             return self.roll_back(now, interrupted);
         }
         self.timers.on_step(now, self.machine.state(), &mut fx);
+        self.send_dependencies(now, &fx);
         self.journal.queue(&mut fx.journal);
         self.subscribers.on_processed(&mut fx.processed);
         self.outbox.messages_mut().append(&mut fx.sends);
@@ -659,13 +685,30 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         Ok(())
     }
 
+    /// Lets gossip follow each proposal and forwarded update at once, because they depend on its records.
+    fn send_dependencies(&mut self, now: Duration, fx: &Effects<S>) {
+        for (to, message) in &fx.sends {
+            if let (
+                &Destination::Replica(to),
+                Message::Sequencing(Sequencing::Propose(_) | Sequencing::Forward(_)),
+            ) = (to, message)
+            {
+                // The peer learns of the earlier ordered updates from the vote.
+                let causal = self.machine.replica().replica_ts().with(ReplicaId::SEQUENCER, 0);
+                if self.peers.has_unsent(to, &causal) {
+                    self.timers.start_due(now, [Timer::Gossip { to }]);
+                }
+            }
+        }
+    }
+
     /// Returns to the state before a step in which the service has panicked.
     fn roll_back(&mut self, now: Duration, interrupted: InterruptedStep) -> Result<(), HostError> {
         let rollback = self.machine.roll_back(interrupted, &mut self.journal)?;
         if let Some(id) = rollback.failed_update {
             self.refuse(id, Refusal::ServiceFailed.into(), None);
-            if let Some(route) = self.clients.route(id.front_end) {
-                self.admission.on_reload(now, route.address());
+            if let Some((address, _)) = self.clients.route(id.front_end) {
+                self.admission.on_reload(now, address);
             }
         }
         if let Some(timers) = rollback.restart_timers {
@@ -676,13 +719,16 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     fn handle_timeout(&mut self, now: Duration) -> Result<(), HostError> {
+        self.repeat_early_gossip(now)?;
         // This replica may have an old copy of its data. Its messages would claim that it still has
         // everything.
         let is_recovering = !self.lifecycle.accepts_updates(now);
         for timer in self.timers.due(now) {
             self.timers.cancel(timer);
             let is_throttled = match timer {
-                Timer::Gossip { to } => self.peers.is_throttled(to, now),
+                Timer::Gossip { to } => {
+                    self.peers.is_throttled(to, now, self.machine.replica().replica_ts())
+                }
                 Timer::Order | Timer::Retry { .. } => {
                     !self.journal.reserve_for_step(now, self.machine.state(), 0)?
                 }
@@ -802,19 +848,16 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         &mut self,
         now: Duration,
         messages: &mut Vec<(Destination, Message<S>)>,
-    ) -> Result<Vec<(SocketAddr, Vec<u8>)>, HostError> {
-        self.outbox.reserve(messages.len());
-        // A peer must hear of the end of a transfer before the request for more records.
-        self.release_transfers(now);
-        for (to, mut message) in messages.drain(..) {
-            if self.is_due(now, to, &mut message) {
-                self.release(now, to, &message);
+    ) -> Result<Vec<(Address, Vec<u8>)>, HostError> {
+        for (to, message) in messages.drain(..) {
+            if self.is_due(now, to, &message) {
+                self.release(now, to, message);
             }
         }
         // The gossip above can be older than the last discarded records.
         self.machine.discard_digests();
         for (to, reply) in self.clients.take_acknowledged(now, self.machine.state()) {
-            self.release(now, to, &reply);
+            self.release(now, to, reply);
         }
         if self.may_publish() {
             let rules = self.machine.node().rules();
@@ -825,72 +868,72 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.machine.replica().value(),
             );
         }
-        self.subscribers.release(now, &mut self.clients, &mut self.outbox, &mut self.observer);
+        self.subscribers.release(&mut self.outbox, &mut self.observer);
         self.lifecycle.advance(now);
-        self.outbox.release_packets(now, |peer| self.peers.route(peer), &mut self.observer);
+        for (peer, packet) in self.outbox.take_packets() {
+            self.release_to_peer(now, peer, &packet);
+        }
         let status_requests = self.clients.take_status_requests();
         if !status_requests.is_empty() {
             let status = self.status();
             for (to, round) in status_requests {
-                self.outbox.release_datagram(
-                    to,
-                    &Packet::Status(round, status.clone()),
-                    &mut self.observer,
-                );
+                let packet = Packet::Status(round, status.clone());
+                self.outbox.release_to_client(to, &packet, &mut self.observer);
             }
         }
-        self.release_transfers(now);
         let awaits_data = self.lifecycle.awaits_data();
         for (to, report) in
             self.value_digests
                 .answer(now, self.machine.replica(), awaits_data, || self.journal.sync())?
         {
-            self.outbox.release_datagram(to, &report, &mut self.observer);
+            self.outbox.release_to_client(to, &report, &mut self.observer);
         }
-        Ok(self.outbox.take_datagrams(&mut self.observer))
+        Ok(self.outbox.take_released(&mut self.observer))
     }
 
     /// Returns whether to send a message of the protocol now. To the protocol, the others are delayed or
     /// lost.
-    fn is_due(&mut self, now: Duration, to: Destination, message: &mut Message<S>) -> bool {
+    fn is_due(&mut self, now: Duration, to: Destination, message: &Message<S>) -> bool {
         match (to, message) {
             (_, Message::UpdateReply { id, ts, .. }) => {
                 !self.clients.hold_reply(now, *id, ts, self.machine.state())
             }
             // A starting replica sends no gossip, not even to answer a pull: see `handle_timeout`.
             (_, Message::Gossip(_)) if !self.lifecycle.accepts_updates(now) => false,
-            // Further gossip would repeat or overtake the records of an unfinished transfer.
+            // A full batch causes gossip without the timer.
             (Destination::Replica(peer), Message::Gossip(gossip)) => {
-                !self.outbox.repeat_gossip_offer(peer) && self.peers.pace(now, peer, gossip)
+                !(self.peers.is_silent(peer, now) && self.peers.is_throttled(peer, now, &gossip.ts))
+            }
+            (Destination::Replica(peer), Message::Sequencing(vote)) => {
+                self.peers.admit_vote(peer, vote)
             }
             _ => true,
         }
     }
 
-    fn release(&mut self, now: Duration, to: Destination, message: &Message<S>) {
-        let route = match to {
-            Destination::Replica(peer) => self.peers.route(peer),
-            Destination::FrontEnd(client) => self.clients.route(client),
-            Destination::AnyReplica | Destination::AnyWritable => None,
-        };
-        match route {
-            Some(route) => self.outbox.release_message(
-                now,
-                route,
-                message,
-                self.machine.digests(),
-                &mut self.observer,
-            ),
-            None => self.observer.dropped(DropReason::NoAddress),
+    fn release(&mut self, now: Duration, to: Destination, message: Message<S>) {
+        let Self { peers, clients, machine, outbox, observer, .. } = self;
+        match (to, message) {
+            (Destination::Replica(peer), Message::Gossip(gossip)) => {
+                peers.release_gossip(now, (peer, gossip), machine, outbox, observer);
+            }
+            (Destination::Replica(peer), message) if peers.address(now, peer).is_some() => {
+                observer.sent(to, &message, 1);
+                self.release_to_peer(now, peer, &Packet::Message(message));
+            }
+            (Destination::FrontEnd(client), reply) if let Some(route) = clients.route(client) => {
+                observer.sent(to, &reply, 1);
+                outbox.release_reply(route, &reply, observer);
+            }
+            _ => observer.dropped(DropReason::NoAddress),
         }
     }
 
-    fn release_transfers(&mut self, now: Duration) {
-        let address = |to| match to {
-            Sender::Replica(peer) => self.peers.route(peer).map(Route::address),
-            Sender::FrontEnd(client) => self.clients.route(client).map(Route::address),
-        };
-        self.outbox.release_transfers(now, address, &mut self.observer);
+    fn release_to_peer(&mut self, now: Duration, peer: ReplicaId, packet: &Packet<S>) {
+        if let Some(address) = self.peers.address(now, peer) {
+            let flow = || self.peers.flow(now, peer, self.machine.replica().replica_ts());
+            self.outbox.release_to_peer(address, packet, flow, &mut self.observer);
+        }
     }
 
     /// Subscribers get only durable updates, at positions that the replica can sign.
@@ -913,9 +956,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let deadlines = [
             self.timers.deadline(),
             self.journal.deadline(),
-            self.peers.deadline(self.machine.replica().replica_ts()),
+            self.peers.deadline(),
             self.lifecycle.deadline(self.machine.node()),
-            self.outbox.deadline(),
             self.subscribers.deadline(now).filter(|_| self.may_publish()),
             self.value_digests.deadline(),
         ];
@@ -958,12 +1000,13 @@ mod tests {
             &Packet::Message(Message::Update(update(1, 1))),
         );
 
-        let output =
-            host.handle(MS, Input::Datagram { from: address(9), bytes: &bytes.unwrap() }).unwrap();
+        let output = host
+            .handle(MS, Input::Message { from: address(9).into(), bytes: &bytes.unwrap() })
+            .unwrap();
 
         let reply =
             Packet::<Counter>::Message(Message::Refused { id, reason: Refusal::Overloaded });
-        assert_eq!(codec.decode(&output.datagrams[0].1).unwrap().1, reply);
+        assert_eq!(codec.decode(&output.messages[0].1).unwrap().1, reply);
         assert_eq!(host.observer().1.dropped[&DropReason::MissingDependency], 1);
         assert_eq!(host.observer().0.0, [Refusal::Overloaded]);
     }
@@ -978,7 +1021,7 @@ mod tests {
         packet: &Packet<Counter>,
     ) -> Result<Output, HostError> {
         let bytes = config().codec.encode(sender, packet).unwrap();
-        host.handle(MS, Input::Datagram { from: address(1), bytes: &bytes })
+        host.handle(MS, Input::Message { from: address(1).into(), bytes: &bytes })
     }
 
     #[test]
@@ -1035,7 +1078,7 @@ mod tests {
     ) -> Result<Output, HostError> {
         let codec = Codec { instance: InstanceId { directory, process: 1 }, ..config().codec };
         let bytes = codec.encode(Sender::Replica(PEER), packet).unwrap();
-        host.handle(MS, Input::Datagram { from: address(1), bytes: &bytes })
+        host.handle(MS, Input::Message { from: address(1).into(), bytes: &bytes })
     }
 
     /// Lets the host verify its peer, for which it has recorded this data directory.
@@ -1111,8 +1154,12 @@ mod tests {
     fn restoring_replica_takes_no_gossip() {
         let mut host = restored();
         let pull = Packet::Message(Message::Pull { replica_ts: MEMBERS.zero() });
-        let envelope =
-            Envelope { now: MS, sender: Sender::Replica(PEER), from: address(1), bytes: &[0; 40] };
+        let envelope = Envelope {
+            now: MS,
+            sender: Sender::Replica(PEER),
+            from: address(1).into(),
+            bytes: &[0; 40],
+        };
 
         let dropped = host.verify_peer(envelope, PEER, &pull).unwrap();
 

@@ -6,7 +6,7 @@ use crate::{
         RequestId, Sender, Service, Timer,
     },
     storage::Saved,
-    wire::{Conflict, DecodeError, LostPeer, Readiness},
+    wire::{Conflict, DecodeError, LostPeer, PeerLink, Readiness},
 };
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -18,7 +18,7 @@ pub trait Observer<S: Service> {
     }
 
     /// A valid datagram of this kind and size, in bytes, arrived.
-    fn datagram_received(&mut self, kind: &'static str, bytes: usize) {
+    fn packet_received(&mut self, kind: &'static str, bytes: usize) {
         let _ = (kind, bytes);
     }
 
@@ -42,13 +42,13 @@ pub trait Observer<S: Service> {
         let _ = bytes;
     }
 
-    /// A message was released as this number of datagrams.
-    fn sent(&mut self, to: Destination, message: &Message<S>, datagrams: usize) {
-        let _ = (to, message, datagrams);
+    /// A message was released as this number of fragments.
+    fn sent(&mut self, to: Destination, message: &Message<S>, fragments: usize) {
+        let _ = (to, message, fragments);
     }
 
     /// A datagram of this kind and size, in bytes, was released.
-    fn datagram_sent(&mut self, kind: &'static str, bytes: usize) {
+    fn packet_sent(&mut self, kind: &'static str, bytes: usize) {
         let _ = (kind, bytes);
     }
 
@@ -60,6 +60,12 @@ pub trait Observer<S: Service> {
     /// These are all peers without contact. Called when that changes, and every second while there are any.
     fn peers_lost(&mut self, peers: &[LostPeer]) {
         let _ = peers;
+    }
+
+    /// These are the measurements of the links to the peers, and this is the number of changes of the leader
+    /// since the start. Called about four times a second.
+    fn links_measured(&mut self, links: &[PeerLink], leader_changes: u64) {
+        let _ = (links, leader_changes);
     }
 
     /// A peer is not accepted as the replica that it claims to be, or does not accept this one. `at` is the
@@ -154,19 +160,19 @@ impl<S: Service, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
         self.1.checkpointed(bytes);
     }
 
-    fn sent(&mut self, to: Destination, message: &Message<S>, datagrams: usize) {
-        self.0.sent(to, message, datagrams);
-        self.1.sent(to, message, datagrams);
+    fn sent(&mut self, to: Destination, message: &Message<S>, fragments: usize) {
+        self.0.sent(to, message, fragments);
+        self.1.sent(to, message, fragments);
     }
 
-    fn datagram_received(&mut self, kind: &'static str, bytes: usize) {
-        self.0.datagram_received(kind, bytes);
-        self.1.datagram_received(kind, bytes);
+    fn packet_received(&mut self, kind: &'static str, bytes: usize) {
+        self.0.packet_received(kind, bytes);
+        self.1.packet_received(kind, bytes);
     }
 
-    fn datagram_sent(&mut self, kind: &'static str, bytes: usize) {
-        self.0.datagram_sent(kind, bytes);
-        self.1.datagram_sent(kind, bytes);
+    fn packet_sent(&mut self, kind: &'static str, bytes: usize) {
+        self.0.packet_sent(kind, bytes);
+        self.1.packet_sent(kind, bytes);
     }
 
     fn started(&mut self, membership: Membership) {
@@ -177,6 +183,11 @@ impl<S: Service, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
     fn peers_lost(&mut self, peers: &[LostPeer]) {
         self.0.peers_lost(peers);
         self.1.peers_lost(peers);
+    }
+
+    fn links_measured(&mut self, links: &[PeerLink], leader_changes: u64) {
+        self.0.links_measured(links, leader_changes);
+        self.1.links_measured(links, leader_changes);
     }
 
     fn conflict(&mut self, peer: ReplicaId, at: SocketAddr, conflict: Conflict) {
@@ -223,7 +234,7 @@ pub enum DropReason {
     /// The datagram could not be decoded.
     Undecodable(DecodeError),
     /// The datagram names this replica as its sender.
-    OwnDatagram,
+    OwnMessage,
     /// The datagram contains a message that replicas do not handle.
     Unexpected,
     /// The receiver's address is not known: a peer's name was not resolved yet, or a client has sent nothing
@@ -248,12 +259,6 @@ pub enum DropReason {
     DiskFull,
     /// An update came, and the log is full of records that an absent peer lacks.
     LogFull,
-    /// A client offered a request that is larger than `value_bytes_max` allows.
-    TooLarge,
-    /// A long message was dropped, because too many others are in transfer or wait.
-    TransfersFull,
-    /// The system did not take a datagram that was to be sent: no route, no buffer, a filter.
-    NotSent,
     /// The system reported an error when the replica tried to receive a datagram.
     NotReceived,
     /// Two processes claim to be the same replica, and it is not known yet whether the first has ended.
@@ -272,16 +277,13 @@ impl DropReason {
             Self::Refused => "refused_request",
             Self::MissingDependency => "missing dependencies",
             Self::Undecodable(error) => error.reason(),
-            Self::OwnDatagram => "from itself",
+            Self::OwnMessage => "from itself",
             Self::Unexpected => "unexpected message",
             Self::NoAddress => "unknown address",
             Self::Unencodable => "cannot be encoded",
             Self::Starting => "recovering",
             Self::DiskFull => "disk full",
             Self::LogFull => "log full",
-            Self::TooLarge => "request_too_large",
-            Self::TransfersFull => "transfers_full",
-            Self::NotSent => "send failed",
             Self::NotReceived => "receive failed",
             Self::Unconfirmed => "unconfirmed_peer",
             Self::Conflict(conflict) => conflict.reason(),
@@ -355,7 +357,7 @@ impl<S: Service> Observer<S> for Counters {
         self.checkpoints += 1;
     }
 
-    fn sent(&mut self, _to: Destination, message: &Message<S>, datagrams: usize) {
-        *self.sent.entry(message.kind()).or_default() += datagrams as u64;
+    fn sent(&mut self, _to: Destination, message: &Message<S>, fragments: usize) {
+        *self.sent.entry(message.kind()).or_default() += fragments as u64;
     }
 }

@@ -1,22 +1,16 @@
-//! Holds all output until the journal is durable, and then encodes it. Long messages leave and arrive in
-//! transfers, whose mechanism is in `wire/transfers.rs`.
+//! Holds all output until the journal is durable, and then encodes it.
 //!
-//! Any part may queue output at any time. The methods `release_*` and `take_datagrams` are only for
+//! Any part may queue output at any time. The methods `release_*` and `take_released` are only for
 //! [`Host::commit`](super::Host::commit), after it has written the journal.
 
 use super::{DropReason, HostConfig, Observer};
 use crate::{
-    protocol::{
-        ClientId, ClusterSecret, Destination, Message, ReplicaId, RequestId, Sender, Service,
-        Timestamp,
-    },
+    net::Address,
+    protocol::{ClusterSecret, Destination, Gossip, Message, ReplicaId, Sender, Service},
     storage::digests::Digests,
-    wire::{
-        Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, InstanceId, Packet, Progress, Topic,
-        Transfer, Transfers, payload,
-    },
+    wire::{Codec, EncodeError, Flow, InstanceId, Packet, payload},
 };
-use std::{mem, net::SocketAddr, time::Duration};
+use std::{mem, net::SocketAddr};
 
 /// The output of a host, from the step that causes it until the end of the next commit.
 #[derive(Debug)]
@@ -32,34 +26,9 @@ pub(super) struct Outbox<S: Service> {
     /// The packets of the runtime for peers.
     packets: Vec<(ReplicaId, Packet<S>)>,
     /// Encoded packets for a certain address, each with the name of its kind.
-    addressed: Vec<(SocketAddr, &'static str, Vec<u8>)>,
-    peer_transfers: Transfers,
-    client_transfers: Transfers,
-    /// The datagrams that the current commit has released. Empty between commits.
-    released: Vec<(SocketAddr, Vec<u8>)>,
-}
-
-/// Where a receiver is, and what the encoding must know about it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Route<'a> {
-    /// `held` are the records that the peer has, according to its latest message.
-    Peer { id: ReplicaId, address: SocketAddr, held: &'a Timestamp },
-    /// `version` is the version of the service that the client uses.
-    Client { id: ClientId, address: SocketAddr, version: u32 },
-}
-
-impl Route<'_> {
-    pub fn address(self) -> SocketAddr {
-        let (Self::Peer { address, .. } | Self::Client { address, .. }) = self;
-        address
-    }
-
-    fn receiver(self) -> Sender {
-        match self {
-            Self::Peer { id, .. } => Sender::Replica(id),
-            Self::Client { id, .. } => Sender::FrontEnd(id),
-        }
-    }
+    addressed: Vec<(Address, &'static str, Vec<u8>)>,
+    /// The messages that the current commit has released. Empty between commits.
+    released: Vec<(Address, Vec<u8>)>,
 }
 
 impl<S: Service> Outbox<S> {
@@ -83,8 +52,6 @@ impl<S: Service> Outbox<S> {
             messages: Vec::new(),
             packets: Vec::new(),
             addressed: Vec::new(),
-            peer_transfers: Transfers::default(),
-            client_transfers: Transfers::default(),
             released: Vec::new(),
         }
     }
@@ -110,19 +77,19 @@ impl<S: Service> Outbox<S> {
         &mut self.messages
     }
 
-    /// Queues a packet for the configured address of a peer.
+    /// Queues a packet for a peer.
     pub fn queue_packet(&mut self, peer: ReplicaId, packet: Packet<S>) {
         self.packets.push((peer, packet));
     }
 
     /// Queues a packet for a certain address.
-    pub fn queue_datagram(&mut self, to: SocketAddr, packet: &Packet<S>) {
+    pub fn queue_addressed(&mut self, to: Address, packet: &Packet<S>) {
         self.queue_encoded(self.codec, to, packet);
     }
 
     /// Handles a datagram with another cluster identifier. If its sender is a replaced member of this
     /// cluster, notifies the sender of the replacement.
-    pub fn notify_if_replaced(&mut self, from: SocketAddr, bytes: &[u8]) {
+    pub fn notify_if_replaced(&mut self, from: Address, bytes: &[u8]) {
         let is_of_replaced = |codec: &&Codec| {
             // Only a replica of that earlier group is a valid sender in its encoding.
             let Ok((Sender::Replica(sender), _)) = codec.decode::<S>(bytes) else { return false };
@@ -141,7 +108,7 @@ impl<S: Service> Outbox<S> {
             || !self.addressed.is_empty()
     }
 
-    fn queue_encoded(&mut self, codec: Codec, to: SocketAddr, packet: &Packet<S>) {
+    fn queue_encoded(&mut self, codec: Codec, to: Address, packet: &Packet<S>) {
         if let Ok(bytes) = codec.encode(Sender::Replica(self.me), packet) {
             self.addressed.push((to, payload::name(packet), bytes));
         }
@@ -149,210 +116,89 @@ impl<S: Service> Outbox<S> {
 
     // ---- releasing ----
 
-    /// Makes room for this number of released datagrams.
-    pub fn reserve(&mut self, datagrams: usize) {
-        self.released.reserve(datagrams);
+    /// Returns the queued packets for peers.
+    pub fn take_packets(&mut self) -> Vec<(ReplicaId, Packet<S>)> {
+        mem::take(&mut self.packets)
     }
 
-    /// Releases a message of the protocol, as one or more datagrams or as a transfer.
-    pub fn release_message(
+    /// Releases a fragment of gossip, and returns its size in bytes.
+    pub fn release_gossip(
         &mut self,
-        now: Duration,
-        route: Route<'_>,
-        message: &Message<S>,
+        to: SocketAddr,
+        fragment: Gossip<S>,
+        flow: Flow,
         digests: &Digests,
         observer: &mut impl Observer<S>,
-    ) {
-        let me = Sender::Replica(self.me);
-        let (to, encoded) = match (route, message) {
-            (Route::Peer { id, held, .. }, Message::Gossip(gossip)) => {
-                let digests = |fragment: &_| {
-                    if self.sends_digests { digests.of_gossip(fragment) } else { Vec::new() }
-                };
-                (Destination::Replica(id), self.codec.gossip(me, gossip, Some(held), digests))
-            }
-            (Route::Peer { id, .. }, _) => {
-                (Destination::Replica(id), self.codec.datagrams(me, message))
-            }
-            (Route::Client { id, version, .. }, _) => (
-                Destination::FrontEnd(id),
-                self.codec.for_service_version(version).datagrams(me, message),
-            ),
-        };
-        let Ok(encoded) = encoded else { return observer.dropped(DropReason::Unencodable) };
-        observer.sent(to, message, encoded.len());
-        for bytes in encoded {
-            self.release_bytes(now, route, (message.kind(), topic(message)), bytes, observer);
-        }
+    ) -> usize {
+        let digests = if self.sends_digests { digests.of_gossip(&fragment) } else { Vec::new() };
+        let packet = Packet::Message(Message::Gossip(fragment));
+        let encoded = self.codec.encode_for_peer(self.me, &packet, || flow, digests);
+        self.release(to.into(), payload::name(&packet), encoded, observer)
     }
 
-    /// Releases the packets for all peers that have a route.
-    pub fn release_packets<'a>(
-        &mut self,
-        now: Duration,
-        route: impl Fn(ReplicaId) -> Option<Route<'a>>,
-        observer: &mut impl Observer<S>,
-    ) {
-        for (peer, packet) in mem::take(&mut self.packets) {
-            let Some(route) = route(peer) else { continue };
-            if let Packet::Message(message) = &packet {
-                let Ok(bytes) = self.codec.encode_long(Sender::Replica(self.me), &packet) else {
-                    continue;
-                };
-                self.release_bytes(now, route, (message.kind(), topic(message)), bytes, observer);
-            } else {
-                self.release_datagram(route.address(), &packet, observer);
-            }
-        }
-    }
-
-    /// Releases the reply to a poll. Returns whether it needs a transfer.
-    pub fn release_poll_reply(
-        &mut self,
-        now: Duration,
-        address: SocketAddr,
-        id: RequestId,
-        result: Vec<u8>,
-        observer: &mut impl Observer<S>,
-    ) -> bool {
-        let packet = Packet::<S>::PollReply { id, result };
-        let Ok(bytes) = self.codec.encode_long(Sender::Replica(self.me), &packet) else {
-            return false;
-        };
-        let is_long = bytes.len() > DATAGRAM_BYTES_MAX;
-        let route = Route::Client { id: id.front_end, address, version: S::version() };
-        self.release_bytes(
-            now,
-            route,
-            (payload::name(&packet), Topic::Poll(id.serial.number)),
-            bytes,
-            observer,
-        );
-        is_long
-    }
-
-    /// Releases a packet that fits into one datagram.
-    pub fn release_datagram(
+    /// Releases any other packet for a peer.
+    pub fn release_to_peer(
         &mut self,
         to: SocketAddr,
         packet: &Packet<S>,
+        flow: impl FnOnce() -> Flow,
         observer: &mut impl Observer<S>,
     ) {
-        if let Ok(bytes) = self.codec.encode(Sender::Replica(self.me), packet) {
-            observer.datagram_sent(payload::name(packet), bytes.len());
-            self.released.push((to, bytes));
-        }
+        let encoded = self.codec.encode_for_peer(self.me, packet, flow, Vec::new());
+        self.release(to.into(), payload::name(packet), encoded, observer);
     }
 
-    /// Ends a commit, and returns all of its datagrams.
-    pub fn take_datagrams(
+    /// Releases a reply of the protocol for a client with this version of the service.
+    pub fn release_reply(
         &mut self,
+        (to, version): (Address, u32),
+        reply: &Message<S>,
         observer: &mut impl Observer<S>,
-    ) -> Vec<(SocketAddr, Vec<u8>)> {
-        for (to, kind, bytes) in self.addressed.drain(..) {
-            observer.datagram_sent(kind, bytes.len());
-            self.released.push((to, bytes));
+    ) {
+        let codec = self.codec.for_service_version(version);
+        self.release(
+            to,
+            reply.kind(),
+            codec.encode_message(Sender::Replica(self.me), reply),
+            observer,
+        );
+    }
+
+    /// Releases any other packet for a client.
+    pub fn release_to_client(
+        &mut self,
+        to: Address,
+        packet: &Packet<S>,
+        observer: &mut impl Observer<S>,
+    ) {
+        let encoded = self.codec.encode(Sender::Replica(self.me), packet);
+        self.release(to, payload::name(packet), encoded, observer);
+    }
+
+    /// Ends a commit, and returns all of its messages.
+    pub fn take_released(&mut self, observer: &mut impl Observer<S>) -> Vec<(Address, Vec<u8>)> {
+        for (to, kind, bytes) in mem::take(&mut self.addressed) {
+            self.release(to, kind, Ok(bytes), observer);
         }
         mem::take(&mut self.released)
     }
 
-    /// Releases encoded bytes as a datagram, or begins their transfer.
-    fn release_bytes(
+    /// Returns the size of the released message, in bytes.
+    fn release(
         &mut self,
-        now: Duration,
-        route: Route<'_>,
-        (kind, topic): (&'static str, Topic),
-        bytes: Vec<u8>,
+        to: Address,
+        kind: &'static str,
+        encoded: Result<Vec<u8>, EncodeError>,
         observer: &mut impl Observer<S>,
-    ) {
-        let to = route.receiver();
-        if bytes.len() <= DATAGRAM_BYTES_MAX {
-            observer.datagram_sent(kind, bytes.len());
-            self.released.push((route.address(), bytes));
-        } else if !self.transfers_with(to).send(now, (to, route.address()), topic, bytes) {
-            observer.dropped(DropReason::TransfersFull);
-        }
-    }
-
-    // ---- transfers ----
-
-    /// Handles a datagram of a transfer. Errors: the reason to drop the datagram or the complete message.
-    pub fn on_transfer(
-        &mut self,
-        now: Duration,
-        sender: Sender,
-        from: SocketAddr,
-        transfer: Transfer,
-    ) -> Result<Progress, DropReason> {
-        if let (Sender::FrontEnd(_), Transfer::Offer(offer)) = (sender, &transfer)
-            && offer.total > self.codec.request_bytes_max() as u64
-        {
-            return Err(DropReason::TooLarge);
-        }
-        match self.transfers_with(sender).take(now, (sender, from), transfer) {
-            // The seal has checked only the chunks. Without this check, a client could send gossip inside
-            // them.
-            Progress::Complete(bytes) if self.codec.sender_of(&bytes) != Ok(sender) => {
-                Err(DropReason::Undecodable(DecodeError::Sender))
-            }
-            progress => Ok(progress),
-        }
-    }
-
-    /// Repeats the offer of an unfinished transfer of gossip to this peer. Returns whether there is one.
-    pub fn repeat_gossip_offer(&mut self, peer: ReplicaId) -> bool {
-        self.peer_transfers.offer_again(Sender::Replica(peer), Topic::Gossip)
-    }
-
-    /// Releases the datagrams of all transfers. They need no sync, because each message was durable when it
-    /// was offered.
-    pub fn release_transfers(
-        &mut self,
-        now: Duration,
-        address: impl Fn(Sender) -> Option<SocketAddr>,
-        observer: &mut impl Observer<S>,
-    ) {
-        if self.peer_transfers.is_idle() && self.client_transfers.is_idle() {
-            return;
-        }
-        let mut all = self.peer_transfers.poll(now);
-        all.append(&mut self.client_transfers.poll(now));
-        for (to, transfer) in all {
-            let direction = match to {
-                Sender::Replica(_) => Direction::BetweenReplicas,
-                Sender::FrontEnd(_) => Direction::ToClient,
-            };
-            if let Some(address) = address(to) {
-                self.release_datagram(address, &Packet::Transfer(direction, transfer), observer);
-            }
-        }
-    }
-
-    /// Returns when a transfer must request chunks again.
-    pub fn deadline(&self) -> Option<Duration> {
-        self.peer_transfers.wake_at().into_iter().chain(self.client_transfers.wake_at()).min()
-    }
-
-    fn transfers_with(&mut self, other: Sender) -> &mut Transfers {
-        match other {
-            Sender::Replica(_) => &mut self.peer_transfers,
-            Sender::FrontEnd(_) => &mut self.client_transfers,
-        }
-    }
-}
-
-fn topic<S: Service>(message: &Message<S>) -> Topic {
-    match message {
-        Message::Gossip(_) => Topic::Gossip,
-        Message::Sequencing(_) => Topic::Vote,
-        Message::UpdateReply { id, .. } | Message::QueryReply { id, .. } => {
-            Topic::Request(id.serial.number)
-        }
-        Message::Update(_)
-        | Message::Query { .. }
-        | Message::Refused { .. }
-        | Message::Pull { .. }
-        | Message::Tell { .. } => Topic::Other,
+    ) -> usize {
+        let Ok(bytes) = encoded else {
+            observer.dropped(DropReason::Unencodable);
+            return 0;
+        };
+        let size = bytes.len();
+        observer.packet_sent(kind, size);
+        self.released.push((to, bytes));
+        size
     }
 }
 
@@ -384,6 +230,6 @@ mod tests {
                 .push((Destination::Replica(PEER), Message::Pull { replica_ts: MEMBERS.zero() }));
         }));
         assert!(needs_sync(|outbox| outbox.queue_packet(PEER, Packet::Replaced)));
-        assert!(needs_sync(|outbox| outbox.queue_datagram(address(1), &Packet::Replaced)));
+        assert!(needs_sync(|outbox| outbox.queue_addressed(address(1).into(), &Packet::Replaced)));
     }
 }

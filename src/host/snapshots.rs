@@ -3,20 +3,21 @@
 
 use super::{DropReason, outbox::Outbox};
 use crate::{
+    net::Address,
     protocol::{ClientId, ReplicaId, Service},
-    wire::{ChunkRequest, OutgoingTransfer, Packet},
+    wire::{ChunkRequest, OutgoingSnapshot, Packet},
 };
-use std::{net::SocketAddr, time::Duration};
+use std::time::Duration;
 
 /// The snapshots in transfer.
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
-    for_peer: Option<OutgoingTransfer>,
-    backup: Option<(ClientId, OutgoingTransfer)>,
+    for_peer: Option<OutgoingSnapshot>,
+    backup: Option<(ClientId, OutgoingSnapshot)>,
 }
 
 impl Snapshots {
-    /// Answers a replacement replica with chunks. `encode` makes a new snapshot if necessary.
+    /// Answers a replacement replica with a chunk. `encode` makes a new snapshot if necessary.
     pub fn on_peer_request<S: Service>(
         &mut self,
         now: Duration,
@@ -26,41 +27,38 @@ impl Snapshots {
         outbox: &mut Outbox<S>,
     ) -> Option<DropReason> {
         if !self.for_peer.as_ref().is_some_and(|transfer| transfer.is_kept(now)) {
-            self.for_peer = encode().map(|snapshot| OutgoingTransfer::new(snapshot, now));
+            self.for_peer = encode().map(|snapshot| OutgoingSnapshot::new(snapshot, now));
         }
         let Some(transfer) = &mut self.for_peer else { return Some(DropReason::Unencodable) };
-        for chunk in transfer.answer(now, request) {
+        if let Some(chunk) = transfer.answer(now, request) {
             outbox.queue_packet(peer, Packet::SnapshotChunk(chunk));
         }
         None
     }
 
-    /// Answers a client with chunks. The snapshot is made at its first request, so it has all that the client
+    /// Answers a client with a chunk. The snapshot is made at its first request, so it has all that the client
     /// saw before.
     ///
     /// The replica keeps only one backup. Another client waits until this one has all chunks, or is silent
-    /// for [`TRANSFER_IDLE_TIMEOUT`](crate::wire::TRANSFER_IDLE_TIMEOUT).
+    /// for [`SNAPSHOT_IDLE_TIMEOUT`](crate::wire::SNAPSHOT_IDLE_TIMEOUT).
     pub fn on_backup_request<S: Service>(
         &mut self,
         now: Duration,
-        (client, from): (ClientId, SocketAddr),
+        (client, from): (ClientId, Address),
         request: ChunkRequest,
         encode: impl FnOnce() -> Option<Vec<u8>>,
         outbox: &mut Outbox<S>,
     ) -> Option<DropReason> {
         self.expire(now);
         if self.backup.is_none() {
-            self.backup = encode().map(|snapshot| (client, OutgoingTransfer::new(snapshot, now)));
+            self.backup = encode().map(|snapshot| (client, OutgoingSnapshot::new(snapshot, now)));
         }
         let Some((_, transfer)) = self.backup.as_mut().filter(|(owner, _)| *owner == client) else {
             return Some(DropReason::BackupInProgress);
         };
-        let chunks = transfer.answer(now, request);
-        if chunks.is_empty() {
-            self.backup = None;
-        }
-        for chunk in chunks {
-            outbox.queue_datagram(from, &Packet::BackupChunk(chunk));
+        match transfer.answer(now, request) {
+            Some(chunk) => outbox.queue_addressed(from, &Packet::BackupChunk(chunk)),
+            None => self.backup = None,
         }
         None
     }
@@ -77,7 +75,7 @@ mod tests {
     use super::*;
     use crate::{
         host::fixtures::{MS, Parts, address, config},
-        wire::TRANSFER_IDLE_TIMEOUT,
+        wire::SNAPSHOT_IDLE_TIMEOUT,
     };
 
     #[test]
@@ -85,8 +83,8 @@ mod tests {
         let mut parts = Parts::new(&config());
         let mut snapshots = Snapshots::default();
         let mut ask = |now, client| {
-            let request = ChunkRequest { digest: Default::default(), first: 0, mask: 1 };
-            let client = (ClientId(client), address(9));
+            let request = ChunkRequest { digest: Default::default(), offset: 0, length: 1 };
+            let client = (ClientId(client), address(9).into());
             let dropped = snapshots.on_backup_request(
                 now,
                 client,
@@ -99,6 +97,6 @@ mod tests {
 
         assert_eq!(ask(MS, 1), (None, 1));
         assert_eq!(ask(MS, 2), (Some(DropReason::BackupInProgress), 0));
-        assert_eq!(ask(2 * MS + TRANSFER_IDLE_TIMEOUT, 2), (None, 1));
+        assert_eq!(ask(2 * MS + SNAPSHOT_IDLE_TIMEOUT, 2), (None, 1));
     }
 }

@@ -4,9 +4,12 @@ use super::{DropReason, Observer};
 use crate::{
     protocol::{
         Change, Destination, Event, ManagerState, Membership, Message, Phase, Replica, ReplicaId,
-        Service, ServicePanic, Timestamp,
+        Service, ServicePanic, Timestamp, View,
     },
-    wire::{DecodeError, DurabilityLevel, LAGS_MAX, LOST_PEERS_MAX, LostPeer, PanicReport, Status},
+    wire::{
+        DecodeError, DurabilityLevel, LAGS_MAX, LOST_PEERS_MAX, LostPeer, PanicReport, Readiness,
+        Status,
+    },
 };
 
 /// The observer that every host has: it keeps the events that the status reports.
@@ -22,6 +25,9 @@ pub(super) struct Statistics {
     last_panic: Option<ServicePanic>,
     /// The peers without contact, as of the last report.
     lost: Vec<LostPeer>,
+    /// The view of the vote at the last commit, and how often it has changed.
+    view: Option<View>,
+    leader_changes: u64,
 }
 
 impl Statistics {
@@ -35,7 +41,13 @@ impl Statistics {
             queries: 0,
             last_panic: None,
             lost: Vec::new(),
+            view: None,
+            leader_changes: 0,
         }
+    }
+
+    pub fn leader_changes(&self) -> u64 {
+        self.leader_changes
     }
 
     pub fn set_transport_drops(&mut self, count: u64) {
@@ -72,6 +84,8 @@ impl Statistics {
             recovering: false,
             data_problem: None,
             conflicts: Vec::new(),
+            links: Vec::new(),
+            leader_changes: self.leader_changes,
         }
     }
 
@@ -99,8 +113,13 @@ impl<S: Service> Observer<S> for Statistics {
         self.updates += recorded_by(self.me, changes);
     }
 
-    fn sent(&mut self, _to: Destination, message: &Message<S>, _datagrams: usize) {
+    fn sent(&mut self, _to: Destination, message: &Message<S>, _fragments: usize) {
         self.queries += u64::from(matches!(message, Message::QueryReply { .. }));
+    }
+
+    fn committed(&mut self, state: &ManagerState<S>, _readiness: Readiness) {
+        let view = state.replica.votes().view;
+        self.leader_changes += u64::from(self.view.replace(view).is_some_and(|last| last != view));
     }
 
     fn peers_lost(&mut self, peers: &[LostPeer]) {

@@ -3,14 +3,18 @@
 use crate::protocol::{Effects, ManagerState, Phase, ReplicaId, Service, Timer};
 use std::{collections::BTreeMap, time::Duration};
 
-/// How long an ordered update may wait before its replica tries to replace the leader. The time doubles with
-/// each further leader that orders nothing, up to 32 times.
+/// How long an ordered update may wait before its replica tries to replace the leader, beside four round
+/// trips. The time doubles with each further leader that orders nothing, up to 32 times.
 pub const LEADER_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// How much longer each following replica waits, so that two of them rarely try at the same time.
+/// An update is forwarded, and waits for an election, for the open proposal and for its own one.
+const LEADER_ROUND_TRIPS: u32 = 4;
+
+/// How much longer each following replica waits, so that two of them rarely try at the same time, beside half
+/// a round trip.
 pub const LEADER_STAGGER: Duration = Duration::from_millis(60);
 
-/// How often a leader asks again for missing votes.
+/// How often a leader asks again for missing votes, beside a time that follows from the round trip.
 pub const VOTE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How often the timeout for a leader doubles at most.
@@ -21,6 +25,8 @@ const DOUBLINGS_MAX: u64 = 5;
 pub(super) struct Timers {
     me: ReplicaId,
     gossip_interval: Duration,
+    /// The round trip to the most distant voter.
+    round_trip: Duration,
     deadlines: BTreeMap<Timer, Duration>,
     back_off: LeaderBackOff,
 }
@@ -36,7 +42,18 @@ struct LeaderBackOff {
 
 impl Timers {
     pub fn new(me: ReplicaId, gossip_interval: Duration) -> Self {
-        Self { me, gossip_interval, deadlines: BTreeMap::new(), back_off: LeaderBackOff::default() }
+        let back_off = LeaderBackOff::default();
+        Self {
+            me,
+            gossip_interval,
+            round_trip: Duration::ZERO,
+            deadlines: BTreeMap::new(),
+            back_off,
+        }
+    }
+
+    pub fn set_round_trip(&mut self, longest: Duration) {
+        self.round_trip = longest;
     }
 
     pub fn gossip_interval(&self) -> Duration {
@@ -55,8 +72,13 @@ impl Timers {
         for timer in fx.start_timers.drain(..) {
             let duration = match (timer, &state.sequencer.phase) {
                 (Timer::Order, Phase::Follower) => self.leader_timeout(),
+                // The leader declines an immediate update after a fixed number of these intervals, and causal
+                // updates wait until then. Together they last five round trips.
+                (Timer::Order, Phase::Leader { barrier: Some(_), .. }) => {
+                    VOTE_RETRY_INTERVAL + self.round_trip / 4
+                }
                 (Timer::Order, Phase::Candidate { .. } | Phase::Leader { .. }) => {
-                    VOTE_RETRY_INTERVAL
+                    VOTE_RETRY_INTERVAL + self.round_trip * 3 / 2
                 }
                 (Timer::Gossip { .. } | Timer::Retry { .. }, _) => self.gossip_interval,
             };
@@ -68,7 +90,7 @@ impl Timers {
     }
 
     /// Starts timers that are due at once.
-    pub fn start_due(&mut self, now: Duration, timers: Vec<Timer>) {
+    pub fn start_due(&mut self, now: Duration, timers: impl IntoIterator<Item = Timer>) {
         self.deadlines.extend(timers.into_iter().map(|timer| (timer, now)));
     }
 
@@ -77,8 +99,8 @@ impl Timers {
         self.deadlines.insert(timer, now + self.gossip_interval);
     }
 
-    /// Restarts a running timeout for the leader, because a long proposal is arriving. Otherwise, on a slow
-    /// network, replicas would replace each leader before its proposal has arrived.
+    /// Restarts a running timeout for the leader, because a long message from or to it is on its way.
+    /// Otherwise, on a slow network, replicas would replace each leader before its proposal has arrived.
     pub fn extend_leader_timeout(&mut self, now: Duration) {
         let deadline = now + self.leader_timeout();
         self.deadlines.entry(Timer::Order).and_modify(|at| *at = deadline);
@@ -102,7 +124,8 @@ impl Timers {
     }
 
     fn leader_timeout(&self) -> Duration {
-        (LEADER_TIMEOUT + LEADER_STAGGER * u32::from(self.me.0)) * self.back_off.factor()
+        let stagger = (LEADER_STAGGER + self.round_trip / 2) * u32::from(self.me.0);
+        (LEADER_TIMEOUT + self.round_trip * LEADER_ROUND_TRIPS + stagger) * self.back_off.factor()
     }
 }
 

@@ -3,10 +3,11 @@
 use super::HostError;
 use crate::{
     encoding::ValueDigest,
+    net::Address,
     protocol::{Replica, Service, ServiceTypes, Timestamp},
     wire::{DATA_PROBLEM_BYTES_MAX, NoDigest, Packet, ValueReport},
 };
-use std::{mem, net::SocketAddr, time::Duration};
+use std::{mem, time::Duration};
 
 /// After a digest, a replica computes no other one for this multiple of the time that the digest took. So
 /// digests take at most a tenth of its time, however large the value is and however often clients ask.
@@ -16,7 +17,7 @@ pub const VALUE_DIGEST_REST_FACTOR: u32 = 9;
 #[derive(Debug, Default)]
 pub(super) struct ValueDigests {
     /// The requests since the last commit, each with its round and its timestamp.
-    requests: Vec<(SocketAddr, u32, Option<Timestamp>)>,
+    requests: Vec<(Address, u32, Option<Timestamp>)>,
     /// The last result. It stays valid, because a value timestamp determines the applied updates.
     last: Option<(Timestamp, Result<ValueDigest, NoDigest>)>,
     /// When the last digest began, until the next commit shows how long it took. A host reads no clock.
@@ -25,7 +26,7 @@ pub(super) struct ValueDigests {
 }
 
 impl ValueDigests {
-    pub fn on_request(&mut self, from: SocketAddr, round: u32, at: Option<Timestamp>) {
+    pub fn on_request(&mut self, from: Address, round: u32, at: Option<Timestamp>) {
         self.requests.push((from, round, at));
     }
 
@@ -41,7 +42,7 @@ impl ValueDigests {
         replica: &Replica<S>,
         awaits_data: bool,
         mut sync: impl FnMut() -> Result<(), HostError>,
-    ) -> Result<Vec<(SocketAddr, Packet<S>)>, HostError> {
+    ) -> Result<Vec<(Address, Packet<S>)>, HostError> {
         if let Some(began_at) = self.began_at.take() {
             let took = now.saturating_sub(began_at);
             self.allowed_from = now + took * VALUE_DIGEST_REST_FACTOR;

@@ -10,9 +10,9 @@ use crate::{
         credentials::{Credentials, Settings},
         listener::{Listener, Listening},
         routes::routes,
-        sessions::{SESSIONS_MAX, Sessions},
+        sessions::Sessions,
     },
-    net::{Role, STOP_POLL},
+    net::{InProcess, Role, STOP_POLL},
     protocol::Service,
 };
 use axum::{
@@ -38,8 +38,8 @@ use tracing::{info, warn};
 /// Maximum number of open connections. A further one closes a connection of the client with the most.
 const CONNECTIONS_MAX: usize = 16_384;
 
-/// File descriptors that connections leave for sessions, health pages and the journal.
-const DESCRIPTORS_RESERVED: usize = SESSIONS_MAX + 384;
+/// File descriptors that connections leave for the cluster, health pages and the journal.
+const DESCRIPTORS_RESERVED: usize = 384;
 
 /// How long a client can take to send the head of its next request. Then the connection ends.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -58,33 +58,32 @@ pub struct Api {
     admission: Arc<Admission>,
     credentials: Arc<Credentials>,
     memory: Arc<Budget>,
-    /// File descriptors for each connection. A gateway also opens a socket for each subscriber.
-    descriptors_each: usize,
 }
 
 impl Api {
     /// Reads the credentials, and prepares the routes.
     ///
-    /// `subscriptions` are those of a replica in this process. Without them, changes come over the network.
+    /// `replica` is the way to a replica in this process, and its subscriptions. Without one, all requests
+    /// and changes go over the network.
     /// Errors of the kind [`InvalidInput`](io::ErrorKind::InvalidInput) mean that the operator must correct
     /// the configuration.
     pub fn new<S: Service>(
         config: Config,
         settings: &Settings,
-        subscriptions: Option<Subscriptions<S>>,
+        replica: Option<(InProcess, Subscriptions<S>)>,
     ) -> io::Result<Self> {
+        let (in_process, subscriptions) = replica.unzip();
         // Beside a replica, the API must refuse the same key rings as the replica does.
         let role = if subscriptions.is_some() { Role::Replica } else { Role::Client };
-        let descriptors_each = if subscriptions.is_some() { 1 } else { 2 };
         let credentials = Arc::new(Credentials::read(settings, config::key_file(&config, role)?)?);
         reload_in_background(&credentials)?;
-        let sessions = Sessions::new(config, Arc::clone(&credentials));
+        let sessions = Sessions::new(config, Arc::clone(&credentials), in_process);
         let memory = Arc::clone(sessions.memory());
         let body_bytes_max = sessions.body_bytes_max();
         let routes = routes(sessions, subscriptions);
         let admission =
             Admission::new(routes, Arc::clone(&credentials), Arc::clone(&memory), body_bytes_max);
-        Ok(Self { admission: Arc::new(admission), credentials, memory, descriptors_each })
+        Ok(Self { admission: Arc::new(admission), credentials, memory })
     }
 
     /// Returns a router for the paths below `/v1`.
@@ -119,7 +118,7 @@ impl Api {
         let listener = Listener {
             service: TowerToHyperService::new(respond.with_state(Arc::clone(&self.admission))),
             http,
-            connections_max: connections_max(self.descriptors_each),
+            connections_max: connections_max(),
             send_timeout: SEND_TIMEOUT,
             linger: LINGER,
             memory: Arc::clone(&self.memory),
@@ -153,8 +152,8 @@ fn reload_in_background(credentials: &Arc<Credentials>) -> io::Result<()> {
 /// Raises the limit of open files, and returns the number of connections that fit.
 ///
 /// Connections must not use all descriptors, because a replica stops if it cannot open its next journal.
-fn connections_max(descriptors_each: usize) -> usize {
-    let wanted = (DESCRIPTORS_RESERVED + CONNECTIONS_MAX * descriptors_each) as u64;
+fn connections_max() -> usize {
+    let wanted = (DESCRIPTORS_RESERVED + CONNECTIONS_MAX) as u64;
     let enough = |limit: Option<u64>| limit.map_or(wanted, |limit| limit.min(wanted));
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if enough(current) < wanted {
@@ -162,8 +161,7 @@ fn connections_max(descriptors_each: usize) -> usize {
         let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(enough(maximum)), maximum });
     }
     let limit = usize::try_from(enough(getrlimit(Resource::Nofile).current)).unwrap_or(usize::MAX);
-    let free = limit.saturating_sub(DESCRIPTORS_RESERVED).max(limit / 4);
-    let connections = free / descriptors_each;
+    let connections = limit.saturating_sub(DESCRIPTORS_RESERVED).max(limit / 4);
     if connections < CONNECTIONS_MAX {
         info!(
             "the HTTP API serves {connections} connections at a time. For {CONNECTIONS_MAX}, raise the \

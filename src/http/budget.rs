@@ -1,6 +1,6 @@
 //! A resource of the server that clients borrow, such as memory. [`Shares`] decides how much each one gets.
 
-use crate::host::Shares;
+use crate::net::Shares;
 use axum::body::Bytes;
 use std::{
     collections::BTreeMap,

@@ -8,7 +8,7 @@ use crate::{
         credentials::Credentials,
         socket::Socket,
     },
-    net::socket::canonical,
+    net::canonical,
 };
 use axum::{extract::ConnectInfo, response::Response};
 use futures_util::future::select;

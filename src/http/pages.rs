@@ -8,7 +8,7 @@ use crate::{
         budget::Budget,
         listener::{Listener, Listening, LocalAddress},
     },
-    net::socket,
+    net,
     telemetry::pages::{Pages, Response},
 };
 use axum::{
@@ -58,7 +58,7 @@ pub struct Request {
 /// Serves the metrics and health pages of a replica at this address.
 pub fn serve_monitoring(pages: Pages, address: SocketAddr) -> io::Result<Listening> {
     // These pages never block, so they are served even if the system allows no further thread.
-    start(socket::listen(address)?, move |request| {
+    start(net::listen(address)?, move |request| {
         future::ready(match (request.page(), request.refuse_remote()) {
             (Err(refusal), _) | (Ok("/state"), Some(refusal)) => refusal,
             (Ok(path), _) => pages.get(path),

@@ -116,8 +116,20 @@ pub enum ApiRequest<S: Service> {
 pub enum Preparation {
     /// [`Operation::CatchUp`], or the result of a [`SharedCatchUp`].
     CatchUp(Option<Order>),
+    /// [`Operation::CatchUpNearest`].
+    CatchUpNearest(Option<Order>),
     /// [`Operation::Synchronize`].
     Synchronize,
+}
+
+impl Preparation {
+    /// Returns the preparation for a client that is content with the state of the nearest replica.
+    pub fn nearest(self) -> Self {
+        match self {
+            Self::CatchUp(order) => Self::CatchUpNearest(order),
+            Self::CatchUpNearest(_) | Self::Synchronize => self,
+        }
+    }
 }
 
 impl<S: Service> ApiRequest<S> {

@@ -6,7 +6,7 @@ use crate::{
     http::{
         access::Rights,
         data_page, idempotency, json,
-        pool::{ApiRequest, reveals_data},
+        pool::{ApiRequest, Preparation, reveals_data},
         problem::{Problem, no_store},
         seen::{self, Seen},
         sessions::{Api, Session, Sessions},
@@ -42,6 +42,9 @@ pub const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The header of queries that reflect every ordered update that was acknowledged before.
 const FRESH: &str = "Chinwag-Fresh";
+
+/// The header of requests without a token that begin with the state of the nearest replica.
+const NEAREST: &str = "Chinwag-Nearest";
 
 type Result<T = Response> = std::result::Result<T, Problem>;
 
@@ -120,7 +123,7 @@ async fn change<S: Service>(
     let is_ordered = S::order(&op) != Order::Causal;
     let (session, seen) = begin(api, rights, headers, is_ordered).await?;
     let request = ApiRequest::<S>::Update { op, key, tokens: seen.source() };
-    api.prepare(&session, request.preparation()).await?;
+    api.prepare(&session, preparation(&request, headers)?).await?;
     let Some(operation) = request.into_operation() else {
         let problem = idempotency::session_required(&session.token());
         return Ok(seen.after(&session).mark(problem.into_response()));
@@ -148,17 +151,36 @@ async fn ask<S: Service>(
     query: S::Query,
 ) -> Result<(S::Answer, Seen)> {
     rights.check_read(S::prefix_of_query(&query))?;
-    let is_fresh =
-        headers.get(FRESH).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"));
+    let is_fresh = is_true(headers, FRESH)?;
     let (session, seen) = begin(api, rights, headers, is_fresh).await?;
     let request = ApiRequest::<S>::Query { query, is_fresh, tokens: seen.source() };
-    api.prepare(&session, request.preparation()).await?;
+    api.prepare(&session, preparation(&request, headers)?).await?;
     let operation = request.into_operation().expect("only an update can lack a token");
     let Output::Answer { answer, .. } = session.execute(operation).await? else {
         unreachable!("a query ends with its answer")
     };
     api.note_served(&session);
     Ok((answer, seen.after(&session)))
+}
+
+fn preparation<S: Service>(
+    request: &ApiRequest<S>,
+    headers: &HeaderMap,
+) -> Result<Option<Preparation>> {
+    let is_nearest = is_true(headers, NEAREST)?;
+    Ok(request.preparation().map(|all| if is_nearest { all.nearest() } else { all }))
+}
+
+/// Reads a header that is `true` or `false`. A missing one is `false`.
+fn is_true(headers: &HeaderMap, name: &str) -> Result<bool> {
+    match headers.get(name).map(|value| value.as_bytes().to_ascii_lowercase()).as_deref() {
+        Some(b"true") => Ok(true),
+        None | Some(b"false") => Ok(false),
+        Some(_) => {
+            let why = format!("the header {name} must be `true` or `false`");
+            Err(Problem::invalid(why))
+        }
+    }
 }
 
 /// Borrows a session that has seen the same updates as the client.

@@ -14,6 +14,7 @@ use crate::{
         pool::{Pool, Preparation, Reusable, SharedCatchUp},
         problem::Problem,
     },
+    net::InProcess,
     protocol::{Order, Refusal, ReplicaId, Service},
     session::{ClientError, Operation, Output},
     wire::VALUE_BYTES_DEFAULT,
@@ -48,6 +49,8 @@ const PENALTY_FACTOR: u32 = 10;
 pub struct Sessions<S: Service> {
     config: Config,
     credentials: Arc<Credentials>,
+    /// The replica of `config`, if it runs in this process.
+    in_process: Option<InProcess>,
     memory: Arc<Budget>,
     pool: Mutex<Pool<Own<S>>>,
     turns: Arc<Budget>,
@@ -72,14 +75,18 @@ impl<S: Service> Reusable for Own<S> {
 pub struct Session<S: Service> {
     own: Option<Own<S>>,
     home: Arc<Sessions<S>>,
-    /// Whether a replica may refuse the updates from this socket, so that no other client must get it.
+    /// Whether a replica may refuse the updates from this session, so that no other client must get it.
     is_penalised: bool,
     _turn: Lease,
     _slow_turn: Option<Lease>,
 }
 
 impl<S: Service> Sessions<S> {
-    pub fn new(config: Config, credentials: Arc<Credentials>) -> Self {
+    pub fn new(
+        config: Config,
+        credentials: Arc<Credentials>,
+        in_process: Option<InProcess>,
+    ) -> Self {
         let turns = Budget::new(SESSIONS_MAX);
         let memory = Budget::new(
             MEMORY_VALUES * config.value_bytes_max.unwrap_or(0).max(VALUE_BYTES_DEFAULT),
@@ -89,6 +96,7 @@ impl<S: Service> Sessions<S> {
             slow_turns: Budget::new(SESSIONS_MAX / 2),
             config,
             credentials,
+            in_process,
             memory,
             turns,
             catch_ups: Default::default(),
@@ -209,6 +217,9 @@ impl<S: Service> Sessions<S> {
         match preparation {
             None => Ok(()),
             Some(Preparation::CatchUp(order)) => self.catch_up(session, order).await,
+            Some(Preparation::CatchUpNearest(order)) => {
+                session.execute(Operation::CatchUpNearest(order)).await.map(drop)
+            }
             Some(Preparation::Synchronize) => session.synchronize().await,
         }
     }
@@ -238,6 +249,7 @@ impl<S: Service> Sessions<S> {
     /// Opens a session outside the pool.
     pub async fn connect(&self) -> Result<AsyncConnection<S>, ConnectError> {
         let builder = AsyncClient::builder(&self.config).keys(self.credentials.keys());
+        let builder = builder.in_process(self.in_process.clone());
         AsyncConnection::connect(builder.timeout(ANSWER_TIMEOUT)).await
     }
 

@@ -1,28 +1,31 @@
-//! Sockets, names, and encryption.
+//! Connections, names and keys.
 
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
+mod keys;
 mod ports;
-
-pub use crypto::{
-    Channel, Key, KeyFile, KeyRing, KeyUse, NamedKey, Opened, Role, SENDERS_MAX, SealError,
-    SecureChannel,
-};
-pub use ports::{client_transport, free_addresses};
-pub(crate) use process::Process;
-pub(crate) use resolve::{Found, LOOKUP_POLL, Lookups};
-pub use resolve::{lookup, resolve};
-pub(crate) use socket::canonical;
-pub use socket::{SocketWaker, UdpTransport};
-pub(crate) use system_drops::SystemDrops;
-
-mod crypto;
-pub(super) mod process;
-pub(crate) mod resolve;
-pub(crate) mod socket;
-pub(crate) mod system_drops;
+mod process;
+mod quic;
+mod resolve;
+mod shares;
+mod socket;
+mod system_drops;
 mod transport;
 
+pub use keys::{Key, KeyFile, KeyRing, KeyUse, NamedKey, Role};
+pub use ports::free_addresses;
+pub(crate) use process::Process;
+pub use quic::{
+    CLIENT_CONNECTIONS_MAX, ClientOptions, ClientTransport, CongestionControl, IN_PROCESS,
+    InProcess, ReplicaOptions, ReplicaTransport, SILENCE_MAX, TransportDrop,
+};
+pub(crate) use resolve::{Found, LOOKUP_POLL, Lookups};
+pub use resolve::{lookup, resolve};
+pub use shares::Shares;
+pub(crate) use socket::canonical;
+#[cfg(feature = "http")]
+pub(crate) use socket::listen;
+pub(crate) use system_drops::SystemDrops;
 pub use system_drops::dropped_by_system;
-pub use transport::{Clock, STOP_POLL, SystemClock, Transport};
+pub use transport::{Address, Clock, Link, STOP_POLL, SystemClock, Transport};

@@ -1,9 +1,8 @@
 //! Finds free ports.
 
-use crate::net::UdpTransport;
 use std::{
     io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket},
+    net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
     ops::Range,
     sync::atomic::{AtomicUsize, Ordering},
 };
@@ -30,15 +29,4 @@ pub fn free_addresses(count: u16) -> io::Result<Vec<SocketAddr>> {
     let is_free = |at: &SocketAddr| UdpSocket::bind(at).is_ok() && TcpListener::bind(at).is_ok();
     let free: Vec<_> = FREE_PORTS.map(next).filter(is_free).take(count.into()).collect();
     if free.len() == usize::from(count) { Ok(free) } else { Err(io::ErrorKind::AddrInUse.into()) }
-}
-
-/// Opens a socket on a free port that can reach all these addresses.
-pub fn client_transport<'a>(
-    addresses: impl IntoIterator<Item = &'a SocketAddr>,
-) -> io::Result<UdpTransport> {
-    if addresses.into_iter().all(SocketAddr::is_ipv4) {
-        UdpTransport::bind((Ipv4Addr::UNSPECIFIED, 0))
-    } else {
-        UdpTransport::bind((Ipv6Addr::UNSPECIFIED, 0))
-    }
 }

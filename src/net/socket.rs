@@ -1,160 +1,176 @@
-//! The sockets of replicas and blocking clients.
+//! The UDP socket below QUIC, and the TCP sockets of the HTTP servers.
 
-use crate::net::Transport;
+use quinn_udp::{EcnCodepoint, RecvMeta, UdpSocketState};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::Errno,
 };
 use socket2::{Domain, Socket, Type};
 use std::{
-    io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket},
+    io::{self, IoSliceMut},
+    net::{self, Ipv4Addr, Ipv6Addr, SocketAddr},
+    os::unix::net::UnixDatagram,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    task::Wake,
     time::Duration,
 };
 
-/// The requested size of the receive buffer, in bytes. Datagrams wait there during disk writes. Linux
-/// provides twice this size, if `net.core.rmem_max` permits it: enough for two gossip messages of
-/// [`GOSSIP_FRAGMENTS_MAX`](crate::wire::GOSSIP_FRAGMENTS_MAX) datagrams. In a larger buffer, requests
-/// would wait longer than their clients.
-pub const SOCKET_BUFFER_BYTES: usize = 208 << 10;
+/// The requested size of the buffers of a UDP socket, in bytes. Linux limits it to `net.core.rmem_max` and
+/// `net.core.wmem_max`.
+const SOCKET_BUFFER_BYTES: usize = 2 << 20;
 
 /// How long to wait for room in the send buffer before a datagram is dropped.
-pub const SEND_WAIT: Duration = Duration::from_millis(5);
+const SEND_WAIT: Duration = Duration::from_millis(5);
+
+/// Maximum number of reads in one system call.
+const READS_AT_ONCE: usize = 8;
+
+/// The room for one read, in bytes. The system can join many datagrams of one sender in it.
+const READ_BYTES: usize = 64 << 10;
+
+/// Maximum number of datagrams in one write. Together they must stay below 64 KiB.
+const SEGMENTS_MAX: usize = 32;
 
 /// TCP connections that wait until they are accepted.
 #[cfg(feature = "http")]
 const TCP_BACKLOG: i32 = 128;
 
-/// A non-blocking UDP socket. To wait for a datagram, the transport waits until the socket is readable.
+/// A UDP socket whose reads never block. As a [`Wake`], it ends the wait of another thread.
 #[derive(Debug)]
-pub struct UdpTransport {
-    socket: UdpSocket,
-    is_ipv6: bool,
-    /// The last attempt found no datagram, so the next one waits first. This saves a system call.
-    was_empty: bool,
-    waker: Option<SocketWaker>,
+pub(super) struct UdpSocket {
+    socket: net::UdpSocket,
+    state: UdpSocketState,
+    address: SocketAddr,
+    /// A byte in this pair of sockets ends the wait.
+    interrupt: (UnixDatagram, UnixDatagram),
+    is_interrupted: AtomicBool,
 }
 
-/// Ends the wait of a [`UdpTransport`] from another thread.
-#[derive(Clone, Debug)]
-pub struct SocketWaker(Arc<Wakes>);
+/// The memory into which a [`UdpSocket`] reads.
+pub(super) struct ReadBuffer(Vec<u8>);
 
-#[derive(Debug)]
-struct Wakes {
-    /// A socket of loopback that sends only to itself.
-    socket: UdpSocket,
-    is_awake: AtomicBool,
-}
-
-impl std::task::Wake for SocketWaker {
-    fn wake(self: Arc<Self>) {
-        SocketWaker::wake(&self);
+impl Default for ReadBuffer {
+    fn default() -> Self {
+        Self(vec![0; READS_AT_ONCE * READ_BYTES])
     }
 }
 
-impl SocketWaker {
-    fn new() -> io::Result<Self> {
-        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
-        socket.connect(socket.local_addr()?)?;
-        socket.set_nonblocking(true)?;
-        Ok(Self(Arc::new(Wakes { socket, is_awake: AtomicBool::new(false) })))
+impl UdpSocket {
+    /// Opens a socket at this address. `[::]` means all addresses, also those of IPv4.
+    pub fn bind(address: SocketAddr) -> io::Result<Self> {
+        let socket = bind(address, Type::DGRAM)?;
+        // With smaller buffers, congestion control only finds a lower rate.
+        let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
+        let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
+        let socket = net::UdpSocket::from(socket);
+        let state = UdpSocketState::new((&socket).into())?;
+        let interrupt = UnixDatagram::pair()?;
+        interrupt.0.set_nonblocking(true)?;
+        interrupt.1.set_nonblocking(true)?;
+        let address = socket.local_addr()?;
+        Ok(Self { socket, state, address, interrupt, is_interrupted: AtomicBool::new(false) })
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Returns an address in the form in which this socket reports it.
+    pub fn native(&self, remote: SocketAddr) -> SocketAddr {
+        as_seen_from(self.address.is_ipv6(), remote)
+    }
+
+    /// Returns whether the system can cut a datagram into fragments, so that probes of its size mean nothing.
+    pub fn may_fragment(&self) -> bool {
+        self.state.may_fragment()
+    }
+
+    /// Returns how many datagrams one call of [`UdpSocket::send`] can take.
+    pub fn segments_max(&self) -> usize {
+        self.state.max_gso_segments().min(SEGMENTS_MAX)
+    }
+
+    /// Sends the datagrams at the beginning of `buffer`.
+    pub fn send(&self, transmit: &quinn_proto::Transmit, buffer: &[u8]) -> io::Result<()> {
+        let transmit = quinn_udp::Transmit {
+            destination: transmit.destination,
+            ecn: transmit.ecn.and_then(|ecn| EcnCodepoint::from_bits(ecn as u8)),
+            contents: &buffer[..transmit.size],
+            segment_size: transmit.segment_size,
+            src_ip: transmit.src_ip,
+        };
+        let send = || self.state.try_send((&self.socket).into(), &transmit);
+        match send() {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                wait(&mut [PollFd::new(&self.socket, PollFlags::OUT)], SEND_WAIT)?;
+                send()
+            }
+            // QUIC finds the largest size of a datagram by trying larger ones.
+            Err(error) if error.raw_os_error() == Some(Errno::MSGSIZE.raw_os_error()) => Ok(()),
+            sent => sent,
+        }
+    }
+
+    /// Passes some of the datagrams that have arrived to `handle`. Returns whether more may be waiting.
+    pub fn receive(
+        &self,
+        buffer: &mut ReadBuffer,
+        mut handle: impl FnMut(&RecvMeta, &[u8]),
+    ) -> io::Result<bool> {
+        let mut parts = buffer.0.chunks_mut(READ_BYTES).map(IoSliceMut::new);
+        let mut parts = [(); READS_AT_ONCE].map(|()| parts.next().expect("each read has a part"));
+        let mut metas = [RecvMeta::default(); READS_AT_ONCE];
+        let count = match self.state.recv((&self.socket).into(), &mut parts, &mut metas) {
+            Err(error) if is_transient(error.kind()) => 0,
+            count => count?,
+        };
+        for (meta, part) in metas.iter().zip(&parts).take(count) {
+            for datagram in part[..meta.len].chunks(meta.stride.max(1)) {
+                handle(meta, datagram);
+            }
+        }
+        Ok(count == READS_AT_ONCE)
+    }
+
+    /// Waits until a datagram arrives or another thread wakes this one. Returns whether one has arrived.
+    pub fn wait(&self, at_most: Duration) -> io::Result<bool> {
+        let mut sockets = [
+            PollFd::new(&self.socket, PollFlags::IN),
+            PollFd::new(&self.interrupt.1, PollFlags::IN),
+        ];
+        wait(&mut sockets, at_most)?;
+        let [is_readable, is_interrupted] = sockets.map(|socket| !socket.revents().is_empty());
+        if is_interrupted {
+            // The flag is cleared first, so a call of `wake` is never lost and only ends a further wait.
+            self.is_interrupted.store(false, Ordering::SeqCst);
+            let _ = self.interrupt.1.recv(&mut [0]);
+        }
+        Ok(is_readable)
     }
 
     /// Ends the present wait, or the next one.
-    pub fn wake(&self) {
-        if !self.0.is_awake.swap(true, Ordering::AcqRel) {
-            // If sending fails, the wait soon ends by its timeout.
-            let _ = self.0.socket.send(&[0]);
-        }
-    }
-
-    /// Allows the next call of [`SocketWaker::wake`] to send again, before the last datagram is removed.
-    /// So no call is lost, and some only end a further wait.
-    fn rest(&self) {
-        self.0.is_awake.store(false, Ordering::Release);
-        let _ = self.0.socket.recv(&mut [0]);
-    }
-}
-
-impl UdpTransport {
-    /// A socket at this address. `[::]` means all addresses, also those of IPv4.
-    pub fn bind(address: impl ToSocketAddrs) -> io::Result<Self> {
-        let address = address.to_socket_addrs()?.next().ok_or(io::ErrorKind::NotFound)?;
-        let socket = bind(address, Type::DGRAM)?;
-        socket.set_nonblocking(true)?;
-        let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
-        let socket = UdpSocket::from(socket);
-        let is_ipv6 = socket.local_addr()?.is_ipv6();
-        Ok(Self { socket, is_ipv6, was_empty: false, waker: None })
-    }
-
-    /// Returns a handle that ends a wait of this transport from another thread.
-    pub fn waker(&mut self) -> io::Result<SocketWaker> {
-        let waker = self.waker.take().map_or_else(SocketWaker::new, Ok)?;
-        Ok(self.waker.insert(waker).clone())
-    }
-
-    /// Returns the local address of the socket.
-    pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
-    }
-
-    fn take(&mut self, buffer: &mut [u8]) -> io::Result<Option<(usize, SocketAddr)>> {
-        let received = self.socket.recv_from(buffer);
-        self.was_empty = received.is_err();
-        match received {
-            Ok((length, from)) => Ok(Some((length, canonical(from)))),
-            Err(error) if is_transient(error.kind()) => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
-    fn is_within(&self, wait: Duration, what: PollFlags) -> io::Result<bool> {
-        let wait = Timespec::try_from(wait).map_err(io::Error::other)?;
-        let waker = self.waker.as_ref().filter(|_| what == PollFlags::IN);
-        let sockets = [&self.socket, waker.map_or(&self.socket, |waker| &waker.0.socket)];
-        let mut waits_for = sockets.map(|socket| PollFd::new(socket, what));
-        let polled = poll(&mut waits_for[..=usize::from(waker.is_some())], Some(&wait));
-        let [is_ready, is_woken] = waits_for.map(|socket| !socket.revents().is_empty());
-        if is_woken && let Some(waker) = waker {
-            waker.rest();
-        }
-        match polled {
-            Ok(_) => Ok(is_ready),
-            Err(Errno::INTR) => Ok(false),
-            Err(error) => Err(error.into()),
+    pub fn interrupt(&self) {
+        if !self.is_interrupted.swap(true, Ordering::SeqCst) {
+            // If sending fails, the buffer is full of earlier interruptions.
+            let _ = self.interrupt.0.send(&[0]);
         }
     }
 }
 
-impl Transport for UdpTransport {
-    fn send(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
-        let to = as_seen_from(self.is_ipv6, to);
-        match self.socket.send_to(bytes, to) {
-            Err(error)
-                if error.kind() == io::ErrorKind::WouldBlock
-                    && self.is_within(SEND_WAIT, PollFlags::OUT)? =>
-            {
-                self.socket.send_to(bytes, to).map(drop)
-            }
-            sent => sent.map(drop),
-        }
+impl Wake for UdpSocket {
+    fn wake(self: Arc<Self>) {
+        self.interrupt();
     }
+}
 
-    fn receive(
-        &mut self,
-        buffer: &mut [u8],
-        wait: Duration,
-    ) -> io::Result<Option<(usize, SocketAddr)>> {
-        let at_once = if self.was_empty && !wait.is_zero() { None } else { self.take(buffer)? };
-        match at_once {
-            None if !wait.is_zero() && self.is_within(wait, PollFlags::IN)? => self.take(buffer),
-            received => Ok(received),
-        }
+fn wait(sockets: &mut [PollFd<'_>], at_most: Duration) -> io::Result<()> {
+    let at_most = Timespec::try_from(at_most).map_err(io::Error::other)?;
+    match poll(sockets, Some(&at_most)) {
+        Ok(_) | Err(Errno::INTR) => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -199,7 +215,7 @@ pub(crate) fn canonical(address: SocketAddr) -> SocketAddr {
 }
 
 /// A socket for IPv6 reaches IPv4 by mapped addresses.
-pub(crate) fn as_seen_from(is_ipv6: bool, to: SocketAddr) -> SocketAddr {
+fn as_seen_from(is_ipv6: bool, to: SocketAddr) -> SocketAddr {
     match to {
         SocketAddr::V4(v4) if is_ipv6 => (v4.ip().to_ipv6_mapped(), v4.port()).into(),
         to => to,
@@ -207,7 +223,7 @@ pub(crate) fn as_seen_from(is_ipv6: bool, to: SocketAddr) -> SocketAddr {
 }
 
 /// Returns whether an error is harmless: a timeout, an ICMP error for an earlier datagram, or a signal.
-pub(crate) fn is_transient(kind: io::ErrorKind) -> bool {
+fn is_transient(kind: io::ErrorKind) -> bool {
     use io::ErrorKind::*;
     matches!(
         kind,

@@ -1,43 +1,101 @@
-//! The interface to the network and the clock. [`udp`](crate::server::event_loop) implements it with sockets,
-//! and the simulator with virtual time.
+//! The interface to the network and the clock. `quic/` implements it with sockets, and the simulator with
+//! virtual time.
 
 use crate::wire::LinkError;
-use std::{io, net::SocketAddr, time::Duration};
+use std::{fmt, io, net::SocketAddr, time::Duration};
 
 /// How long a loop waits at most before it checks whether it should stop.
 pub const STOP_POLL: Duration = Duration::from_millis(50);
 
-/// Sends and receives datagrams, unreliably.
+/// Sends and receives messages. A message arrives at most once, and is lost if its connection breaks.
 pub trait Transport {
-    /// Sends a datagram. An error means that this datagram is lost. Datagrams that the transport drops by
-    /// itself are counted in [`Transport::refused`].
-    fn send(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()>;
+    /// Queues a message, and connects to a replica if necessary. An error means that the message is lost.
+    /// Messages that the transport drops by itself are counted in [`Transport::dropped`].
+    fn send(&mut self, to: Address, bytes: Vec<u8>) -> io::Result<()>;
 
-    /// Waits at most `wait` for a datagram; with zero, takes one that is there already.
+    /// Begins to transmit the queued messages, so that several of them can share a datagram. A call of
+    /// [`Transport::receive`] that has to wait does so too.
     ///
-    /// Returns the length and the sender of a datagram. Longer datagrams are truncated to `buffer`, so
-    /// provide one more byte than the maximum. Errors can be temporary.
-    fn receive(
-        &mut self,
-        buffer: &mut [u8],
-        wait: Duration,
-    ) -> io::Result<Option<(usize, SocketAddr)>>;
+    /// Errors: the system has refused a datagram since the last call. The transport repeats it.
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 
-    /// Returns the next sender whose datagrams the transport drops, and the reason.
+    /// Waits at most `wait` for a message, and returns it with its sender. Errors can be temporary.
+    fn receive(&mut self, wait: Duration) -> io::Result<Option<(Address, Vec<u8>)>>;
+
+    /// Returns the state of the connection to a replica, if there ever was one.
+    fn link(&self, to: SocketAddr) -> Option<Link> {
+        let _ = to;
+        None
+    }
+
+    /// Returns the next replica with which the transport cannot connect, and the reason.
     fn link_error(&mut self) -> Option<(SocketAddr, LinkError)> {
         None
     }
 
-    /// Discards the datagrams that wait for these addresses, if none was ever sent to any of them. Returns
-    /// `true` in this case: no datagram so far has reached these addresses, or ever will.
+    /// Discards the messages that wait for a connection to these addresses, if none was ever sent to any of
+    /// them. Returns `true` in this case: no message so far has reached these addresses, or ever will.
     fn take_back(&mut self, from: &[SocketAddr]) -> bool {
         let _ = from;
         false
     }
 
-    /// Returns how many datagrams the transport itself has dropped.
-    fn refused(&self) -> u64 {
+    /// Returns how many datagrams, connections and messages the transport itself has dropped.
+    fn dropped(&self) -> u64 {
         0
+    }
+}
+
+/// The sender or the receiver of a message: a replica, or one session of a client.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Address {
+    /// The UDP address. All sessions of a process share one.
+    pub socket: SocketAddr,
+    /// Tells the sessions at one UDP address apart. Zero for a replica.
+    pub channel: u64,
+}
+
+/// Returns the address of the replica at this UDP address.
+impl From<SocketAddr> for Address {
+    fn from(socket: SocketAddr) -> Self {
+        Self { socket, channel: 0 }
+    }
+}
+
+/// `10.0.0.1:7400`, or for a session `10.0.0.7:51000#100000002`.
+impl fmt::Debug for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.channel {
+            0 => write!(f, "{}", self.socket),
+            channel => write!(f, "{}#{channel:x}", self.socket),
+        }
+    }
+}
+
+/// The measurements of the connection to a replica. They decide when to send and how long to wait, and no
+/// guarantee depends on them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Link {
+    /// The smoothed round-trip time, of the last connection if there is none at present.
+    pub round_trip: Duration,
+    /// How many bytes congestion control permits in one round trip.
+    pub window_bytes: u64,
+    /// The size of the long messages other than gossip that have not arrived completely, in bytes.
+    pub sending_bytes: u64,
+    /// Whether a part of a long message other than gossip has arrived, and the rest is on its way.
+    pub is_receiving: bool,
+    /// Whether a part of a long message of gossip has arrived, and the rest is on its way.
+    pub is_receiving_gossip: bool,
+    /// How many of 1,000 packets of the connection were lost. Zero while it has sent only a few.
+    pub loss_permille: u16,
+}
+
+impl Link {
+    /// Returns whether a long message other than gossip is on its way, in either direction.
+    pub fn is_busy(&self) -> bool {
+        self.sending_bytes > 0 || self.is_receiving
     }
 }
 

@@ -18,9 +18,9 @@ pub const WAITING_QUERIES_MAX: usize = 10_000;
 /// Without this limit, a long log would make each message expensive, even if most records do not fit into it.
 pub const GOSSIP_LOG_MAX: usize = 16_384;
 
-/// Maximum number of records in the answer to a pull. The peer then asks for the next ones. The runtime has
-/// no room for more in one message.
-pub const GOSSIP_ANSWER_MAX: usize = 2_048;
+/// Maximum number of records in the answer to a pull. The peer then asks for the next ones. At most this
+/// many are in flight to one peer, so a lower number would slow down a long link.
+pub const GOSSIP_ANSWER_MAX: usize = GOSSIP_LOG_MAX;
 
 /// The limits of a replica or client. Deployed ones use [`Limits::STANDARD`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -26,10 +26,10 @@ use serde::{Deserialize, Serialize};
 use std::{cmp::Ordering, fmt, sync::Arc};
 
 /// Maximum number of ordered updates in one proposal. More requests share the next one.
-pub const ORDERED_BATCH_MAX: usize = 64;
+pub const ORDERED_BATCH_MAX: usize = 4_096;
 
-/// Maximum size of a proposal with several updates, in bytes. Such a proposal fits into one datagram.
-pub const ORDERED_BATCH_BYTES_MAX: usize = 1_080;
+/// Maximum size of a proposal with several updates, in bytes.
+pub const ORDERED_BATCH_BYTES_MAX: usize = 256 << 10;
 
 /// How often the leader asks the other replicas to raise their barriers, before it refuses an immediate
 /// update.

@@ -1,14 +1,13 @@
-//! The event loop of a replica, with a UDP socket and the system clock.
+//! The event loop of a replica, with its connections and the system clock.
 
 use crate::{
-    config::{Config, ReplicaConfig, sealed},
+    config::{Config, ReplicaConfig, replica_options},
     host::{BATCH_INPUTS_MAX, DropReason, Host, HostConfig, HostError, Input, Observer},
-    net::{Channel, Clock, Role, STOP_POLL, Transport, UdpTransport, lookup},
+    net::{Clock, ReplicaTransport, STOP_POLL, Transport, lookup},
     protocol::{ReplicaId, Service},
     server::{MEMORY_LOOK_INTERVAL, Memory},
     storage::{Storage, StorageError},
     telemetry::Warnings,
-    wire::{DATAGRAM_BYTES_MAX, LinkError},
 };
 use std::{
     io::{self, ErrorKind},
@@ -27,6 +26,9 @@ pub const RECEIVE_FAILURES_MAX: u32 = 100;
 
 /// A batch with answers ends after this time, because slow answers are large and stay in memory until then.
 const ANSWER_BATCH_DURATION_MAX: Duration = Duration::from_millis(10);
+
+/// How often the host gets the measurements of the transport.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The pause after a socket error.
 pub const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
@@ -75,19 +77,19 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
     addresses: &Receiver<(ReplicaId, SocketAddr)>,
     stop: &AtomicBool,
 ) -> Result<(), ServerError> {
-    let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
     let mut wake_at = clock.now();
     let mut failures = 0;
     let mut warnings = Warnings::default();
     let mut memory = Memory::of_this_process();
     let mut look_at = clock.now();
+    let mut measure_at = clock.now();
     while !stop.load(Ordering::Relaxed) {
         let mut wait = wake_at.saturating_sub(clock.now()).min(STOP_POLL);
         let mut batch_began = None;
         for _ in 0..BATCH_INPUTS_MAX {
-            let received = transport.receive(&mut buffer, wait);
+            let received = transport.receive(wait);
             failures = if received.is_ok() { 0 } else { failures + 1 };
-            let (length, from) = match received {
+            let (from, bytes) = match received {
                 Ok(Some(received)) => received,
                 Ok(None) => break,
                 Err(error) if failures > RECEIVE_FAILURES_MAX => Err(ServerError::Io(error))?,
@@ -100,9 +102,8 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
                     break;
                 }
             };
-            let bytes = &buffer[..length];
             let now = clock.now();
-            host.handle_input(now, Input::Datagram { from, bytes })?;
+            host.handle_input(now, Input::Message { from, bytes: &bytes })?;
             if now > *batch_began.get_or_insert(now) + ANSWER_BATCH_DURATION_MAX
                 && host.has_queued_answer()
             {
@@ -114,9 +115,14 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
         for (peer, address) in addresses.try_iter() {
             host.set_peer(peer, address);
         }
-        host.set_transport_drops(transport.refused());
-        while let Some((from, link_error)) = transport.link_error() {
-            host.record_link_error(clock.now(), from, link_error);
+        let now = clock.now();
+        if now >= measure_at {
+            measure_at = now + MEASURE_INTERVAL;
+            host.measure_links(now, |address| transport.link(address));
+            host.set_transport_drops(transport.dropped());
+            while let Some((from, link_error)) = transport.link_error() {
+                host.record_link_error(now, from, link_error);
+            }
         }
         if clock.now() >= look_at {
             host.set_log_capacity(memory.log_records_max(&host.state().replica));
@@ -124,15 +130,13 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
         }
         host.handle_input(clock.now(), Input::Tick)?;
         let output = host.commit(clock.now())?;
-        for (to, bytes) in &output.datagrams {
-            // This datagram is lost. The protocol repeats necessary messages.
-            if let Err(error) = transport.send(*to, bytes) {
-                host.record_drop(DropReason::NotSent);
-                if let Some(count) = warnings.count("send", clock.now()) {
-                    warn!(count, "cannot send to {to}: {error}");
-                }
-                host.record_link_error(clock.now(), *to, LinkError::Unreachable);
-            }
+        // After an error, a message is lost. The protocol repeats necessary ones.
+        let sent = output.messages.into_iter().map(|(to, bytes)| transport.send(to, bytes));
+        let sent = sent.fold(Ok(()), Result::and);
+        if let Err(error) = transport.flush().and(sent)
+            && let Some(count) = warnings.count("send", clock.now())
+        {
+            warn!(count, "cannot send to {error}");
         }
         wake_at = output.wake_at;
     }
@@ -140,12 +144,12 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
     Ok(())
 }
 
-/// The socket of a replica, whose datagrams are encrypted if the configuration names keys.
+/// Opens the transport of a replica, with the keys that the configuration names.
 ///
 /// Errors name the setting. [`ErrorKind::InvalidInput`] and [`ErrorKind::InvalidData`] mean that the operator
 /// must correct the configuration or the key ring. All other kinds may be temporary: the address does not
 /// exist yet, another process still uses it, or the key ring cannot be read.
-pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<Channel<UdpTransport>> {
+pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<ReplicaTransport> {
     let name = replica.listen.as_ref().unwrap_or(&config.replicas[usize::from(replica.id)]);
     let problem = |kind, why: String| io::Error::new(kind, format!("replica.listen: {why}"));
     let address = lookup(name).ok_or_else(|| {
@@ -158,8 +162,8 @@ pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<Channel<Ud
         );
         return Err(problem(ErrorKind::InvalidInput, why));
     }
-    let transport = UdpTransport::bind(address)
-        .map_err(|error| problem(error.kind(), format!("{address}: {error}")))?;
-    sealed(config, Role::Replica, transport)
-        .map_err(|error| io::Error::new(error.kind(), format!("key_file: {error}")))
+    let options = replica_options(config, ReplicaId(replica.id))
+        .map_err(|error| io::Error::new(error.kind(), format!("key_file: {error}")))?;
+    ReplicaTransport::bind(address, options)
+        .map_err(|error| problem(error.kind(), format!("{address}: {error}")))
 }

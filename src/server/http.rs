@@ -4,6 +4,7 @@ use crate::{
     config::{Config, ReplicaConfig},
     host::Subscriptions,
     http::{Api, Listening, Settings, pages},
+    net::InProcess,
     protocol::{ReplicaId, Service},
     telemetry::pages::Pages,
 };
@@ -16,6 +17,7 @@ use tracing::info;
 /// The HTTP API and the monitoring pages. Their ports close when this value is dropped.
 pub(super) struct HttpServers {
     pages: Pages,
+    replica: InProcess,
     /// Made on demand, so that the port of the API and its routers share their sessions and limits.
     api: Option<Api>,
     listening: Vec<Listening>,
@@ -23,7 +25,7 @@ pub(super) struct HttpServers {
 
 impl HttpServers {
     /// Serves the monitoring pages, if the replica has an address for them.
-    pub fn start(replica: &ReplicaConfig, pages: Pages) -> io::Result<Self> {
+    pub fn start(replica: &ReplicaConfig, pages: Pages, in_process: InProcess) -> io::Result<Self> {
         let mut listening = Vec::new();
         if let Some(at) = replica.http_address() {
             let server = pages::serve_monitoring(pages.clone(), at)
@@ -32,7 +34,7 @@ impl HttpServers {
             info!("{id:?}: http://{}/metrics, /healthz and /readyz", server.address());
             listening.push(server);
         }
-        Ok(Self { pages, api: None, listening })
+        Ok(Self { pages, replica: in_process, api: None, listening })
     }
 
     /// Serves the API, if the replica has an address for it.
@@ -66,7 +68,8 @@ impl HttpServers {
             private_key: replica.api_private_key.clone(),
             reload: Arc::clone(reload),
         };
-        let api = Api::new(config.clone(), &settings, Some(subscriptions.clone()))
+        let replica = (self.replica.clone(), subscriptions.clone());
+        let api = Api::new(config.clone(), &settings, Some(replica))
             .map_err(|error| of_setting("replica.api", &error))?;
         Ok(self.api.insert(api))
     }

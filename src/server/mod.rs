@@ -18,7 +18,7 @@ use self::http::HttpServers;
 use crate::{
     config::{Config, ReplicaConfig},
     host::{HostError, Subscriptions, replica_manager},
-    net::{self, Channel, SealError, SystemClock, UdpTransport},
+    net::{self, ReplicaTransport, SystemClock},
     protocol::{ReplicaId, Service},
     storage::FileStorage,
     telemetry::{Health, Metrics, Recorder, Telemetry, TimedStorage, TraceHeader, pages::Pages},
@@ -30,9 +30,8 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    task::Waker,
 };
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 type Host<S> = crate::host::Host<
     S,
@@ -55,7 +54,7 @@ type Host<S> = crate::host::Host<
 pub struct Server<S: Service> {
     config: Config,
     host: Host<S>,
-    transport: Channel<UdpTransport>,
+    transport: ReplicaTransport,
     clock: SystemClock,
     subscriptions: Subscriptions<S>,
     stop: Arc<AtomicBool>,
@@ -138,21 +137,19 @@ impl<S: Service> Server<S> {
         let storage = storage.map_err(HostError::Storage)?;
         let metrics = Metrics::default();
         let health = Arc::<Health>::default();
-        metrics.watch_channel(&mut transport);
-        metrics.watch_socket(transport.inner().local_addr()?);
+        metrics.watch_transport(&mut transport);
         let storage = TimedStorage::new(storage, clock, &metrics);
         let mut telemetry = Telemetry::new(id, clock, metrics.clone(), Arc::clone(&health));
         telemetry.set_on_status(start.on_status);
         let pages = Pages { metrics, health, clock };
         // The health pages answer while the replica recovers its data.
         #[cfg(feature = "http")]
-        let mut http = HttpServers::start(replica, pages)?;
+        let mut http = HttpServers::start(replica, pages, transport.in_process())?;
         #[cfg(not(feature = "http"))]
         drop(pages);
         let observer = (telemetry, recorder::<S>(&config, replica)?);
         let host = open::<S, _, _>(&config, storage, observer, &clock)?;
-        let subscriptions =
-            host.subscriptions(Waker::from(Arc::new(transport.inner_mut().waker()?)));
+        let subscriptions = host.subscriptions(transport.waker());
         #[cfg(feature = "http")]
         http.start_api(&config, &subscriptions, &start.reload)?;
         Ok(Self {
@@ -223,7 +220,7 @@ impl<S: Service> Server<S> {
         let reload = self.http.reloaded().unwrap_or(reload);
         transport.reload_when(reload);
         let id = ReplicaId(config.replica.as_ref().map_or(0, |replica| replica.id));
-        let at = transport.inner().local_addr()?;
+        let at = transport.address();
         let peers = net::resolve(config.replicas, at.is_ipv6(), Arc::clone(&stop));
         let held = host.state().replica.replica_ts();
         info!("{id:?}: serving {} {} at {at}, with timestamp {held:?}", S::name(), S::version());
@@ -234,12 +231,8 @@ impl<S: Service> Server<S> {
         if let Some(Err(why)) = host.observer_mut().1.as_mut().map(Recorder::finish) {
             warn!("{id:?}: the recording is incomplete: {why}");
         }
-        for (reason, count) in transport.dropped() {
-            match reason {
-                // Every first contact begins with such a datagram.
-                SealError::UnvalidatedAddress => debug!(count, "{id:?}: dropped: {reason}"),
-                _ => info!(count, "{id:?}: dropped: {reason}"),
-            }
+        for (why, count) in transport.drops() {
+            info!(count, "{id:?}: dropped: {}", why.reason());
         }
         let held = host.state().replica.replica_ts();
         let dropped = host.status().dropped;

@@ -7,14 +7,12 @@
 //! | `Replicas` | addresses, response times, status, and the selection of a replica |
 //! | `Subscription` | the position of the subscription, and its poll |
 //! | `Trust` | the secret and the timeline of the cluster, and the tokens that are not verified yet |
-//! | `Outbox` | the datagrams to send, and the transfers of long messages |
 
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 mod error;
 mod operation;
-mod outbox;
 mod replicas;
 mod requests;
 mod subscription;
@@ -26,31 +24,29 @@ pub use error::{ClientError, MissingUpdates, UnavailableDependencies};
 pub use operation::{
     Acknowledged, CausalContext, Completion, IdempotencyKey, Operation, OperationId, Output,
 };
-pub use outbox::Transmit;
 pub use replicas::{PROBE_INTERVAL, Route};
 pub use requests::{HEDGE_ONE_IN, HEDGES_AT_ONCE};
 
 use self::{
-    outbox::Outbox,
     replicas::Replicas,
-    requests::Requests,
+    requests::{Requests, Scope},
     subscription::Subscription,
     trust::{Issuer, Trust, Verdict},
 };
 use crate::{
     config::RequestPolicy,
     encoding,
+    net::Link,
     protocol::{
         ClientId, FrontEndState, Message, Refusal, ReplicaId, Request, RequestId, Sender, Service,
         ServiceTypes, Timestamp,
     },
     wire::{
-        Codec, Direction, Evidence, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Progress,
-        Readiness, SessionError, SessionToken, Since, Status, SubscribeError, Topic, Transfer,
-        Unreadable,
+        Codec, Evidence, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Readiness, SessionError,
+        SessionToken, Since, Status, SubscribeError, Unreadable,
     },
 };
-use std::{net::SocketAddr, time::Duration};
+use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 
 /// Maximum number of operations of one session that have no result yet. Further ones fail with
 /// [`ClientError::QueueFull`].
@@ -75,6 +71,15 @@ pub struct ClientSetup {
     pub give_up_after: Duration,
     /// How many replicas to ask.
     pub sending: RequestPolicy,
+}
+
+/// A message to send. A message that cannot be sent counts as lost, because timers repeat it.
+#[derive(Debug)]
+pub struct Transmit {
+    /// The address of a replica.
+    pub to: SocketAddr,
+    /// The encoded message.
+    pub bytes: Vec<u8>,
 }
 
 /// A client's session, for an event loop or a simulation.
@@ -118,7 +123,7 @@ pub struct Session<S: Service> {
     replicas: Replicas,
     subscription: Subscription<S>,
     trust: Trust,
-    outbox: Outbox,
+    outbox: VecDeque<Transmit>,
     next_operation: u64,
 }
 
@@ -128,7 +133,7 @@ struct Context<'a> {
     setup: &'a ClientSetup,
     replicas: &'a mut Replicas,
     trust: &'a mut Trust,
-    outbox: &'a mut Outbox,
+    outbox: &'a mut VecDeque<Transmit>,
 }
 
 impl Context<'_> {
@@ -150,7 +155,7 @@ impl<S: Service> Session<S> {
             replicas: Replicas::new(setup.codec.membership, &setup.replicas, setup.front_end),
             subscription: Subscription::default(),
             trust: Trust::default(),
-            outbox: Outbox::default(),
+            outbox: VecDeque::new(),
             next_operation: 0,
             setup,
         }
@@ -197,7 +202,12 @@ impl<S: Service> Session<S> {
                     op,
                 )?;
             }
-            Operation::CatchUp(order) => requests.submit_catch_up(&cx, id, order)?,
+            Operation::CatchUp(order) => {
+                requests.submit_catch_up(&cx, id, order, Scope::Cluster)?
+            }
+            Operation::CatchUpNearest(order) => {
+                requests.submit_catch_up(&cx, id, order, Scope::Nearest)?;
+            }
             Operation::Synchronize => requests.submit_synchronize(&cx, id)?,
             Operation::Flush => requests.submit_flush(&cx, id)?,
             Operation::Status { replicas, wait } => {
@@ -225,12 +235,18 @@ impl<S: Service> Session<S> {
     }
 
     /// Handles a datagram. Datagrams for other receivers are dropped.
-    pub fn handle_datagram(&mut self, now: Duration, bytes: &[u8]) {
+    pub fn handle_message(&mut self, now: Duration, bytes: &[u8]) {
         match self.setup.codec.decode::<S>(bytes) {
             Ok((sender, packet)) => self.on_packet(now, sender, packet, bytes),
             Err(_) => self.on_unreadable(bytes),
         }
         self.advance(now);
+    }
+
+    /// Takes over the measurements of the connection to each replica's address. Call this before
+    /// [`Session::handle_timeout`], which then allows for long round trips and for long messages in transit.
+    pub fn measure_links(&mut self, link: impl Fn(SocketAddr) -> Option<Link>) {
+        self.replicas.measure_links(link);
     }
 
     /// Gives up the operations whose time is over, repeats late requests, and measures response times.
@@ -247,7 +263,7 @@ impl<S: Service> Session<S> {
 
     /// Returns the next datagram to send.
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
-        self.outbox.pop()
+        self.outbox.pop_front()
     }
 
     /// Returns the next operation that has ended.
@@ -257,18 +273,14 @@ impl<S: Service> Session<S> {
 
     /// Returns when to call [`Session::handle_timeout`]. `None` while the session waits for nothing.
     pub fn next_deadline(&self) -> Option<Duration> {
-        let deadlines = [
-            self.requests.deadline(),
-            self.subscription.deadline(),
-            self.outbox.deadline(),
-            self.probe_deadline(),
-        ];
+        let deadlines =
+            [self.requests.deadline(), self.subscription.deadline(), self.probe_deadline()];
         deadlines.into_iter().flatten().min()
     }
 
     /// Returns whether datagrams may have arrived since the last operation ended. Their age is unknown, so a
     /// caller that does not read its socket all the time has to handle them before it submits a request.
-    pub fn expects_datagrams(&self) -> bool {
+    pub fn expects_messages(&self) -> bool {
         !self.trust.is_verified() || self.replicas.awaits_probe()
     }
 
@@ -401,6 +413,12 @@ impl<S: Service> Session<S> {
         self.requests.build_on_latest(builds_on_latest);
     }
 
+    /// Lets the first request wait for the first replica that tells its status, and go there. This costs one
+    /// round trip to the nearest replica. Otherwise, the client's identifier decides until it has measured.
+    pub fn begin_at_nearest(&mut self) {
+        self.replicas.search_nearest();
+    }
+
     /// Returns whether a replica is silent, so that the caller should look the names of replicas up again.
     pub fn needs_lookup(&self) -> bool {
         self.replicas.needs_lookup()
@@ -484,9 +502,6 @@ impl<S: Service> Session<S> {
             (Sender::Replica(replica), Packet::Status(round, status)) => {
                 self.on_status(now, replica, round, status);
             }
-            (_, Packet::Transfer(Direction::ToClient, transfer)) => {
-                self.on_transfer(now, sender, transfer)
-            }
             // All other packets are for replicas or for tools.
             _ => {}
         }
@@ -508,7 +523,7 @@ impl<S: Service> Session<S> {
             cx.replicas.forget_statuses();
         }
         if !was_verified {
-            dispatcher.on_secret(&mut cx, replica);
+            dispatcher.release_held(&mut cx, replica);
         }
         if verdict == Verdict::NeedsRestores
             && let Some(address) = self.replicas.address(replica)
@@ -519,29 +534,17 @@ impl<S: Service> Session<S> {
     }
 
     fn on_status(&mut self, now: Duration, replica: ReplicaId, round: u32, status: Status) {
-        let (requests, _, mut cx) = self.split(now);
+        let (requests, subscription, mut cx) = self.split(now);
+        // Without an operation nobody reads the messages, so it is unknown how long this one has waited.
+        let is_prompt = requests.count() + subscription.waiter_count() > 0;
         let dispatcher = requests.dispatcher_mut();
         let is_writable = cx.replicas.membership().is_writable(replica);
         if is_writable && status.readiness() == Readiness::Ready {
             dispatcher.on_replica_ready(&mut cx, replica);
         }
-        cx.replicas.on_status(dispatcher.is_awaited().then_some(now), replica, round, status);
-    }
-
-    fn on_transfer(&mut self, now: Duration, sender: Sender, transfer: Transfer) {
-        let (requests, subscription, cx) = self.split(now);
-        match cx.outbox.on_transfer(now, sender, transfer) {
-            Progress::Advanced(Topic::Request(number)) => {
-                requests.dispatcher_mut().on_transfer(&cx, number)
-            }
-            Progress::Advanced(Topic::Poll(_)) => subscription.on_transfer(&cx),
-            Progress::Complete(bytes) => match self.setup.codec.decode_long(&bytes) {
-                Ok((author, packet)) if author == sender => {
-                    self.on_packet(now, sender, packet, &bytes)
-                }
-                _ => self.on_unreadable(&bytes),
-            },
-            Progress::Advanced(_) | Progress::NoRoom | Progress::None => {}
+        cx.replicas.on_status(is_prompt.then_some(now), replica, round, status);
+        if cx.trust.is_verified() {
+            dispatcher.release_held(&mut cx, replica);
         }
     }
 
@@ -566,39 +569,17 @@ impl<S: Service> Session<S> {
             let codec = self.trust.request_codec(self.setup.codec, self.seen());
             self.send(codec, address, &Packet::Poll(poll));
         }
-        for (address, round) in self.replicas.take_status_requests() {
+        for (address, round) in self.replicas.take_status_requests(now) {
             self.trust.on_question();
             self.send(self.setup.codec, address, &Packet::StatusRequest { round });
         }
-        self.advance_transfers(now);
         self.requests.end_keyed();
-    }
-
-    /// Sends the pieces that are due, and abandons the transfers of requests that have ended.
-    fn advance_transfers(&mut self, now: Duration) {
-        let due = self.outbox.poll_transfers(now, &|topic| match topic {
-            Topic::Request(number) => self.requests.dispatcher().is_in_flight(number),
-            Topic::Poll(number) => self.subscription.is_current_poll(number),
-            Topic::Gossip | Topic::Vote => false,
-            Topic::Other => true,
-        });
-        for (to, transfer) in due {
-            if let Sender::Replica(replica) = to
-                && let Some(address) = self.replicas.address(replica)
-            {
-                self.send(
-                    self.setup.codec,
-                    address,
-                    &Packet::Transfer(Direction::ToReplica, transfer),
-                );
-            }
-        }
     }
 
     fn send(&mut self, codec: Codec, to: SocketAddr, packet: &Packet<S>) {
         let me = Sender::FrontEnd(self.requests.dispatcher().client_id());
         if let Ok(bytes) = codec.encode(me, packet) {
-            self.outbox.send(to, bytes);
+            self.outbox.push_back(Transmit { to, bytes });
         }
     }
 

@@ -41,6 +41,9 @@ pub enum Operation<S: Service> {
     /// Makes the session see all updates that the reachable replicas hold, and selects the replica for an
     /// update of this order, or with `None` for a query. Ends with [`Output::CaughtUp`].
     CatchUp(Option<Order>),
+    /// Catches up only with the first replica that answers and can serve the request. The session can then
+    /// miss updates that other replicas have acknowledged. Ends with [`Output::CaughtUp`].
+    CatchUpNearest(Option<Order>),
     /// Catches up, and then sends the fence of the service with a timeout of its own. Ends with
     /// [`Output::Done`].
     Synchronize,

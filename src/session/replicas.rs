@@ -2,6 +2,7 @@
 //! each request, and leaves the requests themselves to `requests/`.
 
 use crate::{
+    net::Link,
     protocol::{ClientId, Destination, Membership, ReplicaId},
     session::ClientError,
     wire::{Readiness, Status},
@@ -50,12 +51,14 @@ pub(super) struct Replicas {
     preferred: Option<ReplicaId>,
     /// The replica that gets the next request, because it has applied all dependencies of the request.
     first_choice: Option<ReplicaId>,
+    /// Whether requests wait for the first status, because no replica has answered yet.
+    is_searching: bool,
     /// Whether a replica is silent, so that its name may have another address now.
     needs_lookup: bool,
     /// The number in the status requests since [`Replicas::forget_statuses`].
     status_round: u32,
     /// The status requests that the session has not sent yet, each with its round.
-    status_requests: Vec<(SocketAddr, u32)>,
+    status_requests: Vec<(ReplicaId, u32)>,
     probe_at: Duration,
     next_to_probe: u16,
 }
@@ -73,6 +76,11 @@ struct Replica {
     status: Option<Status>,
     /// When the probe without an answer was sent.
     probed_at: Option<Duration>,
+    /// When the first request for a status was sent. Its answer gives the first response time.
+    first_asked_at: Option<Duration>,
+    link: Link,
+    /// The round trip to this replica, according to the last status of another one.
+    reported_round_trip: Duration,
 }
 
 impl Replicas {
@@ -87,6 +95,7 @@ impl Replicas {
             current: None,
             preferred: None,
             first_choice: None,
+            is_searching: false,
             needs_lookup: false,
             // An earlier client can have used the same port.
             status_round: (client.0 >> 32) as u32,
@@ -174,10 +183,25 @@ impl Replicas {
         self.first_choice = replica;
     }
 
+    pub fn search_nearest(&mut self) {
+        self.is_searching = self.membership.members().count() > 1;
+    }
+
+    /// Returns whether a request must wait for a status, which shows the nearest replica.
+    pub fn is_searching(&self) -> bool {
+        self.is_searching && self.may_choose()
+    }
+
+    /// Returns whether the session chooses its replicas by their response times.
+    pub fn may_choose(&self) -> bool {
+        self.route == Route::Fastest && self.preferred.is_none()
+    }
+
     /// Selects the replica for a message to this destination, but none of `excluded`.
     pub fn select(&mut self, to: Destination, excluded: &[ReplicaId]) -> Option<ReplicaId> {
         let is_allowed = |replica: &ReplicaId| !excluded.contains(replica);
         if let Some(first) = self.first_choice.take().filter(is_allowed) {
+            self.is_searching = false;
             return Some(first);
         }
         let count = match (to, self.route) {
@@ -194,12 +218,15 @@ impl Replicas {
 
     /// Returns the fastest of these replicas.
     pub fn fastest(&self, candidates: impl Iterator<Item = ReplicaId>) -> Option<ReplicaId> {
-        let count = self.replicas.len();
-        let turn = |replica: ReplicaId| (replica.index() + count - self.rotation) % count;
-        candidates.min_by_key(|replica| (self.cost(*replica), turn(*replica)))
+        candidates.min_by_key(|replica| (self.cost(*replica), self.turn(*replica)))
     }
 
-    fn cost(&self, replica: ReplicaId) -> Duration {
+    fn turn(&self, replica: ReplicaId) -> usize {
+        (replica.index() + self.replicas.len() - self.rotation) % self.replicas.len()
+    }
+
+    /// Returns the time that a request at this replica is expected to take.
+    pub fn cost(&self, replica: ReplicaId) -> Duration {
         let Replica { response_time, penalty, .. } = self.replicas[replica.index()];
         if self.preferred == Some(replica) {
             return penalty;
@@ -208,11 +235,32 @@ impl Replicas {
         penalty + if self.current == Some(replica) { time / STICKINESS } else { time }
     }
 
+    // ---- links ----
+
+    pub fn measure_links(&mut self, link: impl Fn(SocketAddr) -> Option<Link>) {
+        for replica in &mut self.replicas {
+            replica.link = replica.address.and_then(&link).unwrap_or_default();
+        }
+    }
+
+    pub fn link(&self, replica: ReplicaId) -> Link {
+        self.replicas[replica.index()].link
+    }
+
+    /// Returns the round trip to the most distant writable replica, from here or from another replica.
+    pub fn longest_round_trip(&self) -> Duration {
+        let writable = self.replicas.iter().take(self.membership.writable.into());
+        let known =
+            writable.map(|replica| replica.link.round_trip.max(replica.reported_round_trip));
+        known.max().unwrap_or_default()
+    }
+
     // ---- response times ----
 
     /// Records that a replica answered a request, with the response time if it is known.
     pub fn on_answer(&mut self, replica: ReplicaId, after: Option<Duration>) {
         self.current = Some(replica);
+        self.is_searching = false;
         self.needs_lookup = false;
         let replica = &mut self.replicas[replica.index()];
         match after {
@@ -262,12 +310,9 @@ impl Replicas {
     }
 
     pub fn request_status(&mut self, replica: ReplicaId) {
-        let replica = &mut self.replicas[replica.index()];
         // The next answer cannot be matched to one request.
-        replica.probed_at = None;
-        if let Some(address) = replica.address {
-            self.status_requests.push((address, self.status_round));
-        }
+        self.replicas[replica.index()].probed_at = None;
+        self.status_requests.push((replica, self.status_round));
     }
 
     pub fn request_all_statuses(&mut self) {
@@ -276,8 +321,18 @@ impl Replicas {
         }
     }
 
-    pub fn take_status_requests(&mut self) -> Vec<(SocketAddr, u32)> {
-        std::mem::take(&mut self.status_requests)
+    /// Returns the status requests to send now. Each client asks another replica first, so that equally near
+    /// replicas share the clients.
+    pub fn take_status_requests(&mut self, now: Duration) -> Vec<(SocketAddr, u32)> {
+        let mut requests = std::mem::take(&mut self.status_requests);
+        requests.sort_by_key(|(replica, _)| self.turn(*replica));
+        let addressed = requests.into_iter().filter_map(|(replica, round)| {
+            let replica = &mut self.replicas[replica.index()];
+            let address = replica.address?;
+            replica.first_asked_at.get_or_insert(now);
+            Some((address, round))
+        });
+        addressed.collect()
     }
 
     /// Records the status of a replica. `arrived` is `None` if the reply may have waited in the socket.
@@ -288,9 +343,16 @@ impl Replicas {
         round: u32,
         status: Status,
     ) {
+        self.is_searching = false;
+        for link in &status.links {
+            if let Some(peer) = self.replicas.get_mut(link.peer.index()) {
+                peer.reported_round_trip = link.round_trip();
+            }
+        }
         let replica = &mut self.replicas[replica.index()];
+        let first = replica.first_asked_at.take().filter(|_| replica.response_time.is_none());
         // Avoid a replica that accepts no updates now, even if it responds quickly.
-        if let (Some(sent), Some(arrived)) = (replica.probed_at.take(), arrived)
+        if let (Some(sent), Some(arrived)) = (replica.probed_at.take().or(first), arrived)
             && status.readiness() == Readiness::Ready
         {
             replica.measure(arrived.saturating_sub(sent));

@@ -40,6 +40,8 @@ struct State {
     poll: Poll,
     /// The replica that got the poll last, if any has an address, and the deadline for its reply.
     sent: Option<(Option<ReplicaId>, Duration)>,
+    /// Whether the poll waits for the first status, which shows the nearest replica.
+    is_held: bool,
     /// The encoded reply, until an operation waits for it.
     reply: Option<(ReplicaId, Vec<u8>)>,
     /// The number of polls without a notification since the last notification or error.
@@ -56,8 +58,15 @@ impl<S: Service> Subscription<S> {
         poll.id.serial.number = self.polls;
         let reported = poll.ts.weight();
         self.notification = None;
-        self.state =
-            Some(State { poll, sent: None, reply: None, failures: 0, refusal: None, reported });
+        self.state = Some(State {
+            poll,
+            sent: None,
+            is_held: false,
+            reply: None,
+            failures: 0,
+            refusal: None,
+            reported,
+        });
     }
 
     pub fn stop(&mut self) {
@@ -67,10 +76,6 @@ impl<S: Service> Subscription<S> {
 
     pub fn is_active(&self) -> bool {
         self.state.is_some()
-    }
-
-    pub fn is_current_poll(&self, number: u64) -> bool {
-        self.is_active() && number == self.polls
     }
 
     pub fn waiter_count(&self) -> usize {
@@ -99,13 +104,6 @@ impl<S: Service> Subscription<S> {
         let state = self.state.as_ref().filter(|_| !self.waiting.is_empty())?;
         // A subscription that replaces another one under a waiting operation has to send its first poll.
         Some(state.sent.map_or(Duration::ZERO, |(_, deadline)| deadline))
-    }
-
-    /// Restarts the timeout for the replica, because a long reply is arriving.
-    pub fn on_transfer(&mut self, cx: &Context<'_>) {
-        if let Some(State { sent: Some((_, deadline)), .. }) = &mut self.state {
-            *deadline = cx.now + poll_timeout(cx);
-        }
     }
 
     pub fn on_reply(&mut self, replica: ReplicaId, id: RequestId, reply: Vec<u8>) {
@@ -200,8 +198,16 @@ impl<S: Service> Subscription<S> {
             return Err(ClientError::Refused(reason));
         }
         let timeout = poll_timeout(cx);
-        if let Some((replica, deadline)) = state.sent {
-            if cx.now < deadline {
+        if state.is_held && !cx.replicas.is_searching() {
+            state.sent = None;
+        }
+        if let Some((replica, deadline)) = &mut state.sent {
+            let replica = *replica;
+            if replica.is_some_and(|replica| cx.replicas.link(replica).is_busy()) {
+                // A long reply is on its way.
+                *deadline = cx.now + timeout;
+            }
+            if cx.now < *deadline {
                 return Ok(None);
             }
             if let Some(replica) = replica {
@@ -218,12 +224,14 @@ impl<S: Service> Subscription<S> {
             state.failures += 1;
         }
         // A poll has no effect, so it need not wait for the verification of its dependencies.
-        if !cx.trust.is_verified() {
+        state.is_held = cx.replicas.is_searching();
+        if !cx.trust.is_verified() || state.is_held {
             cx.replicas.request_all_statuses();
         }
         let address = |replica: ReplicaId| cx.replicas.address(replica);
         let replica = match cx.replicas.route() {
             Route::Only(only) => Some(only),
+            Route::Fastest if state.is_held => None,
             Route::Fastest => {
                 let members = cx.replicas.membership().members();
                 cx.replicas.fastest(members.filter(|replica| address(*replica).is_some()))
@@ -235,5 +243,5 @@ impl<S: Service> Subscription<S> {
 }
 
 fn poll_timeout(cx: &Context<'_>) -> Duration {
-    POLL_HELD_FOR + cx.setup.retry_after.max(REPLY_TIMEOUT_MIN)
+    POLL_HELD_FOR + cx.setup.retry_after.max(REPLY_TIMEOUT_MIN) + cx.replicas.longest_round_trip()
 }

@@ -46,7 +46,7 @@ fn sent_updates(session: &mut Session<Counter>) -> Vec<Update<Counter>> {
 fn reply(session: &mut Session<Counter>, message: Message<Counter>) {
     let bytes =
         session.setup.codec.encode(Sender::Replica(ReplicaId(0)), &Packet::Message(message));
-    session.handle_datagram(START, &bytes.unwrap());
+    session.handle_message(START, &bytes.unwrap());
 }
 
 fn acknowledge(session: &mut Session<Counter>, id: RequestId) {
@@ -221,7 +221,7 @@ fn token(timeline: u64, count: u64) -> SessionToken {
 /// Delivers a packet from the cluster in this timeline.
 fn reply_in(timeline: u64, session: &mut Session<Counter>, packet: &Packet<Counter>) {
     let codec = Codec { secret: Some(secret()), timeline, ..session.setup.codec };
-    session.handle_datagram(START, &codec.encode(Sender::Replica(ReplicaId(0)), packet).unwrap());
+    session.handle_message(START, &codec.encode(Sender::Replica(ReplicaId(0)), packet).unwrap());
 }
 
 /// Lets the restored cluster send any reply, and then its restores if the session asks for them.

@@ -4,7 +4,7 @@ use crate::{
     host::lags,
     net::SystemDrops,
     protocol::{ManagerState, Membership, ReplicaId, Service},
-    wire::{LostPeer, Readiness},
+    wire::{LostPeer, PeerLink, Readiness},
 };
 use prometheus_client::{
     encoding::text,
@@ -16,10 +16,7 @@ use prometheus_client::{
     },
     registry::{Registry, Unit},
 };
-use std::{
-    net::SocketAddr,
-    sync::{Arc, atomic::AtomicU64},
-};
+use std::sync::{Arc, atomic::AtomicU64};
 
 type Label = [(&'static str, String); 1];
 type Real = Gauge<f64, AtomicU64>;
@@ -97,6 +94,10 @@ struct Gauges {
     readiness: Family<Label, Gauge>,
     lag: Family<Label, Gauge>,
     silent: Family<Label, Gauge>,
+    round_trip: Family<Label, Gauge<f64, AtomicU64>>,
+    in_flight: Family<Label, Gauge>,
+    loss: Family<Label, Gauge<f64, AtomicU64>>,
+    leader_changes: Counter,
     held: Family<Label, Gauge>,
 }
 
@@ -110,11 +111,11 @@ impl Default for Metrics {
         let mut registry = Registry::with_prefix("chinwag");
         let r = &mut registry;
         let mut counts = |name, label, help| counts(r, name, label, help);
-        let received = counts("datagrams_received", "kind", "Datagrams received and decoded");
-        let received_bytes = counts("bytes_received", "kind", "Total size of received datagrams");
-        let sent = counts("datagrams_sent", "kind", "Datagrams handed to the system");
-        let sent_bytes = counts("bytes_sent", "kind", "Total size of sent datagrams");
-        let dropped = counts("dropped", "reason", "Datagrams dropped on arrival or before sending");
+        let received = counts("messages_received", "kind", "Messages received and decoded");
+        let received_bytes = counts("bytes_received", "kind", "Total size of received messages");
+        let sent = counts("messages_sent", "kind", "Messages handed to the transport");
+        let sent_bytes = counts("bytes_sent", "kind", "Total size of sent messages");
+        let dropped = counts("dropped", "reason", "Dropped messages, datagrams and connections");
         let disk = disk(r);
         let gauges = gauges(r);
         let (updates, queries, blocked_queries) = requests(r);
@@ -208,15 +209,24 @@ fn gauges(r: &mut Registry) -> Gauges {
     r.register("replication_lag_updates", help, all.lag.clone());
     let help = "How long a peer has not answered; 0 while there is contact";
     r.register_with_unit("peer_silent", help, Unit::Seconds, all.silent.clone());
+    let help = "The smoothed round-trip time to a peer";
+    r.register_with_unit("peer_round_trip", help, Unit::Seconds, all.round_trip.clone());
+    let help = "Gossip that was sent to a peer and has not been acknowledged";
+    r.register_with_unit("peer_in_flight", help, Unit::Bytes, all.in_flight.clone());
+    let help = "The share of lost packets on the connection to a peer";
+    r.register_with_unit("peer_loss", help, Unit::Other("ratio".into()), all.loss.clone());
+    r.register("leader_changes", "Changes of the leader of the vote", all.leader_changes.clone());
     r.register("updates_held", "Updates ever received, by origin", all.held.clone());
     all
 }
 
 impl Metrics {
-    /// Counts the datagrams that this channel drops.
-    pub fn watch_channel<T: crate::net::Transport>(&self, channel: &mut crate::net::Channel<T>) {
+    /// Counts what this transport drops, and what the system drops at its socket.
+    pub fn watch_transport(&self, transport: &mut crate::net::ReplicaTransport) {
         let mut dropped = self.dropped.clone();
-        channel.on_drop(move |why| dropped.add(why.reason(), 1));
+        transport.on_drop(move |why| dropped.add(why.reason(), 1));
+        // There is one socket; a second one would be reported under the first one's name.
+        let _ = self.system_drops.0.set(transport.address());
     }
 
     /// Returns all metrics in the OpenMetrics text format.
@@ -226,10 +236,16 @@ impl Metrics {
         text
     }
 
-    /// Also reports datagrams that the system drops at the socket with this address.
-    pub fn watch_socket(&self, at: SocketAddr) {
-        // There is one socket; a second one would be reported under the first one's name.
-        let _ = self.system_drops.0.set(at);
+    /// Sets the measurements of the links to the peers, and the number of changes of the leader.
+    pub(crate) fn links(&self, links: &[PeerLink], leader_changes: u64) {
+        let gauges = &self.gauges;
+        for link in links {
+            let label = [("peer", format!("{:?}", link.peer))];
+            gauges.round_trip.get_or_create_owned(&label).set(link.round_trip().as_secs_f64());
+            gauges.in_flight.get_or_create_owned(&label).set(whole(link.in_flight_bytes));
+            gauges.loss.get_or_create_owned(&label).set(f64::from(link.loss_permille) / 1_000.0);
+        }
+        gauges.leader_changes.inc_by(leader_changes.saturating_sub(gauges.leader_changes.get()));
     }
 
     /// Sets how long the peers of this group have been silent.

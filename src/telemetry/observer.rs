@@ -12,7 +12,7 @@ use crate::{
         Metrics, WARN_INTERVAL, Warnings,
         live::{self, GossipCounts, Live},
     },
-    wire::{Conflict, LinkError, LostPeer, Readiness},
+    wire::{Conflict, LinkError, LostPeer, PeerLink, Readiness},
 };
 use std::{
     collections::BTreeMap,
@@ -171,6 +171,10 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
         self.metrics.silent((self.me, membership), &[]);
     }
 
+    fn links_measured(&mut self, links: &[PeerLink], leader_changes: u64) {
+        self.metrics.links(links, leader_changes);
+    }
+
     fn peers_lost(&mut self, peers: &[LostPeer]) {
         let me = self.me;
         let now = self.clock.now();
@@ -204,13 +208,13 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
         }
     }
 
-    fn datagram_received(&mut self, kind: &'static str, bytes: usize) {
+    fn packet_received(&mut self, kind: &'static str, bytes: usize) {
         self.metrics.received.add(kind, 1);
         self.metrics.received_bytes.add(kind, bytes as u64);
         debug!(kind, bytes, "arrived");
     }
 
-    fn datagram_sent(&mut self, kind: &'static str, bytes: usize) {
+    fn packet_sent(&mut self, kind: &'static str, bytes: usize) {
         self.metrics.sent.add(kind, 1);
         self.metrics.sent_bytes.add(kind, bytes as u64);
         debug!(kind, bytes, "left");
@@ -222,11 +226,7 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
         self.metrics.dropped.add(reason, 1);
         // These are only counted. `conflict` warns with the peer and the remedy, and the socket loop logs
         // the errors of the system.
-        if let DropReason::Conflict(_)
-        | DropReason::Unconfirmed
-        | DropReason::NotSent
-        | DropReason::NotReceived = why
-        {
+        if let DropReason::Conflict(_) | DropReason::Unconfirmed | DropReason::NotReceived = why {
             return;
         }
         if let Some(count) = self.warnings.count(reason, self.clock.now()) {

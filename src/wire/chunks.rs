@@ -1,311 +1,213 @@
-//! Transfers an image in pieces that fit into datagrams. An image is an encoded replica or a long message.
-//!
-//! The receiver keeps a window of requested pieces in flight, and requests only the lost ones again. The
-//! window grows while pieces arrive and is halved after a loss. The sender needs no timer.
+//! Fetches a snapshot in chunks, each of which is one message. So a snapshot can be longer than any message,
+//! and its receiver continues at the same place after a broken connection.
 
-use crate::wire::DATAGRAM_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::Arc,
-    time::Duration,
-};
+use std::time::Duration;
 
-/// Bytes of the digest that names an image.
-pub const TRANSFER_ID_BYTES: usize = 16;
+/// Bytes of the digest that names a snapshot.
+pub const SNAPSHOT_ID_BYTES: usize = 16;
 
-/// Maximum size of an image, in bytes. The receiver must have this memory.
+/// Maximum size of a snapshot, in bytes. The receiver must have this memory.
 pub const SNAPSHOT_BYTES_MAX: u64 = 1 << 32;
 
-/// Size of a piece, in bytes. It fits into a datagram with all headers.
-pub const CHUNK_BYTES: usize = DATAGRAM_BYTES_MAX - 200;
+/// Maximum size of a chunk, in bytes.
+pub const CHUNK_BYTES_MAX: u32 = 16 << 20;
 
-/// Pieces in flight at the start of a transfer, after many losses, and at most.
-const WINDOW_FIRST: usize = 40;
-const WINDOW_MIN: usize = 16;
-const WINDOW_MAX: usize = 256;
+/// How long a sender keeps a snapshot that nobody asks for.
+pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// After the first loss, only one piece in this number widens the window.
-const GROWTH_ONE_IN: u64 = 16;
+/// The size of the first chunk, in bytes. Further ones are as large as the link carries in
+/// [`CHUNK_DURATION`], so that the pause between them matters little.
+const CHUNK_BYTES_MIN: u32 = 4 << 10;
+const CHUNK_DURATION: Duration = Duration::from_secs(2);
 
-/// How long to wait for a piece before requesting it again, until the round-trip time is known.
-pub const CHUNK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// A chunk is at most this multiple of the one before.
+const GROWTH_MAX: u32 = 8;
 
-/// The shortest wait for a piece. It allows for a sender that writes to its disk.
-const CHUNK_RETRY_INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// The wait for a chunk before the request is repeated, at least and at most. It doubles with each attempt.
+const WAIT_MIN: Duration = Duration::from_millis(100);
+const WAIT_MAX: Duration = Duration::from_secs(6);
 
-/// The longest wait for a piece. The wait doubles while no piece arrives in time.
-pub const CHUNK_RETRY_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// How long a sender may leave a request unanswered before it counts as gone.
+const SENDER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Requests without an answer after which a sender counts as gone.
-pub const CHUNK_ATTEMPTS_MAX: u32 = 20;
+type SnapshotId = [u8; SNAPSHOT_ID_BYTES];
 
-/// How long a sender keeps an image that nobody asks for.
-pub const TRANSFER_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-
-pub(crate) type TransferId = [u8; TRANSFER_ID_BYTES];
-
-/// The digest with which a receiver requests an image that it does not know yet.
-pub(crate) const ANY: TransferId = [0; TRANSFER_ID_BYTES];
-
-const PART: u64 = CHUNK_BYTES as u64;
-
-/// A piece of a copy of a replica, or of a long message.
+/// A part of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Chunk {
-    /// The digest of the image.
-    pub digest: [u8; TRANSFER_ID_BYTES],
-    /// The size of the image, in bytes.
+    /// The digest of the snapshot.
+    pub digest: [u8; SNAPSHOT_ID_BYTES],
+    /// The size of the snapshot, in bytes.
     pub total: u64,
-    /// Where the piece begins.
+    /// Where the part begins.
     pub offset: u64,
-    /// The piece.
+    /// The part.
     pub bytes: Vec<u8>,
 }
 
-fn name(image: &[u8]) -> TransferId {
-    let mut name = ANY;
-    name.copy_from_slice(&Sha256::digest(image)[..TRANSFER_ID_BYTES]);
-    name
-}
-
-/// A request for up to 64 pieces of an image.
+/// A request for a part of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ChunkRequest {
-    /// The digest of the image; zeros if the receiver does not know it yet.
-    pub digest: [u8; TRANSFER_ID_BYTES],
-    /// The number of a piece, from zero.
-    pub first: u32,
-    /// Bit `n` requests the piece `first + n`.
-    pub mask: u64,
+    /// The digest of the snapshot; zeros if the receiver does not know it yet.
+    pub digest: [u8; SNAPSHOT_ID_BYTES],
+    /// Where the part begins.
+    pub offset: u64,
+    /// The size of the part at most, in bytes. Zero says that the receiver has the whole snapshot.
+    pub length: u32,
 }
 
-/// The received part of an image. Its memory grows only with the pieces that arrive.
+/// The received part of a snapshot. Its memory grows only with the chunks that arrive.
 #[derive(Debug)]
-pub struct IncomingTransfer {
-    name: TransferId,
-    total: u64,
-    /// The received bytes before the first gap.
+pub struct IncomingSnapshot {
+    digest: SnapshotId,
     bytes: Vec<u8>,
-    /// Pieces after a gap, by their offset.
-    ahead: BTreeMap<u64, Vec<u8>>,
-    /// The pieces in flight, the oldest first.
-    asked: VecDeque<Asked>,
-    /// The numbers of the pieces to request again.
-    lost: BTreeSet<u64>,
-    /// The first piece that was never requested.
-    next: u64,
-    /// How many pieces may be in flight.
-    window: usize,
-    /// When the window was halved last. Pieces that were requested earlier belong to the same loss.
-    halved_at: Option<Duration>,
-    round_trip: Option<Duration>,
-    /// Whether the round-trip time was measured since the last loss.
-    is_measured: bool,
+    length: u32,
+    /// When the next chunk was requested first, and when to request it again.
+    asked: Option<(Duration, Duration)>,
     wait: Duration,
-    tries: u32,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Asked {
-    piece: u64,
-    at: Duration,
-    /// Whether the piece answers exactly one request, so that it measures the round-trip time.
-    is_timed: bool,
-}
-
-/// Requests the first piece of any image, which tells the name and the length.
-impl Default for IncomingTransfer {
+impl Default for IncomingSnapshot {
     fn default() -> Self {
-        Self::of(ANY, 1)
+        let digest = SnapshotId::default();
+        Self { digest, bytes: Vec::new(), length: CHUNK_BYTES_MIN, asked: None, wait: WAIT_MIN }
     }
 }
 
-impl IncomingTransfer {
-    /// Begins to receive the image with this name and length.
-    pub fn of(name: TransferId, total: u64) -> Self {
-        Self {
-            name,
-            total,
-            bytes: Vec::new(),
-            ahead: BTreeMap::new(),
-            asked: VecDeque::new(),
-            lost: BTreeSet::new(),
-            next: 0,
-            window: WINDOW_FIRST,
-            halved_at: None,
-            round_trip: None,
-            is_measured: false,
-            wait: CHUNK_RETRY_INTERVAL,
-            tries: 0,
-        }
-    }
-
-    /// Notes that the sender sends the pieces of the first request by itself.
-    pub fn expect_first(&mut self, now: Duration) {
-        self.ask(now);
-        for asked in &mut self.asked {
-            asked.is_timed = false;
-        }
-    }
-
-    /// Narrows the window to this number of pieces, if it is wider.
-    pub fn limit_window(&mut self, pieces: usize) {
-        self.window = self.window.min(pieces);
-    }
-
-    /// When to ask for more; zero: at once.
+impl IncomingSnapshot {
+    /// Returns when to call [`IncomingSnapshot::ask`]; zero: at once.
     pub fn ask_at(&self) -> Duration {
-        let oldest = self.asked.front().filter(|_| !self.may_ask());
-        oldest.map_or(Duration::ZERO, |asked| asked.at + self.wait)
+        self.asked.map_or(Duration::ZERO, |(_, again_at)| again_at)
     }
 
-    /// Returns the next request, until none is due.
+    /// Returns the request that is due, if any.
     pub fn ask(&mut self, now: Duration) -> Option<ChunkRequest> {
-        self.find_losses(now);
-        let first = self.needed().filter(|_| self.may_ask())?;
-        let mut mask = 0;
-        while self.asked.len() < self.window
-            && let Some(piece) = self.needed().filter(|piece| piece - first < u64::BITS.into())
-        {
-            let is_new = !self.lost.remove(&piece);
-            self.next += u64::from(is_new);
-            self.asked.push_back(Asked { piece, at: now, is_timed: is_new });
-            mask |= 1 << (piece - first);
+        if now < self.ask_at() {
+            return None;
         }
-        let first = u32::try_from(first).expect("an image has at most `COPY_BYTES_MAX` bytes");
-        Some(ChunkRequest { digest: self.name, first, mask })
+        self.asked = Some((self.asked.map_or(now, |(since, _)| since), now + self.wait));
+        self.wait = (self.wait * 2).min(WAIT_MAX);
+        Some(ChunkRequest { digest: self.digest, offset: self.progress(), length: self.length })
     }
 
-    /// Returns whether the sender has left too many requests unanswered.
-    pub fn has_timed_out(&self) -> bool {
-        self.tries > CHUNK_ATTEMPTS_MAX
+    /// Returns whether the sender has left a request unanswered for too long.
+    pub fn has_timed_out(&self, now: Duration) -> bool {
+        self.asked.is_some_and(|(since, _)| now >= since + SENDER_TIMEOUT)
     }
 
-    /// How many bytes have arrived without a gap.
+    /// Returns how many bytes have arrived.
     pub fn progress(&self) -> u64 {
         self.bytes.len() as u64
     }
 
-    /// Handles a piece of the sender's present image. Returns the image when it is complete and genuine.
-    pub fn take(&mut self, now: Duration, part: &Chunk) -> Option<Vec<u8>> {
-        if self.name == ANY {
-            self.name = part.digest;
-            self.total = part.total;
-        } else if part.digest != self.name && part.offset == 0 {
-            // The sender has made another image: it was restarted, or has not kept the old one.
-            *self = Self::default();
+    /// Handles a chunk of the sender's present snapshot. Returns the snapshot when it is complete and has its
+    /// digest.
+    pub fn take(&mut self, now: Duration, chunk: &Chunk) -> Option<Vec<u8>> {
+        if chunk.digest != self.digest && chunk.offset == 0 {
+            // This is the first chunk, or the sender has restarted and made another snapshot.
+            self.digest = chunk.digest;
+            self.bytes.clear();
         }
-        self.add(now, part);
-        self.is_complete().then(|| std::mem::take(self).finish())?
-    }
-
-    /// Keeps a piece, if it was requested and is still missing. Returns whether it was kept.
-    pub fn add(&mut self, now: Duration, part: &Chunk) -> bool {
-        let piece = part.offset / PART;
-        let length = PART.min(self.total.saturating_sub(part.offset));
-        let fits = part.offset.is_multiple_of(PART) && part.bytes.len() as u64 == length;
-        if !fits || part.digest != self.name {
-            return false;
+        if chunk.digest != self.digest || chunk.offset != self.progress() {
+            return None;
         }
-        let place = self.asked.iter().position(|asked| asked.piece == piece);
-        match place.and_then(|place| self.asked.remove(place)) {
-            Some(asked) if asked.is_timed => self.measure(now.saturating_sub(asked.at)),
-            None if !self.lost.remove(&piece) => return false,
-            Some(_) | None => {}
+        self.bytes.extend_from_slice(&chunk.bytes);
+        if let Some((since, _)) = self.asked.take() {
+            self.adapt(now.saturating_sub(since));
         }
-        let grows = self.halved_at.is_none() || piece.is_multiple_of(GROWTH_ONE_IN);
-        self.window = WINDOW_MAX.min(self.window + usize::from(grows));
-        self.tries = 0;
-        self.ahead.insert(part.offset, part.bytes.clone());
-        while let Some(bytes) = self.ahead.remove(&self.progress()) {
-            self.bytes.extend_from_slice(&bytes);
+        if self.progress() < chunk.total {
+            return None;
         }
-        true
+        let Self { digest, bytes, .. } = std::mem::take(self);
+        (digest_of(&bytes) == digest).then_some(bytes)
     }
 
-    pub fn is_complete(&self) -> bool {
-        self.progress() >= self.total
-    }
-
-    /// Returns the image, if it has the expected digest.
-    pub fn finish(self) -> Option<Vec<u8>> {
-        (name(&self.bytes) == self.name).then_some(self.bytes)
-    }
-
-    /// The lowest piece that is neither here nor in flight.
-    fn needed(&self) -> Option<u64> {
-        self.lost.first().copied().or((self.next * PART < self.total).then_some(self.next))
-    }
-
-    /// A quarter of the window must be free, so that one request names many pieces.
-    fn may_ask(&self) -> bool {
-        self.needed().is_some() && self.asked.len() + self.window.div_ceil(4) <= self.window
-    }
-
-    fn find_losses(&mut self, now: Duration) {
-        let mut is_new_loss = false;
-        while let Some(late) = self.asked.pop_front_if(|asked| asked.at + self.wait <= now) {
-            self.lost.insert(late.piece);
-            is_new_loss |= self.halved_at.is_none_or(|at| late.at >= at);
-        }
-        if is_new_loss {
-            self.limit_window((self.window / 2).max(WINDOW_MIN));
-            self.halved_at = Some(now);
-            self.tries += 1;
-            if !std::mem::take(&mut self.is_measured) {
-                self.wait = (self.wait * 2).min(CHUNK_RETRY_INTERVAL_MAX);
-            }
-        }
-    }
-
-    fn measure(&mut self, took: Duration) {
-        let smoothed = self.round_trip.map_or(took, |before| (before * 7 + took) / 8);
-        self.round_trip = Some(smoothed);
-        self.is_measured = true;
-        self.wait = (smoothed * 2 + CHUNK_RETRY_INTERVAL_MIN).min(CHUNK_RETRY_INTERVAL_MAX);
+    /// Chooses the size of the next chunk and the wait for it, by the duration of the last one.
+    fn adapt(&mut self, took: Duration) {
+        let fitting =
+            u128::from(self.length) * CHUNK_DURATION.as_micros() / took.as_micros().max(1);
+        let largest = (self.length * GROWTH_MAX).min(CHUNK_BYTES_MAX);
+        let length = u32::try_from(fitting).unwrap_or(largest).clamp(CHUNK_BYTES_MIN, largest);
+        let expected = took * length.div_ceil(self.length);
+        self.wait = (expected * 2).clamp(WAIT_MIN, WAIT_MAX);
+        self.length = length;
     }
 }
 
-/// An image that is being sent. Clones share its bytes.
-#[derive(Clone, Debug)]
-pub(crate) struct OutgoingTransfer {
-    name: TransferId,
-    image: Arc<Vec<u8>>,
-    asked: Duration,
+/// A snapshot that is being sent.
+#[derive(Debug)]
+pub(crate) struct OutgoingSnapshot {
+    digest: SnapshotId,
+    bytes: Vec<u8>,
+    asked_at: Duration,
 }
 
-impl OutgoingTransfer {
-    pub fn new(mut image: Vec<u8>, now: Duration) -> Self {
-        image.shrink_to_fit();
-        Self { name: name(&image), image: Arc::new(image), asked: now }
-    }
-
-    pub fn name(&self) -> TransferId {
-        self.name
-    }
-
-    pub fn holds(&self, image: &[u8]) -> bool {
-        *self.image == image
+impl OutgoingSnapshot {
+    pub fn new(mut bytes: Vec<u8>, now: Duration) -> Self {
+        bytes.shrink_to_fit();
+        Self { digest: digest_of(&bytes), bytes, asked_at: now }
     }
 
     pub fn is_kept(&self, now: Duration) -> bool {
-        now < self.asked + TRANSFER_IDLE_TIMEOUT
+        now < self.asked_at + SNAPSHOT_IDLE_TIMEOUT
     }
 
-    /// Returns the requested pieces, or the first piece if the request names another image.
-    pub fn answer(&mut self, now: Duration, wanted: ChunkRequest) -> Vec<Chunk> {
-        self.asked = now;
-        let digest = self.name;
-        let total = self.image.len() as u64;
-        let (first, mask) =
-            if wanted.digest == digest { (wanted.first, wanted.mask) } else { (0, 1) };
-        let part = |piece: u64| {
-            let bytes = self.image.chunks(CHUNK_BYTES).nth(piece.try_into().ok()?)?.to_vec();
-            Some(Chunk { digest, total, offset: piece * PART, bytes })
-        };
-        let bits = (0..u64::from(u64::BITS)).filter(|bit| mask >> bit & 1 == 1);
-        bits.filter_map(|bit| part(u64::from(first) + bit)).collect()
+    /// Returns the requested chunk, or the first one if the request names another snapshot. Returns `None`
+    /// if the receiver needs no further chunk.
+    pub fn answer(&mut self, now: Duration, request: ChunkRequest) -> Option<Chunk> {
+        self.asked_at = now;
+        let offset = if request.digest == self.digest { request.offset } else { 0 };
+        let rest = self.bytes.get(usize::try_from(offset).ok()?..)?;
+        let bytes = rest[..rest.len().min(request.length.min(CHUNK_BYTES_MAX) as usize)].to_vec();
+        let total = self.bytes.len() as u64;
+        (!bytes.is_empty()).then_some(Chunk { digest: self.digest, total, offset, bytes })
+    }
+}
+
+fn digest_of(snapshot: &[u8]) -> SnapshotId {
+    *Sha256::digest(snapshot).first_chunk().expect("a digest has 32 bytes")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fetches a snapshot of this size over a link with this number of bytes per second. Returns the size of
+    /// each chunk.
+    fn fetch(size: usize, rate: u32) -> Vec<usize> {
+        let snapshot: Vec<_> = (0..size).map(|at| at.to_le_bytes()[1]).collect();
+        let mut sender = OutgoingSnapshot::new(snapshot.clone(), Duration::ZERO);
+        let mut receiver = IncomingSnapshot::default();
+        let mut now = Duration::ZERO;
+        let mut sizes = Vec::new();
+        loop {
+            let chunk = sender.answer(now, receiver.ask(now).unwrap()).unwrap();
+            now += Duration::from_secs(chunk.bytes.len() as u64) / rate;
+            sizes.push(chunk.bytes.len());
+            assert!(sender.is_kept(now) && !receiver.has_timed_out(now));
+            if let Some(received) = receiver.take(now, &chunk) {
+                assert!(received == snapshot);
+                return sizes;
+            }
+            assert_eq!(receiver.take(now, &chunk), None, "a repeated chunk changes nothing");
+        }
+    }
+
+    #[test]
+    fn chunks_grow_until_one_takes_two_seconds() {
+        assert_eq!(fetch(100_000, 10_000), [4_096, 20_000, 20_000, 20_000, 20_000, 15_904]);
+        assert_eq!(fetch(400_000, 1 << 30), [4 << 10, 32 << 10, 256 << 10, 100_992]);
+    }
+
+    #[test]
+    fn unanswered_requests_back_off_and_time_out() {
+        let mut receiver = IncomingSnapshot::default();
+
+        let times = (0..200).filter(|n| receiver.ask(*n * WAIT_MIN).is_some());
+
+        assert_eq!(times.collect::<Vec<_>>(), [0, 1, 3, 7, 15, 31, 63, 123, 183]);
+        assert!(receiver.has_timed_out(SENDER_TIMEOUT));
     }
 }

@@ -1,4 +1,4 @@
-//! The settings with which a party encodes datagrams. `datagram.rs` has the encoding itself.
+//! The settings with which a party encodes datagrams. `encoding.rs` has the encoding itself.
 //!
 //! The header of a datagram has two versions: that of the wire format, and that of the service's types.
 //! Both share a byte. Its lower half is the wire version. Its upper half is the last hexadecimal digit of the
@@ -8,9 +8,6 @@ use crate::{
     protocol::{ClusterSecret, Membership, Service, ServiceTypes},
     wire::{ClusterId, InstanceId, VALUE_BYTES_DEFAULT},
 };
-
-/// The longest datagram that is sent or accepted: fits every path without fragmentation.
-pub const DATAGRAM_BYTES_MAX: usize = 1_200;
 
 /// Writes and reads the datagrams of one cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +20,7 @@ pub struct Codec {
     pub(crate) service_version: Option<u32>,
     /// The fingerprint of the sender's types. Zero: it is not known, or the sender does not use the types.
     pub(crate) types: u32,
-    /// Records that one datagram of gossip carries at most.
+    /// Records that one fragment of gossip carries at most.
     pub(crate) records_max: usize,
     /// The size of the largest value, from which the limits of requests and answers follow.
     pub(crate) value_bytes_max: usize,
@@ -38,7 +35,7 @@ pub struct Codec {
 }
 
 /// The version of the wire format. Datagrams of other versions are dropped and counted.
-pub const WIRE_VERSION: u8 = 2;
+pub const WIRE_VERSION: u8 = 3;
 
 /// How many bits of the byte the wire version has.
 const WIRE_BITS: u8 = 4;
@@ -71,7 +68,7 @@ impl Codec {
         Self { types: ServiceTypes::of::<S>().fingerprint, ..self }
     }
 
-    /// Limits the number of records in each gossip datagram, for tests.
+    /// Limits the number of records in each fragment of gossip, for tests.
     pub fn with_records_max(self, records_max: usize) -> Self {
         Self { records_max: records_max.max(1), ..self }
     }

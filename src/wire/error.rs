@@ -9,7 +9,7 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, thiserror::Error)]
 #[error("{}", self.reason())]
 pub enum DecodeError {
-    /// Longer than any datagram that we send.
+    /// Longer than any message of this kind may be.
     TooLong,
     /// Shorter than a header.
     TooShort,
@@ -54,7 +54,7 @@ impl DecodeError {
     /// Returns a short label for counters.
     pub fn reason(self) -> &'static str {
         match self {
-            Self::TooLong => "longer than a datagram",
+            Self::TooLong => "longer than allowed",
             Self::TooShort => "shorter than a header",
             Self::Magic => "not a chinwag datagram",
             Self::Version => "of another version",

@@ -1,15 +1,20 @@
-//! The optional fields between the sender and the payload of a datagram. With them, the receiver checks that
-//! the timestamps in the payload count the same updates as its own. The protocol never sees these fields.
+//! The optional fields between the sender and the payload of a message. With them, the receiver checks that
+//! the timestamps in the payload count the same updates as its own, and controls the flow of gossip. The
+//! protocol never sees these fields.
 
-use super::fields::{DecodeError, Reader, Writer};
+use super::{
+    Flow,
+    fields::{DecodeError, Reader, Writer},
+};
 use crate::protocol::ClusterSecret;
 
+const HAS_FLOW: u8 = 0x08;
 const HAS_TIMELINE: u8 = 0x10;
 const HAS_IDENTITY: u8 = 0x20;
 const HAS_SECRET: u8 = 0x40;
 const HAS_DIGESTS: u8 = 0x80;
 
-/// The evidence in one datagram.
+/// The evidence in one message.
 #[derive(Debug, Default)]
 pub(crate) struct Evidence {
     /// In a request: the random identity of the cluster whose updates the session has seen.
@@ -20,22 +25,20 @@ pub(crate) struct Evidence {
     pub timeline: u64,
     /// In gossip: digests of the sender's records. `storage/digests.rs` selects the records.
     pub digests: Vec<u64>,
+    /// Between replicas: the state of the flow of records.
+    pub flow: Option<Flow>,
 }
 
 impl Evidence {
     /// The flags before the sender that announce these fields.
-    pub(super) const FLAGS: u8 = HAS_TIMELINE | HAS_IDENTITY | HAS_SECRET | HAS_DIGESTS;
-
-    /// Returns the maximum size of the digests in gossip, which has at most two for each origin.
-    pub(super) fn digest_bytes_max(writable: u16) -> usize {
-        1 + 2 * size_of::<u64>() * (usize::from(writable) + 1)
-    }
+    pub(super) const FLAGS: u8 = HAS_FLOW | HAS_TIMELINE | HAS_IDENTITY | HAS_SECRET | HAS_DIGESTS;
 
     pub(super) fn flags(&self) -> u8 {
         let digests = if self.digests.is_empty() { 0 } else { HAS_DIGESTS };
         let timeline = if self.timeline == 0 { 0 } else { HAS_TIMELINE };
         self.identity.map_or(0, |_| HAS_IDENTITY)
             | self.secret.map_or(0, |_| HAS_SECRET)
+            | self.flow.as_ref().map_or(0, |_| HAS_FLOW)
             | timeline
             | digests
     }
@@ -56,6 +59,9 @@ impl Evidence {
         for digest in &self.digests {
             out.raw(&digest.to_le_bytes());
         }
+        if let Some(flow) = &self.flow {
+            flow.write(out);
+        }
     }
 
     pub(super) fn read(reader: &mut Reader<'_>, flags: u8) -> Result<Self, DecodeError> {
@@ -73,6 +79,9 @@ impl Evidence {
             for _ in 0..reader.count()? {
                 evidence.digests.push(u64::from_le_bytes(reader.array()?));
             }
+        }
+        if flags & HAS_FLOW != 0 {
+            evidence.flow = Some(Flow::read(reader)?);
         }
         Ok(evidence)
     }

@@ -7,7 +7,7 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::{fmt, net::SocketAddr};
 
-/// How many lost peers a status can name, because it must fit into one datagram.
+/// How many lost peers a status can name.
 pub const LOST_PEERS_MAX: u16 = 8;
 
 /// Why a replica has no contact with a peer, as far as the replica can see.
@@ -26,12 +26,14 @@ pub enum LinkError {
     OneWay,
     /// The peer uses a key that this replica does not have.
     UnknownKey,
-    /// The peer uses another key with the same number, or belongs to another cluster.
+    /// The peer uses another key with the same number.
     OtherKey,
     /// The peer has no keys, but this replica has.
-    Unsealed,
-    /// The peer has keys, but this replica has none; or another program uses its address.
-    Unreadable,
+    WithoutKeys,
+    /// The peer has keys, but this replica has none.
+    WithKeys,
+    /// The peer answers heartbeats, but gossip does not reach it.
+    Stalled,
     /// This replica and the peer do not accept each other's data directory, or have not checked it yet.
     Refused,
     /// The peer belongs to another cluster: its name, service or number of replicas differs.
@@ -53,7 +55,6 @@ impl LinkError {
     /// Returns the reason for lost contact that follows from a datagram with invalid content.
     pub(crate) fn of_decoding(error: DecodeError) -> Option<Self> {
         match error {
-            DecodeError::Magic => Some(Self::Unreadable),
             DecodeError::Cluster => Some(Self::OtherCluster),
             DecodeError::Version => Some(Self::OtherVersion),
             DecodeError::ServiceVersion => Some(Self::NewerService),
@@ -69,7 +70,7 @@ impl fmt::Display for LinkError {
         f.write_str(match self {
             Self::Silent => {
                 "nothing arrives from it. Check that it runs, that `replicas` has its address, and that no \
-                 firewall drops UDP in between"
+                 firewall or tunnel in between drops UDP packets of up to 1,280 bytes"
             }
             Self::NoAddress => "its name has no address here. Correct `replicas` or the name server",
             Self::Unreachable => {
@@ -98,15 +99,17 @@ impl fmt::Display for LinkError {
                  and send SIGHUP to both"
             }
             Self::OtherKey => {
-                "its datagrams are encrypted with another key or for another cluster. Compare \
-                 the key rings and `cluster` of both replicas"
+                "it has another key with the same number. Give both replicas the same key ring"
             }
-            Self::Unsealed => {
+            Self::WithoutKeys => {
                 "it has no keys, but this replica has. Give both the same key ring by `key_file`"
             }
-            Self::Unreadable => {
-                "its datagrams are not readable here. Either it has keys and this replica has none, or \
-                 another program uses its address"
+            Self::WithKeys => {
+                "it has keys, but this replica has none. Give both the same key ring by `key_file`"
+            }
+            Self::Stalled => {
+                "it answers, but gossip makes no progress. Check that the path to it carries UDP packets of \
+                 1,280 bytes, and that it is not overloaded"
             }
             Self::Refused => {
                 "one of the two does not accept the data directory of the other. The log and `chinwag \

@@ -1,4 +1,4 @@
-//! Encoding of datagrams. Data that does not fit into one is sent in chunks.
+//! Encoding of the messages on the network. `net` carries them.
 
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
@@ -9,13 +9,14 @@ pub(crate) mod codec;
 pub(crate) mod compact;
 pub(crate) mod comparison;
 mod conflict;
-mod datagram;
+mod encoding;
 pub(crate) mod error;
 mod evidence;
 pub(crate) mod fields;
+mod flow;
 mod instance;
+pub(crate) mod limits;
 mod link_error;
-pub(crate) mod long;
 mod notification;
 mod packet;
 pub(crate) mod payload;
@@ -29,38 +30,36 @@ pub(crate) mod status_payload;
 #[cfg(test)]
 mod tests;
 mod token;
-pub(crate) mod transfers;
 
 pub use crate::protocol::ServiceTypes;
 pub use chunks::{
-    CHUNK_ATTEMPTS_MAX, CHUNK_BYTES, CHUNK_RETRY_INTERVAL, CHUNK_RETRY_INTERVAL_MAX, Chunk,
-    ChunkRequest, IncomingTransfer, SNAPSHOT_BYTES_MAX, TRANSFER_ID_BYTES, TRANSFER_IDLE_TIMEOUT,
+    CHUNK_BYTES_MAX, Chunk, ChunkRequest, IncomingSnapshot, SNAPSHOT_BYTES_MAX, SNAPSHOT_ID_BYTES,
+    SNAPSHOT_IDLE_TIMEOUT,
 };
 pub use cluster_id::{ClusterId, WRITABLE_MAX};
-pub use codec::{Codec, DATAGRAM_BYTES_MAX, SERVICE_VERSIONS_APART_MAX, WIRE_VERSION};
+pub use codec::{Codec, SERVICE_VERSIONS_APART_MAX, WIRE_VERSION};
 pub use comparison::{NoDigest, ValueReport};
 pub use conflict::{Conflict, Rejection};
 pub use error::{DecodeError, EncodeError, StateError};
 pub use fields::COUNT_MAX;
+pub use flow::{Flow, Origins};
 pub use instance::{INSTANCE_ID_BYTES, InstanceId};
+pub use limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE};
 pub use link_error::{LOST_PEERS_MAX, LinkError, LostPeer};
-pub use long::{MESSAGE_BYTES_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE};
 pub use notification::{
     Notification, NotificationKind, SUBSCRIBERS_MAX, SeenUpdate, Since, SubscribeError,
 };
-pub use packet::{
-    Direction, GOSSIP_FRAGMENTS_MAX, GOSSIP_RECORDS_MAX, LAGS_MAX, Packet, PeerReport, Promises,
-    RestoreOffer,
-};
+pub use packet::{Direction, LAGS_MAX, Packet, PeerReport, Promises, RestoreOffer};
 pub use poll::{POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, Poll};
 pub use position::Position;
 pub use schema::Schema;
-pub use status::{DATA_PROBLEM_BYTES_MAX, DurabilityLevel, PanicReport, Readiness, Status};
+pub use status::{
+    DATA_PROBLEM_BYTES_MAX, DurabilityLevel, PanicReport, PeerLink, Readiness, Status,
+};
 pub use token::{SessionError, SessionToken};
-pub use transfers::{TRANSFERS_BYTES_MAX, TRANSFERS_MAX, Topic, Transfer, TransferOffer};
 
-pub(crate) use chunks::{OutgoingTransfer, TransferId};
-pub(crate) use datagram::Unreadable;
+pub(crate) use chunks::OutgoingSnapshot;
+pub(crate) use encoding::Unreadable;
 pub(crate) use evidence::Evidence;
 pub(crate) use fields::{Reader, Writer};
 pub(crate) use notification::PROGRESS_INTERVAL_MIN;
@@ -69,4 +68,3 @@ pub(crate) use poll::{Cursor, PollError, PollResult};
 pub(crate) use position::{ResumePoint, digest};
 pub(crate) use signature::Signature;
 pub(crate) use token::Claim;
-pub(crate) use transfers::{Progress, Transfers};

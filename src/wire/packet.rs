@@ -1,23 +1,16 @@
-//! The kinds of packets. `datagram.rs` encodes and decodes them.
+//! The kinds of packets. `encoding.rs` encodes and decodes them.
 
 use crate::{
     protocol::{
-        Ballot, ClusterSecret, GOSSIP_ANSWER_MAX, Hashable, Message, RecordKey, RequestId, Restore,
-        Service, ServiceTypes, Timestamp, View,
+        Ballot, ClusterSecret, Hashable, Message, RecordKey, RequestId, Restore, Service,
+        ServiceTypes, Timestamp, View,
     },
-    wire::{Chunk, ChunkRequest, InstanceId, Poll, Rejection, Status, Transfer, ValueReport},
+    wire::{Chunk, ChunkRequest, InstanceId, Poll, Rejection, Status, ValueReport},
 };
 use derive_where::derive_where;
 use std::net::SocketAddr;
 
-/// Maximum number of datagrams for one gossip message. The rest counts as lost: the acknowledgement shows
-/// the received part, and the next message continues there.
-pub const GOSSIP_FRAGMENTS_MAX: usize = 64;
-
-/// Maximum number of records to encode for one gossip message. This limits the work of fragmenting it.
-pub const GOSSIP_RECORDS_MAX: usize = GOSSIP_ANSWER_MAX;
-
-/// Maximum number of replicas whose lag a status reports, so that it fits into a datagram.
+/// Maximum number of replicas whose lag a status reports.
 pub const LAGS_MAX: u16 = 64;
 
 pub(crate) const MAGIC: [u8; 2] = *b"CW";
@@ -29,7 +22,7 @@ pub(crate) const HEADER_BYTES: usize = 12;
 pub(crate) const KIND_AT: usize = 3;
 pub(crate) const VERSION_AT: usize = 2;
 
-/// The sender and the receiver of a datagram. They decide which key seals it.
+/// The sender and the receiver of a datagram. They decide which key may send it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Direction {
     /// From a replica to a peer.
@@ -46,8 +39,6 @@ pub enum Direction {
 pub enum Packet<S: Service> {
     /// A message of the protocol.
     Message(Message<S>),
-    /// A datagram of the transfer of a message that is too long for one datagram.
-    Transfer(Direction, Transfer),
     /// An answer is longer than [`Codec::answer_bytes_max`](super::Codec::answer_bytes_max).
     AnswerTooLarge {
         /// The query.
@@ -103,13 +94,13 @@ pub enum Packet<S: Service> {
         /// The updates that the sender has.
         replica_ts: Timestamp,
     },
-    /// A replacement replica asks for pieces of a copy of the whole replica.
+    /// A replacement replica asks for a chunk of a snapshot.
     SnapshotRequest(ChunkRequest),
-    /// A piece of a copy.
+    /// A chunk of a snapshot.
     SnapshotChunk(Chunk),
-    /// A client asks for pieces of a backup. A request for no pieces frees the snapshot.
+    /// A client asks for a chunk of a backup. A request for no bytes frees the snapshot.
     BackupRequest(ChunkRequest),
-    /// A piece of a backup.
+    /// A chunk of a backup.
     BackupChunk(Chunk),
     /// A restored replica asks a peer after which number it wants to count updates.
     OfferRequest,

@@ -3,9 +3,9 @@
 use crate::{
     protocol::{Gossip, LogRecord, Message, RequestId, Restore, Sender, Service},
     wire::{
-        CHUNK_BYTES, Chunk, Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, InstanceId,
-        MESSAGE_BYTES_MAX, Packet, PeerReport, Poll, Reader, RestoreOffer, SNAPSHOT_BYTES_MAX,
-        Transfer, TransferOffer, Writer, compact, comparison, sequencing,
+        CHUNK_BYTES_MAX, Chunk, Codec, DecodeError, Direction, InstanceId, KIND_AT, Packet,
+        PeerReport, Poll, Reader, RestoreOffer, SNAPSHOT_BYTES_MAX, Writer, compact, comparison,
+        sequencing,
         status_payload::{read_status, write_status},
     },
 };
@@ -19,7 +19,6 @@ const KIND_REFUSED: u8 = 4;
 const KIND_GOSSIP: u8 = 5;
 const KIND_PULL: u8 = 6;
 const KIND_TELL: u8 = 7;
-const KIND_TRANSFER_TO_CLIENT: u8 = 8;
 const KIND_ANSWER_TOO_LARGE: u8 = 9;
 const KIND_STATUS_REQUEST: u8 = 10;
 const KIND_STATUS: u8 = 11;
@@ -34,15 +33,12 @@ const KIND_BACKUP_REQUEST: u8 = 19;
 const KIND_BACKUP_CHUNK: u8 = 20;
 const KIND_SEQUENCING: u8 = 21;
 const KIND_DECIDED: u8 = 22;
-const KIND_TRANSFER_TO_REPLICA: u8 = 23;
-const KIND_TRANSFER_TO_PEER: u8 = 24;
 const KIND_POLL: u8 = 25;
 const KIND_POLL_REPLY: u8 = 26;
 const KIND_DECLINED: u8 = 27;
 const KIND_OFFER_REQUEST: u8 = 28;
 const KIND_RESTORES_REQUEST: u8 = 29;
 const KIND_RESTORES: u8 = 30;
-const KIND_LAST: u8 = KIND_RESTORES;
 
 pub(crate) fn direction(kind: u8) -> Option<Direction> {
     match kind {
@@ -58,17 +54,34 @@ pub(crate) fn direction(kind: u8) -> Option<Direction> {
         KIND_UPDATE | KIND_QUERY | KIND_TELL | KIND_STATUS_REQUEST | KIND_BACKUP_REQUEST => {
             Some(Direction::ToReplica)
         }
-        KIND_TRANSFER_TO_PEER => Some(Direction::BetweenReplicas),
-        KIND_POLL | KIND_TRANSFER_TO_REPLICA | KIND_RESTORES_REQUEST => Some(Direction::ToReplica),
-        0..=KIND_LAST => Some(Direction::ToClient),
+        KIND_POLL | KIND_RESTORES_REQUEST => Some(Direction::ToReplica),
+        KIND_UPDATE_REPLY
+        | KIND_DECIDED
+        | KIND_DECLINED
+        | KIND_ANSWER
+        | KIND_ANSWER_TOO_LARGE
+        | KIND_REFUSED
+        | KIND_STATUS
+        | KIND_BACKUP_CHUNK
+        | KIND_POLL_REPLY
+        | KIND_RESTORES => Some(Direction::ToClient),
         _ => None,
     }
 }
 
-/// Returns whether datagrams of this kind carry the secret of the cluster. Pieces have no room for it.
+/// Returns whether messages of this kind carry the secret of the cluster.
 pub(super) fn has_secret(kind: u8) -> bool {
-    direction(kind) == Some(Direction::ToClient)
-        && !matches!(kind, KIND_TRANSFER_TO_CLIENT | KIND_BACKUP_CHUNK)
+    direction(kind) == Some(Direction::ToClient) && kind != KIND_BACKUP_CHUNK
+}
+
+/// Returns whether messages of this kind carry the state of the flow of records.
+pub(super) fn has_flow(kind: u8) -> bool {
+    matches!(kind, KIND_GOSSIP | KIND_PULL | KIND_HEARTBEAT_REPLY)
+}
+
+/// Returns whether an encoded message is gossip.
+pub(crate) fn is_gossip(message: &[u8]) -> bool {
+    message.get(KIND_AT) == Some(&KIND_GOSSIP)
 }
 
 pub(crate) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
@@ -83,9 +96,6 @@ pub(crate) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
         Packet::Message(Message::Pull { .. }) => KIND_PULL,
         Packet::Message(Message::Tell { .. }) => KIND_TELL,
         Packet::Message(Message::Sequencing(_)) => KIND_SEQUENCING,
-        Packet::Transfer(Direction::ToClient, _) => KIND_TRANSFER_TO_CLIENT,
-        Packet::Transfer(Direction::ToReplica, _) => KIND_TRANSFER_TO_REPLICA,
-        Packet::Transfer(Direction::BetweenReplicas, _) => KIND_TRANSFER_TO_PEER,
         Packet::AnswerTooLarge { .. } => KIND_ANSWER_TOO_LARGE,
         // This packet is never sent. It results from decoding a request of another version of the service.
         Packet::OtherVersion { .. } => KIND_QUERY,
@@ -113,7 +123,6 @@ pub(crate) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
 pub(crate) fn name<S: Service>(packet: &Packet<S>) -> &'static str {
     match packet {
         Packet::Message(message) => message.kind(),
-        Packet::Transfer(..) => "transfer",
         Packet::AnswerTooLarge { .. } => "answer too large",
         Packet::OtherVersion { .. } => "request of another version",
         Packet::StatusRequest { .. } => "status request",
@@ -205,11 +214,6 @@ pub(crate) fn read<S: Service>(
         (KIND_GOSSIP, Sender::Replica(_)) => Message::Gossip(read_gossip(codec, reader)?),
         (KIND_SEQUENCING, Sender::Replica(_)) => Message::Sequencing(sequencing::read(reader)?),
         (KIND_PULL, Sender::Replica(_)) => Message::Pull { replica_ts: reader.timestamp()? },
-        (KIND_TRANSFER_TO_CLIENT | KIND_TRANSFER_TO_PEER, Sender::Replica(_))
-        | (KIND_TRANSFER_TO_REPLICA, Sender::FrontEnd(_)) => {
-            let direction = direction(kind).ok_or(DecodeError::Kind)?;
-            return Ok(Packet::Transfer(direction, read_transfer(reader)?));
-        }
         (KIND_ANSWER_TOO_LARGE, Sender::Replica(_)) => {
             let id = reader.request_id()?;
             let bytes = reader.take()?;
@@ -274,7 +278,7 @@ pub(crate) fn read<S: Service>(
             let (why, other) = reader.take()?;
             return Ok(Packet::Rejected { to, why, other, timeline: reader.count()? });
         }
-        (0..=KIND_LAST, _) => return Err(DecodeError::Sender),
+        _ if direction(kind).is_some() => return Err(DecodeError::Sender),
         _ => return Err(DecodeError::Kind),
     };
     Ok(Packet::Message(message))
@@ -333,7 +337,6 @@ pub(crate) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>) {
         Packet::Message(Message::Gossip(gossip)) => write_gossip(out, gossip),
         Packet::Message(Message::Pull { replica_ts }) => out.timestamp(replica_ts),
         Packet::Message(Message::Tell { ts, body }) => out.timestamp(ts).raw(body),
-        Packet::Transfer(_, transfer) => write_transfer(out, transfer),
         Packet::AnswerTooLarge { id, bytes } => out.request_id(*id).put(bytes),
         Packet::StatusRequest { round } => out.put(round),
         Packet::OtherVersion { .. } => out,
@@ -391,38 +394,11 @@ fn read_chunk(reader: &mut Reader<'_>) -> Result<Chunk, DecodeError> {
     let offset = reader.count()?;
     let length = reader.count()?;
     let bytes = reader.remainder();
-    if length != bytes.len() as u64 || bytes.len() > CHUNK_BYTES {
+    if length != bytes.len() as u64 || length > CHUNK_BYTES_MAX.into() {
         return Err(DecodeError::Malformed);
     }
     if total > SNAPSHOT_BYTES_MAX || offset + length > total {
         return Err(DecodeError::Count);
     }
     Ok(Chunk { digest, total, offset, bytes: bytes.to_vec() })
-}
-
-fn write_transfer<'a>(out: &'a mut Writer, transfer: &Transfer) -> &'a mut Writer {
-    match transfer {
-        Transfer::Offer(offer) => out.put(&0u8).put(offer),
-        Transfer::Request(wanted) => out.put(&1u8).put(wanted),
-        Transfer::Chunk(piece) => write_chunk(out.put(&2u8), piece),
-        Transfer::End(digest) => out.put(&3u8).raw(digest),
-    }
-}
-
-fn read_transfer(reader: &mut Reader<'_>) -> Result<Transfer, DecodeError> {
-    match reader.take::<u8>()? {
-        0 => {
-            let offer: TransferOffer = reader.take()?;
-            // Every datagram of a transfer is shorter, so transfers cannot be nested.
-            let lengths = DATAGRAM_BYTES_MAX as u64 + 1..=MESSAGE_BYTES_MAX as u64;
-            lengths
-                .contains(&offer.total)
-                .then_some(Transfer::Offer(offer))
-                .ok_or(DecodeError::Count)
-        }
-        1 => reader.take().map(Transfer::Request),
-        2 => read_chunk(reader).map(Transfer::Chunk),
-        3 => reader.array().map(Transfer::End),
-        _ => Err(DecodeError::Malformed),
-    }
 }

@@ -5,7 +5,7 @@ use crate::{
     wire::{Conflict, LostPeer},
 };
 use serde::{Deserialize, Serialize};
-use std::fmt;
+use std::{fmt, time::Duration};
 
 /// Maximum length of [`Status::data_problem`], in bytes.
 pub const DATA_PROBLEM_BYTES_MAX: usize = 240;
@@ -66,6 +66,30 @@ pub struct Status {
     /// Peers that it refuses or that refuse it, within the last minute; at most
     /// [`LAGS_MAX`](crate::wire::LAGS_MAX).
     pub conflicts: Vec<(ReplicaId, Conflict)>,
+    /// The measurements for the first [`LAGS_MAX`](crate::wire::LAGS_MAX) peers that were ever connected.
+    pub links: Vec<PeerLink>,
+    /// How often the replica has followed or become another leader of the vote since its start.
+    pub leader_changes: u64,
+}
+
+/// The measurements of a replica's connection to one peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct PeerLink {
+    /// The peer.
+    pub peer: ReplicaId,
+    /// The smoothed round-trip time, in microseconds.
+    pub round_trip_us: u32,
+    /// The size of the gossip that was sent and has not been acknowledged, in bytes.
+    pub in_flight_bytes: u64,
+    /// How many of 1,000 packets to the peer were lost. Zero while only a few were sent.
+    pub loss_permille: u16,
+}
+
+impl PeerLink {
+    /// Returns the smoothed round-trip time.
+    pub fn round_trip(&self) -> Duration {
+        Duration::from_micros(self.round_trip_us.into())
+    }
 }
 
 impl Status {

@@ -28,7 +28,7 @@ pub(crate) fn write_status<'a>(out: &'a mut Writer, status: &Status) -> &'a mut 
     for (peer, conflict) in &status.conflicts {
         out.put(&peer.0).put(conflict);
     }
-    out
+    out.put(&status.leader_changes).put(&status.links)
 }
 
 pub(crate) fn read_status(reader: &mut Reader<'_>) -> Result<Status, DecodeError> {
@@ -52,6 +52,12 @@ pub(crate) fn read_status(reader: &mut Reader<'_>) -> Result<Status, DecodeError
     let flags @ 0..4_u8 = reader.take()? else { return Err(DecodeError::Malformed) };
     let lost = read_lost(reader)?;
     let conflicts = read_conflicts(reader)?;
+    let leader_changes = reader.take()?;
+    let count: u16 = reader.take()?;
+    if count > LAGS_MAX {
+        return Err(DecodeError::Count);
+    }
+    let links = (0..count).map(|_| reader.take()).collect::<Result<_, _>>()?;
     Ok(Status {
         replica_ts,
         value_ts,
@@ -77,6 +83,8 @@ pub(crate) fn read_status(reader: &mut Reader<'_>) -> Result<Status, DecodeError
         service_version,
         lost,
         conflicts,
+        links,
+        leader_changes,
     })
 }
 

@@ -67,14 +67,13 @@ pub fn long_seeds() -> Vec<Vec<u8>> {
 
 fn message<S: Service>(bytes: &[u8]) -> bool {
     let bytes_max = ALLOCATED_ALWAYS + ALLOCATED_PER_BYTE * bytes.len() as u64;
-    let Ok((sender, packet)) = within(bytes_max, || codec().decode_long::<S>(bytes)) else {
+    let Ok((sender, packet)) = within(bytes_max, || codec().decode::<S>(bytes)) else {
         return false;
     };
     // No program writes a packet of another version, so the check cannot write it again.
     if !matches!(packet, Packet::OtherVersion { .. }) {
-        let written =
-            codec().encode_long(sender, &packet).expect("a decoded packet can be encoded");
-        assert_eq!(codec().decode_long::<S>(&written), Ok((sender, packet)));
+        let written = codec().encode(sender, &packet).expect("a decoded packet can be encoded");
+        assert_eq!(codec().decode::<S>(&written), Ok((sender, packet)));
     }
     true
 }
@@ -84,7 +83,7 @@ fn long_update() -> Vec<u8> {
     let op = StoreOp::Put { key: "door".into(), value: "open".repeat(400) };
     let update = Update::<Store> { id, acknowledged: id.serial, prev: GROUP.zero(), op };
     let packet = Packet::Message(Message::Update(update));
-    codec().encode_long(Sender::FrontEnd(id.front_end), &packet).unwrap()
+    codec().encode(Sender::FrontEnd(id.front_end), &packet).unwrap()
 }
 
 /// A replica receives several datagrams, and assembles the chunks among them. Returns whether it has

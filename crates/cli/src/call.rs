@@ -4,7 +4,7 @@ use crate::services::ErasedSyntax;
 use crate::{CliError, config_with, output::program_name, services, stop_flag};
 use chinwag::{
     Acknowledged, ClientError, Config, Order, ReplicaId, Route, SessionToken,
-    client::{SessionFile, SessionFileError},
+    client::{QuicConnection, SessionFile, SessionFileError},
     protocol::Refusal,
     subscription::{NotificationKind, Since},
     wire::MESSAGE_BYTES_MAX,
@@ -50,6 +50,10 @@ pub struct CallArgs {
     /// Send the request to this replica only.
     #[arg(long = "replica", value_name = "NUMBER")]
     at: Option<u16>,
+    /// Begin with the state of the nearest replica, and do not wait for distant ones. The request can miss
+    /// updates that other replicas have acknowledged.
+    #[arg(long)]
+    nearest: bool,
     /// How long to wait before giving up, in milliseconds.
     #[arg(long, default_value_t = 10_000)]
     timeout_ms: u64,
@@ -68,7 +72,7 @@ pub struct QueryArgs {
     #[command(flatten)]
     call: CallArgs,
     /// Read every ordered update that was acknowledged before. This needs a majority of the replicas.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "nearest")]
     fresh: bool,
     /// Query only keys that begin with this.
     #[arg(long, value_name = "TEXT")]
@@ -99,6 +103,11 @@ pub fn update(args: &CallArgs) -> Result<(), CliError> {
     let words: Vec<_> = words.iter().map(String::as_str).collect();
     let op = (service.parse_update)(&words).map_err(CliError::usage)?;
     let (mut client, session) = session(args, &config)?;
+    if args.nearest {
+        let order = Some(ErasedService::order(&op));
+        QuicConnection::catch_up_nearest(&mut client, order)
+            .map_err(|error| to_cli_error(&error))?;
+    }
     let result = send_update(service, &mut client, op, args.json);
     save_session(&mut client, session).and(result)
 }
@@ -155,7 +164,7 @@ fn read(options: &QueryArgs, since: Option<Since>) -> Result<(), CliError> {
         client.set_route(args.at.map_or(Route::Fastest, |at| Route::Only(ReplicaId(at))));
     }
     // Otherwise, a query directly after an update could miss it.
-    else if args.session.is_none() && args.token.is_none() && args.at.is_none() {
+    else if !args.nearest && args.session.is_none() && args.token.is_none() && args.at.is_none() {
         client.catch_up().map_err(|error| to_cli_error(&error))?;
     }
     let result = match since {

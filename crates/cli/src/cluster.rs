@@ -300,6 +300,7 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
         replicas: addresses.iter().map(SocketAddr::to_string).collect(),
         replaced: Vec::new(),
         value_bytes_max: None,
+        congestion_control: None,
         writable_replicas: Some(args.replicas.unwrap_or(REPLICAS)),
         key_file: Some(KEYS.into()),
         replica: None,

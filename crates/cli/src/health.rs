@@ -24,6 +24,10 @@ use std::{
 /// How long `doctor` waits at least for replicas that compute the digests of their values.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// With this loss on a link with this round trip, Cubic reaches only a few Mbit/s.
+const LOSSY_PERMILLE_MIN: u16 = 10;
+const LOSSY_ROUND_TRIP_MIN: Duration = Duration::from_millis(20);
+
 /// The pause between two attempts to find replicas with equal value timestamps.
 const COMPARE_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -84,7 +88,7 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
         if !json && found.is_empty() {
             println!("{:?} is healthy, and answers in {:.1?}", one.replica, one.took);
         }
-        if let Some(note) = one.note() {
+        for note in one.note().into_iter().chain(one.lossy_link(&config)) {
             let who = format!("{:?}", one.replica);
             if json {
                 println!("{}", json!({ "of": who, "note": note }));
@@ -207,6 +211,22 @@ impl Probe<'_> {
     fn note(&self) -> Option<String> {
         let report = self.status.as_ref()?.panic.as_deref()?;
         matches!(report, PanicReport::Request(_)).then(|| report.to_string())
+    }
+
+    /// Suggests another congestion control if a distant link loses many packets.
+    fn lossy_link(&self, config: &chinwag::Config) -> Option<String> {
+        let links = self.status.as_ref()?.links.iter();
+        let distant = links.filter(|link| link.round_trip() >= LOSSY_ROUND_TRIP_MIN);
+        let worst = distant.max_by_key(|link| link.loss_permille)?;
+        let is_lossy = worst.loss_permille >= LOSSY_PERMILLE_MIN;
+        (is_lossy && config.congestion_control != Some(net::CongestionControl::Bbr)).then(|| {
+            format!(
+                "{:.1} % of its packets to {:?} are lost, which slows down replication. If the link is not \
+                 simply full, set `congestion_control = \"bbr\"`",
+                f64::from(worst.loss_permille) / 10.0,
+                worst.peer
+            )
+        })
     }
 
     fn problems(&self, all: &[Self], wait: Duration) -> Vec<String> {

@@ -44,7 +44,7 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
             None => println!("{replica:?} {address} does not answer"),
             Some(s) => println!(
                 "{replica:?} {address} received {:?} applied {:?} on all replicas {:?} \
-                 log {} blocked updates {} blocked queries {} known requests {} ignored datagrams {} \
+                 log {} blocked updates {} blocked queries {} known requests {} dropped {} \
                  acknowledges at {}{}{}{}{}{}{}{}",
                 s.replica_ts,
                 s.value_ts,
@@ -66,10 +66,13 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
                 },
                 match s.other_versions {
                     0 => String::new(),
-                    count => format!(" ({count} ignored datagrams have another protocol version)"),
+                    count => format!(" ({count} dropped messages have another protocol version)"),
                 },
                 s.lost.iter().map(|lost| format!("; {lost}")).collect::<String>()
             ),
+        }
+        if let Some(status) = status.as_ref().filter(|_| !json) {
+            print_links(status);
         }
     }
     let lost: usize = statuses.iter().flatten().map(|status| status.lost.len()).sum();
@@ -78,6 +81,21 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
         0 => Err(CliError::new(1, "some replicas have no contact; `chinwag doctor` says more")),
         n => Err(CliError::new(1, format!("{n} of {} do not answer", members.len()))),
     }
+}
+
+/// Prints one line for the link to each peer, and the changes of the leader.
+fn print_links(status: &Status) {
+    for link in &status.links {
+        let lag = status.lag.get(link.peer.index()).copied().unwrap_or_default();
+        println!(
+            "  to {:?}: round trip {:.1} ms, loss {:.1} %, backlog {lag} updates, {} bytes in flight",
+            link.peer,
+            link.round_trip().as_secs_f64() * 1e3,
+            f64::from(link.loss_permille) / 10.0,
+            link.in_flight_bytes
+        );
+    }
+    println!("  changes of the leader: {}", status.leader_changes);
 }
 
 /// A client that asks for nothing but the status, which is the same for every service.

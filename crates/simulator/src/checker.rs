@@ -30,7 +30,7 @@ pub trait Workload<S: Service> {
 
     /// Receives a message from another client in this datagram.
     fn hear(&mut self, now: Duration, _from: ClientId, _body: &[u8], datagram: &[u8]) {
-        self.driver().handle_datagram(now, datagram);
+        self.driver().handle_message(now, datagram);
         self.poll(now);
     }
 

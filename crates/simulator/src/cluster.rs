@@ -420,7 +420,7 @@ impl<C: Checker> Cluster<C> {
         let mut handle = || {
             for (from, bytes) in &inputs {
                 if !is_ignored::<C::Service>(mutation, &codec, bytes)? {
-                    host.handle_input(time, Input::Datagram { from: *from, bytes })?;
+                    host.handle_input(time, Input::Message { from: (*from).into(), bytes })?;
                 }
             }
             if !matches!(mutation, Some(Mutation::Host(HostMutation::NoTimers))) {
@@ -439,11 +439,11 @@ impl<C: Checker> Cluster<C> {
         match done {
             Ok(mut output) => {
                 if matches!(mutation, Some(Mutation::Host(HostMutation::FirstDatagramOnly))) {
-                    output.datagrams.truncate(1);
+                    output.messages.truncate(1);
                 }
-                for (to, bytes) in output.datagrams {
+                for (to, bytes) in output.messages {
                     if !suspect || self.is_harmless(id, &bytes) {
-                        self.send(node_address(id), to, bytes);
+                        self.send(node_address(id), to.socket, bytes);
                     }
                 }
                 let wake = self.nodes[id.index()].moment(now, output.wake_at);

@@ -104,7 +104,7 @@ impl<S: Service> Driver<S> {
     }
 
     /// Handles an arriving datagram.
-    pub fn handle_datagram(&mut self, now: Duration, bytes: &[u8]) {
+    pub fn handle_message(&mut self, now: Duration, bytes: &[u8]) {
         let mut awaited_reply = None;
         match self.codec.decode::<S>(bytes) {
             Ok((_, Packet::Message(Message::Tell { body, .. }))) => {
@@ -118,7 +118,7 @@ impl<S: Service> Driver<S> {
             _ => {}
         }
         let earlier_events = self.events.len();
-        self.step(now, |session| session.handle_datagram(now, bytes));
+        self.step(now, |session| session.handle_message(now, bytes));
         // The session reports no acknowledgement of a declined update, and none after an unknown outcome.
         if let Some((id, ts, decided)) = awaited_reply
             && !self.state().in_flight.contains_key(&id.serial.number)

@@ -5,7 +5,7 @@ use crate::{plan::Settings, random::Random};
 use chinwag::{
     Service,
     protocol::Message,
-    wire::{Codec, DATAGRAM_BYTES_MAX, Packet},
+    wire::{Codec, Packet},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -205,7 +205,7 @@ fn may_duplicate<S: Service>(codec: &Codec, bytes: &[u8]) -> bool {
 fn corrupt(random: &mut Random, mut bytes: Vec<u8>) -> Vec<u8> {
     match random.below(4) {
         0 => bytes.truncate(random.below(bytes.len() as u64) as usize),
-        1 => bytes.extend((0..random.between(1, 2 * DATAGRAM_BYTES_MAX as u64)).map(|i| i as u8)),
+        1 => bytes.extend((0..random.between(1, 2_400)).map(|i| i as u8)),
         2 => {
             let from = random.below(bytes.len() as u64) as usize;
             bytes[from..].fill(0xff);

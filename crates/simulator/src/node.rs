@@ -61,7 +61,7 @@ impl<S: Service> Observer<S> for MessageObserver<S> {
         self.0.borrow_mut().received.push((from, message.clone()));
     }
 
-    fn datagram_received(&mut self, kind: &'static str, _bytes: usize) {
+    fn packet_received(&mut self, kind: &'static str, _bytes: usize) {
         if kind == HEARTBEAT {
             self.0.borrow_mut().features.push(Feature::Heartbeat);
         }
@@ -177,6 +177,7 @@ impl ClusterConfig {
             replaced: self.replaced.filter(|_| after).map(|old| old.0).into_iter().collect(),
             key_file: None,
             value_bytes_max: None,
+            congestion_control: None,
             replica: Some(replica),
             client: Default::default(),
         }

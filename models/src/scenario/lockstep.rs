@@ -139,7 +139,7 @@ pub fn lost<B: HostCluster>(
     let now = hosts.advance_clock();
     let Input::Message(from, message) = input else { return Err("only gossip tells that".into()) };
     let (bytes, from) = encode_for_host(hosts, id, *from, message)?;
-    let input = HostInput::Datagram { from, bytes: &bytes };
+    let input = HostInput::Message { from: from.into(), bytes: &bytes };
     match hosts.host(id).handle_input(now, input) {
         Err(HostError::StateLost { .. }) => Ok(()),
         other => Err(format!("the host of {id:?} should have stopped, but returned {other:?}")),
@@ -155,7 +155,7 @@ fn arrive<B: HostCluster>(
 ) -> Result<Output, String> {
     let (bytes, from) = encode_for_host(hosts, id, from, message)?;
     let host = hosts.host(id);
-    host.handle_input(now, HostInput::Datagram { from, bytes: &bytes })
+    host.handle_input(now, HostInput::Message { from: from.into(), bytes: &bytes })
         .map_err(context("a datagram"))?;
     host.commit(now).map_err(context("the journal"))
 }
@@ -168,10 +168,7 @@ fn encode_for_host<B: HostCluster>(
     message: &Message<Application>,
 ) -> Result<(Vec<u8>, SocketAddr), String> {
     let codec = hosts.codec();
-    let mut datagrams = codec.datagrams(from, message).map_err(context("a message"))?;
-    let (Some(bytes), true) = (datagrams.pop(), datagrams.is_empty()) else {
-        return Err(format!("{message:?} takes {} datagrams", datagrams.len() + 1));
-    };
+    let bytes = codec.encode_message(from, message).map_err(context("a message"))?;
     let place = match from {
         Sender::Replica(id) => id.index(),
         Sender::FrontEnd(id) => usize::from(codec.membership.replicas) + id.0 as usize,
@@ -187,8 +184,8 @@ fn sent<B: HostCluster>(
 ) -> Result<Vec<Outgoing>, String> {
     let codec = hosts.codec();
     let mut sent = Vec::new();
-    for (to, bytes) in output.datagrams {
-        let (place, bytes) = hosts.deliver_from_host(id, to, &bytes)?;
+    for (to, bytes) in output.messages {
+        let (place, bytes) = hosts.deliver_from_host(id, to.socket, &bytes)?;
         let decoded = codec.decode(&bytes).map_err(context("a datagram"))?;
         let (from, message) = match decoded {
             (from, Packet::Message(message)) => (from, message),

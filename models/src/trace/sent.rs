@@ -1,7 +1,7 @@
 //! The messages that replicas sent, to check received messages.
 //!
 //! After a step, the driver removes records from gossip that are already in flight, and splits it into
-//! datagrams (`src/host/peers/pacing.rs`). So a received message contains some of the records. The
+//! datagrams (`src/host/peers/replication.rs`). So a received message contains some of the records. The
 //! driver also requests missing updates when it notices a gap, which is not a step.
 
 use super::Instrumented;
@@ -88,7 +88,9 @@ pub fn is_part<S: Service>(part: &Message<S>, whole: &Message<S>) -> bool {
 fn is_part_of<S: Service>(part: &Gossip<S>, whole: &Gossip<S>) -> bool {
     let mut rest = whole.log.iter();
     let claims = if part.complete {
-        whole.complete && part.ts == whole.ts && part.table == whole.table
+        // The host omits the table unless the receiver has asked for it.
+        let has_table = part.table == whole.table || part.table.is_empty();
+        whole.complete && part.ts == whole.ts && has_table
     } else {
         let mut reached = Timestamp::zero(whole.ts.len());
         for r in &part.log {

@@ -16,10 +16,9 @@ pub fn bytes_of<S: Service>(
         return Err("it refers to replicas that the cluster does not have".into());
     }
     let packet = Packet::Message(message.clone());
-    let bytes = codec
-        .encode_long(from, &packet)
-        .map_err(|error| format!("not a valid datagram: {error}"))?;
-    match codec.decode_long::<S>(&bytes) {
+    let bytes =
+        codec.encode(from, &packet).map_err(|error| format!("not a valid datagram: {error}"))?;
+    match codec.decode::<S>(&bytes) {
         Ok((sender, same)) if sender == from && same == packet => Ok(bytes),
         Ok(_) => Err("encoding and decoding change the message".into()),
         Err(error) => Err(format!("not a valid datagram: {error}")),

@@ -9,11 +9,9 @@
 //! Beyond a limit, updates are refused. Gossip is not, because only gossip can shorten the log.
 
 mod penalties;
-mod shares;
 mod waiting;
 
 pub use penalties::Penalties;
-pub use shares::Shares;
 
 use super::{
     DropReason, Envelope, HostConfig, HostError, Observer, journal::Journal, lifecycle::Lifecycle,
@@ -21,6 +19,7 @@ use super::{
 };
 use crate::{
     config::MissingDependencies,
+    net::Address,
     protocol::{
         Message, Order, Refusal, Replica, ReplicaId, RequestId, Sender, Service, ServicePanic,
         Update, UpdateClass,
@@ -28,7 +27,7 @@ use crate::{
     storage::Storage,
 };
 use penalties::ReloadPenalties;
-use std::{net::SocketAddr, time::Duration};
+use std::time::Duration;
 use waiting::WaitingRequests;
 
 /// Maximum number of updates from one client that are blocked on missing dependencies. Further ones are
@@ -292,7 +291,7 @@ impl Admission {
     // ---- penalties ----
 
     /// Records that an update from this address has made the replica reload its value, beginning at `since`.
-    pub fn on_reload(&mut self, since: Duration, client: SocketAddr) {
+    pub fn on_reload(&mut self, since: Duration, client: Address) {
         self.penalties.on_reload(since, client);
     }
 
@@ -378,7 +377,7 @@ mod tests {
                 host.admission.measure_log(&host.parts.machine, |_| false);
             }),
             (Refusal::Overloaded, |host| {
-                host.admission.on_reload(Duration::ZERO, address(9));
+                host.admission.on_reload(Duration::ZERO, address(9).into());
                 host.admission.on_time(500 * MS);
             }),
         ];

@@ -1,10 +1,7 @@
 //! Limits how often a client can make a replica reload its value. `state_machine.rs` does the reloading.
 
-use std::{
-    collections::BTreeMap,
-    net::{IpAddr, SocketAddr},
-    time::Duration,
-};
+use crate::net::Address;
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 /// The penalty that a client can collect without a consequence, so that a single mistake delays nobody.
 const PENALTY_FREE: Duration = Duration::from_secs(1);
@@ -15,9 +12,9 @@ const PENALTY_MAX: Duration = Duration::from_secs(60);
 /// A client that causes a reload has its updates refused for this multiple of the reload's duration.
 const PENALTY_FACTOR: u32 = 8;
 
-/// How long the updates of an IP address are refused after a reload, if its ports together have a penalty.
+/// How long the updates of an IP address are refused after a reload, if its sessions together have a penalty.
 ///
-/// This only empties the queue of the socket, so that a burst costs few reloads. A longer pause would stop
+/// This only empties the queue of requests, so that a burst costs few reloads. A longer pause would stop
 /// all clients of an HTTP server, which has penalties of its own.
 const BURST_REFUSED_FOR: Duration = Duration::from_millis(50);
 
@@ -50,23 +47,23 @@ impl<Client: Ord> Penalties<Client> {
 /// The clients of a host that have caused reloads.
 #[derive(Debug, Default)]
 pub(super) struct ReloadPenalties {
-    of_ports: Penalties<SocketAddr>,
+    of_sessions: Penalties<Address>,
     of_addresses: Penalties<IpAddr>,
     /// The client that has just caused a reload, and the time before the reload.
-    reloaded_for: Option<(SocketAddr, Duration)>,
+    reloaded_for: Option<(Address, Duration)>,
     burst_refused_until: Duration,
 }
 
 impl ReloadPenalties {
     /// Returns whether the updates from this address are refused at present.
-    pub fn refuses(&self, now: Duration, client: SocketAddr) -> bool {
-        !self.of_ports.wait(now, &client).is_zero()
+    pub fn refuses(&self, now: Duration, client: Address) -> bool {
+        !self.of_sessions.wait(now, &client).is_zero()
             || now < self.burst_refused_until
-                && !self.of_addresses.wait(now, &client.ip()).is_zero()
+                && !self.of_addresses.wait(now, &client.socket.ip()).is_zero()
     }
 
     /// Records that an update from this address has caused a reload, which began at `since`.
-    pub fn on_reload(&mut self, since: Duration, client: SocketAddr) {
+    pub fn on_reload(&mut self, since: Duration, client: Address) {
         self.reloaded_for = Some((client, since));
     }
 
@@ -74,8 +71,8 @@ impl ReloadPenalties {
     pub fn on_time(&mut self, now: Duration) {
         let Some((client, since)) = self.reloaded_for.take() else { return };
         let penalty = now.saturating_sub(since) * PENALTY_FACTOR;
-        self.of_ports.add(now, client, penalty);
-        self.of_addresses.add(now, client.ip(), penalty);
+        self.of_sessions.add(now, client, penalty);
+        self.of_addresses.add(now, client.socket.ip(), penalty);
         self.burst_refused_until = now + BURST_REFUSED_FOR;
     }
 }

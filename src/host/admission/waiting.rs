@@ -2,14 +2,10 @@
 //! these requests, and limits only their total number.
 
 use crate::{
-    host::Shares,
+    net::{Address, Shares},
     protocol::{ManagerState, Message, Order, RequestId, Service, WAITING_QUERIES_MAX},
 };
-use std::{
-    collections::BTreeMap,
-    net::{IpAddr, SocketAddr},
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 /// Maximum total size of the waiting requests, in bytes.
 const WAITING_BYTES_MAX: usize = 128 << 20;
@@ -26,8 +22,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
 /// The origins and sizes of the requests that may still wait.
 #[derive(Debug)]
 pub(super) struct WaitingRequests {
-    requests: BTreeMap<RequestId, ((IpAddr, u16), usize)>,
-    shares: Shares<IpAddr, u16>,
+    requests: BTreeMap<RequestId, ((IpAddr, Address), usize)>,
+    shares: Shares<IpAddr, Address>,
     sweep_from: Duration,
 }
 
@@ -44,12 +40,12 @@ impl WaitingRequests {
         &mut self,
         now: Duration,
         state: &ManagerState<S>,
-        from: SocketAddr,
+        from: Address,
         message: &Message<S>,
         bytes: usize,
     ) -> bool {
         let Some(id) = must_wait(state, message) else { return true };
-        let client = (from.ip(), from.port());
+        let client = (from.socket.ip(), from);
         let bytes = bytes.max(REQUEST_BYTES_MIN);
         if self.requests.get(&id).is_some_and(|(_, counted)| *counted >= bytes) {
             return true;

@@ -3,9 +3,12 @@
 use crate::{
     protocol::{Replica, ReplicaId, Service, Votes},
     storage::{migration::recover_snapshot, snapshot},
-    wire::{CHUNK_RETRY_INTERVAL, Chunk, IncomingTransfer, Packet, StateError},
+    wire::{Chunk, IncomingSnapshot, Packet, StateError},
 };
 use std::{collections::BTreeMap, time::Duration};
+
+/// How long to wait after an invalid snapshot before the next member is asked.
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
 
 /// The state of the transfer.
 #[derive(Debug)]
@@ -16,12 +19,12 @@ pub(super) struct Copying<S: Service> {
     turn: usize,
     /// The earliest time to ask the next member after an invalid snapshot.
     from: Duration,
-    chunks: IncomingTransfer,
+    chunks: IncomingSnapshot,
 }
 
 impl<S: Service> Copying<S> {
     pub fn new(now: Duration) -> Self {
-        Self { votes: BTreeMap::new(), turn: 0, from: now, chunks: IncomingTransfer::default() }
+        Self { votes: BTreeMap::new(), turn: 0, from: now, chunks: IncomingSnapshot::default() }
     }
 
     pub fn on_votes(&mut self, member: ReplicaId, votes: Votes<S>) {
@@ -45,9 +48,9 @@ impl<S: Service> Copying<S> {
         if now < self.from || members.is_empty() {
             return None;
         }
-        if self.chunks.has_timed_out() {
+        if self.chunks.has_timed_out(now) {
             self.turn += 1;
-            self.chunks = IncomingTransfer::default();
+            self.chunks = IncomingSnapshot::default();
         }
         let request = self.chunks.ask(now)?;
         Some((members[self.turn % members.len()], Packet::SnapshotRequest(request)))
@@ -66,7 +69,7 @@ impl<S: Service> Copying<S> {
             return None;
         }
         let mut snapshot = self.chunks.take(now, chunk)?;
-        self.from = now + CHUNK_RETRY_INTERVAL;
+        self.from = now + PAUSE_AFTER_FAILURE;
         let copy = snapshot::pop_types(&mut snapshot)
             .and_then(|types| recover_snapshot(&types.into(), &snapshot, entries));
         // Another member may have a version that this program can read.
@@ -83,13 +86,13 @@ mod tests {
             ClientId, Input, Membership, Message, ReplicaManager, RequestId, Sender, Serial, Update,
         },
         services::Counter,
-        wire::{CHUNK_BYTES, ChunkRequest, OutgoingTransfer},
+        wire::{ChunkRequest, OutgoingSnapshot},
     };
 
     const MEMBERS: [ReplicaId; 2] = [ReplicaId(1), ReplicaId(2)];
     const GROUP: Membership = Membership::of(3);
 
-    /// A replica with this number of updates, whose log needs many pieces.
+    /// A replica with this number of updates, whose log needs several chunks.
     fn replica(updates: u64) -> Replica<Counter> {
         let node = ReplicaManager::new(MEMBERS[0], GROUP);
         let mut state = node.start(Replica::empty(GROUP.writable.into()), &mut Default::default());
@@ -106,13 +109,13 @@ mod tests {
 
     #[test]
     fn only_the_requested_member_may_send_the_copy() {
-        let whole = replica(100);
+        let whole = replica(1_000);
         let mut transfer =
-            OutgoingTransfer::new(snapshot::encode_with_types(&whole).unwrap(), Duration::ZERO);
+            OutgoingSnapshot::new(snapshot::encode_with_types(&whole).unwrap(), Duration::ZERO);
         let mut copying = Copying::<Counter>::new(Duration::ZERO);
         let mut now = Duration::ZERO;
         let copy = loop {
-            now += CHUNK_RETRY_INTERVAL;
+            now += PAUSE_AFTER_FAILURE;
             let asked = copying.ask(now, &MEMBERS);
             let Some((to, Packet::SnapshotRequest(request))) = asked else { continue };
             assert_eq!(to, MEMBERS[0], "it has answered");
@@ -135,9 +138,9 @@ mod tests {
         *bytes.last_mut().unwrap() ^= 1;
         let mut copying = Copying::<Counter>::new(now);
         let chunks =
-            OutgoingTransfer::new(bytes, now).answer(now, copying.chunks.ask(now).unwrap());
+            OutgoingSnapshot::new(bytes, now).answer(now, copying.chunks.ask(now).unwrap());
 
-        let copy = copying.on_chunk(now, MEMBERS[0], &MEMBERS, &chunks[0], 3);
+        let copy = copying.on_chunk(now, MEMBERS[0], &MEMBERS, &chunks.unwrap(), 3);
 
         assert!(matches!(copy, Some(Err(StateError::ChangedTypes { .. }))));
     }
@@ -170,19 +173,22 @@ mod tests {
         let now = Duration::ZERO;
         let chunks = |updates| {
             let mut transfer =
-                OutgoingTransfer::new(snapshot::encode_with_types(&replica(updates)).unwrap(), now);
-            transfer.answer(now, ChunkRequest { digest: transfer.name(), first: 0, mask: u64::MAX })
+                OutgoingSnapshot::new(snapshot::encode_with_types(&replica(updates)).unwrap(), now);
+            let first = ChunkRequest { digest: [0; 16], offset: 0, length: 1_000 };
+            let digest = transfer.answer(now, first).unwrap().digest;
+            let requests = (0..).map(|n| ChunkRequest { digest, offset: n * 1_000, ..first });
+            requests.map_while(|request| transfer.answer(now, request)).collect::<Vec<_>>()
         };
         let old = chunks(300);
         let new = chunks(301);
-        assert!(old.len() > 3 && old[0].bytes.len() == CHUNK_BYTES);
+        assert!(old.len() > 3);
         let mut copying = Copying::<Counter>::new(now);
         let take = |copying: &mut Copying<Counter>, chunk: &Chunk| {
             copying.chunks.ask(now);
             copying.on_chunk(now, MEMBERS[0], &MEMBERS, chunk, 3)
         };
         assert!(take(&mut copying, &old[0]).is_none() && take(&mut copying, &old[1]).is_none());
-        // The second piece of the new snapshot is ignored. Its first piece restarts the transfer.
+        // The second chunk of the new snapshot is ignored. Its first chunk restarts the transfer.
         assert!(take(&mut copying, &new[1]).is_none() && take(&mut copying, &new[0]).is_none());
         let done = new.iter().filter_map(|chunk| take(&mut copying, chunk)).count();
         assert_eq!(done, 1, "the new image, whole");

@@ -8,12 +8,13 @@
 //! machine. Therefore each datagram between replicas ends with an [`InstanceId`], to tell copies apart.
 
 use crate::{
-    net::socket::canonical,
+    net::canonical,
     wire::{Conflict, InstanceId},
 };
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 
-/// How long a peer's last known process may take to answer before another one is accepted in its place.
+/// How long a peer's last known process may take to answer before another one is accepted in its place,
+/// beside two round trips.
 const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often at most the processes that claim to be one peer get a rejection.
@@ -91,7 +92,14 @@ impl PeerIdentity {
     }
 
     /// Checks a datagram of a process that is not the accepted one.
-    pub fn check(&mut self, now: Duration, claim: IdentityClaim) -> IdentityCheck {
+    pub fn check(
+        &mut self,
+        now: Duration,
+        claim: IdentityClaim,
+        round_trip: Duration,
+    ) -> IdentityCheck {
+        // The challenge may need a handshake first.
+        let timeout = CHALLENGE_TIMEOUT + round_trip * 2;
         let IdentityClaim { instance, from, configured, holds_nothing, takes_part } = claim;
         if self.refused.contains(&instance) {
             return IdentityCheck::Refused(Conflict::SecondProcess);
@@ -109,9 +117,9 @@ impl PeerIdentity {
         let rival = self.rival.filter(|rival| rival.instance == instance);
         // Check a rival again after it was silent, because the current process is challenged only while the
         // rival sends.
-        let rival = rival.filter(|rival| now < rival.heard_at + CHALLENGE_TIMEOUT);
+        let rival = rival.filter(|rival| now < rival.heard_at + timeout);
         let since = rival.map_or(now, |rival| rival.since);
-        if !succeeds && now < since + CHALLENGE_TIMEOUT {
+        if !succeeds && now < since + timeout {
             self.rival = Some(Rival { instance, address: from, since, heard_at: now });
             return IdentityCheck::Checking;
         }
@@ -149,6 +157,7 @@ impl PeerIdentity {
 mod tests {
     use super::*;
 
+    const NEAR: Duration = Duration::ZERO;
     const MS: Duration = Duration::from_millis(1);
 
     fn claim(directory: u32, run: u16, port: u16) -> IdentityClaim {
@@ -166,19 +175,19 @@ mod tests {
 
     fn met() -> PeerIdentity {
         let mut peer = PeerIdentity::new(0);
-        assert_eq!(peer.check(MS, claim(7, 1, 1)), IdentityCheck::FirstContact);
+        assert_eq!(peer.check(MS, claim(7, 1, 1), NEAR), IdentityCheck::FirstContact);
         peer
     }
 
     #[test]
     fn restart_at_the_same_address_is_accepted_at_once() {
-        assert_eq!(met().check(MS, claim(7, 2, 1)), IdentityCheck::Accepted);
+        assert_eq!(met().check(MS, claim(7, 2, 1), NEAR), IdentityCheck::Accepted);
     }
 
     #[test]
     fn restart_at_another_address_is_accepted_after_a_silence() {
         let mut peer = met();
-        let checked = [0, 500, 999, 1_000].map(|ms| peer.check(ms * MS, claim(7, 2, 2)));
+        let checked = [0, 500, 999, 1_000].map(|ms| peer.check(ms * MS, claim(7, 2, 2), NEAR));
         assert_eq!(
             checked,
             [[IdentityCheck::Checking; 3].as_slice(), &[IdentityCheck::Accepted]].concat()[..]
@@ -188,19 +197,19 @@ mod tests {
     #[test]
     fn copy_beside_a_live_process_is_refused_for_good() {
         let mut peer = met();
-        assert_eq!(peer.check(MS, claim(7, 2, 2)), IdentityCheck::Checking);
+        assert_eq!(peer.check(MS, claim(7, 2, 2), NEAR), IdentityCheck::Checking);
         assert_eq!(peer.on_reply(), Some((claim(7, 2, 2).instance, claim(7, 2, 2).from)));
         let refused = IdentityCheck::Refused(Conflict::SecondProcess);
-        assert_eq!([1, 5_000].map(|ms| peer.check(ms * MS, claim(7, 2, 2))), [refused; 2]);
+        assert_eq!([1, 5_000].map(|ms| peer.check(ms * MS, claim(7, 2, 2), NEAR)), [refused; 2]);
     }
 
     #[test]
     fn other_directory_is_refused_unless_nothing_can_be_lost() {
         let mut peer = met();
         let refused = IdentityCheck::Refused(Conflict::OtherDirectory);
-        assert_eq!(peer.check(MS, claim(8, 2, 1)), refused);
+        assert_eq!(peer.check(MS, claim(8, 2, 1), NEAR), refused);
         let unused = IdentityClaim { holds_nothing: true, ..claim(8, 2, 1) };
-        assert_eq!(peer.check(MS, unused), IdentityCheck::FirstContact);
+        assert_eq!(peer.check(MS, unused, NEAR), IdentityCheck::FirstContact);
     }
 
     /// An operator starts a replica with an empty directory, and then puts the true one back.
@@ -208,29 +217,29 @@ mod tests {
     fn directory_that_never_took_part_leaves_no_trace() {
         for mut peer in [PeerIdentity::new(0), met()] {
             let asks = IdentityClaim { holds_nothing: true, takes_part: false, ..claim(8, 2, 1) };
-            assert_eq!(peer.check(MS, asks), IdentityCheck::Accepted);
+            assert_eq!(peer.check(MS, asks, NEAR), IdentityCheck::Accepted);
             assert!(peer.is_current(asks.instance, asks.from, false));
             assert!(!peer.is_current(asks.instance, asks.from, true), "it is checked again");
             let accepted = [IdentityCheck::Accepted, IdentityCheck::FirstContact];
-            assert!(accepted.contains(&peer.check(2 * MS, claim(7, 3, 1))));
+            assert!(accepted.contains(&peer.check(2 * MS, claim(7, 3, 1), NEAR)));
             let refused = IdentityCheck::Refused(Conflict::OtherDirectory);
-            assert_eq!(peer.check(3 * MS, claim(8, 2, 1)), refused);
+            assert_eq!(peer.check(3 * MS, claim(8, 2, 1), NEAR), refused);
         }
     }
 
     #[test]
     fn after_a_restart_the_configured_address_is_believed_first() {
         let mut peer = PeerIdentity::new(7);
-        assert_eq!(peer.check(MS, claim(7, 2, 2)), IdentityCheck::Checking);
-        assert_eq!(peer.check(MS, claim(7, 1, 1)), IdentityCheck::Accepted);
-        assert_eq!(peer.check(2 * MS, claim(7, 2, 2)), IdentityCheck::Checking);
+        assert_eq!(peer.check(MS, claim(7, 2, 2), NEAR), IdentityCheck::Checking);
+        assert_eq!(peer.check(MS, claim(7, 1, 1), NEAR), IdentityCheck::Accepted);
+        assert_eq!(peer.check(2 * MS, claim(7, 2, 2), NEAR), IdentityCheck::Checking);
     }
 
     /// A process that was refused somewhere and speaks again much later must be checked again.
     #[test]
     fn silence_of_the_new_replica_does_not_count() {
         let mut peer = met();
-        assert_eq!(peer.check(MS, claim(7, 2, 2)), IdentityCheck::Checking);
-        assert_eq!(peer.check(9_000 * MS, claim(7, 2, 2)), IdentityCheck::Checking);
+        assert_eq!(peer.check(MS, claim(7, 2, 2), NEAR), IdentityCheck::Checking);
+        assert_eq!(peer.check(9_000 * MS, claim(7, 2, 2), NEAR), IdentityCheck::Checking);
     }
 }

@@ -6,24 +6,24 @@
 //! contact of a peer never stops a replica from serving: it is only reported.
 
 use crate::{
-    net::socket::canonical,
+    net::canonical,
     protocol::ReplicaId,
     wire::{LinkError, LostPeer},
 };
-use std::{mem, net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 /// How often a peer that replies gets a heartbeat.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How often a peer gets a heartbeat if it has not replied to the last one.
+/// How often a peer gets a heartbeat if it has not replied to the last one, beside one round trip.
 const HEARTBEAT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a datagram proves that messages from its sender arrive. This covers the heartbeats of a peer that
 /// gets no replies, but not the last gossip before a crash.
 const HEARD_FOR: Duration = Duration::from_millis(1_500);
 
-/// How long a peer may leave all heartbeats unanswered before its contact counts as lost. This covers seven
-/// heartbeats, so that a lossy network rarely causes a false report.
+/// How long a peer may leave all heartbeats unanswered before its contact counts as lost, beside two round
+/// trips. This covers a broken connection and its replacement.
 pub const LOST_AFTER: Duration = Duration::from_secs(5);
 
 /// How many heartbeats must be unanswered as well. A process that was suspended for a minute has sent none.
@@ -38,7 +38,7 @@ pub(super) struct Liveness {
     /// When a datagram of the peer arrived last, and from which address.
     heard: Option<(Duration, SocketAddr)>,
     last_error: Option<(Duration, LinkError)>,
-    was_lost: bool,
+    round_trip: Duration,
 }
 
 impl Liveness {
@@ -49,11 +49,11 @@ impl Liveness {
             unanswered: 0,
             heard: None,
             last_error: None,
-            was_lost: false,
+            round_trip: Duration::ZERO,
         }
     }
 
-    pub fn on_datagram(&mut self, now: Duration, from: SocketAddr) {
+    pub fn on_message(&mut self, now: Duration, from: SocketAddr) {
         self.heard = Some((now, canonical(from)));
     }
 
@@ -73,7 +73,7 @@ impl Liveness {
     pub fn probe(&mut self, now: Duration) -> bool {
         let is_due = now >= self.probe_at;
         if is_due {
-            self.probe_at = now + HEARTBEAT_RETRY_INTERVAL;
+            self.probe_at = now + HEARTBEAT_RETRY_INTERVAL + self.round_trip;
             self.unanswered = self.unanswered.saturating_add(1);
         }
         is_due
@@ -84,10 +84,8 @@ impl Liveness {
         self.probe_at
     }
 
-    /// Returns whether the contact was lost or found since the last call.
-    pub fn has_changed(&mut self, now: Duration) -> bool {
-        let is_lost = self.is_lost(now);
-        mem::replace(&mut self.was_lost, is_lost) != is_lost
+    pub fn set_round_trip(&mut self, round_trip: Duration) {
+        self.round_trip = round_trip;
     }
 
     /// Describes the peer if its contact is lost. `address` is its configured address, if its name has one.
@@ -106,8 +104,9 @@ impl Liveness {
         })
     }
 
-    fn is_lost(&self, now: Duration) -> bool {
-        now.saturating_sub(self.replied_at) >= LOST_AFTER && self.unanswered >= UNANSWERED_MIN
+    pub fn is_lost(&self, now: Duration) -> bool {
+        let patience = LOST_AFTER + self.round_trip * 2;
+        now.saturating_sub(self.replied_at) >= patience && self.unanswered >= UNANSWERED_MIN
     }
 
     fn diagnose(&self, now: Duration, address: Option<SocketAddr>) -> LinkError {
@@ -150,9 +149,9 @@ mod tests {
         let at = Some(address(1));
         assert_eq!(reason(at, |_| {}), Some(LinkError::Silent));
         assert_eq!(reason(None, |_| {}), Some(LinkError::NoAddress));
-        assert_eq!(reason(at, |peer| peer.on_datagram(now, address(1))), Some(LinkError::OneWay));
+        assert_eq!(reason(at, |peer| peer.on_message(now, address(1))), Some(LinkError::OneWay));
         let other = LinkError::OtherAddress(address(2));
-        assert_eq!(reason(at, |peer| peer.on_datagram(now, address(2))), Some(other));
+        assert_eq!(reason(at, |peer| peer.on_message(now, address(2))), Some(other));
         let unknown = LinkError::UnknownKey;
         assert_eq!(reason(at, |peer| peer.on_link_error(now, unknown)), Some(unknown));
         assert_eq!(
@@ -166,7 +165,7 @@ mod tests {
     #[test]
     fn suspended_replica_asks_before_it_reports() {
         let mut liveness = Liveness::new(Duration::ZERO);
-        assert!(!liveness.has_changed(70 * SECOND));
+        assert!(!liveness.is_lost(70 * SECOND));
         assert!(liveness.probe(70 * SECOND));
     }
 
@@ -180,14 +179,14 @@ mod tests {
                 asked += 1;
                 liveness.on_reply(now);
             }
-            assert!(!liveness.has_changed(now));
+            assert!(!liveness.is_lost(now));
         }
         assert_eq!(asked, 4, "once every 2 s");
 
         let reported = (100..300).find(|tick| {
             let now = SECOND / 10 * *tick;
             liveness.probe(now);
-            liveness.has_changed(now)
+            liveness.is_lost(now)
         });
         assert_eq!(reported, Some(130), "5 s after the last answer");
     }

@@ -8,33 +8,34 @@
 mod history;
 mod identity;
 mod liveness;
-mod pacing;
 mod pulls;
+mod replication;
+mod sources;
 
 pub use liveness::{HEARTBEAT_INTERVAL, LOST_AFTER};
-pub use pacing::{SILENT_AFTER, SILENT_GOSSIP_INTERVAL, SILENT_RECORDS_MAX};
-pub(super) use pulls::PullHint;
 pub use pulls::{PULL_INTERVAL, PULLS_MAX};
+pub use replication::{QUIET_GOSSIP_INTERVAL, SILENT_AFTER, WINDOW_BYTES_MIN};
 
 use super::{
-    DropReason, Envelope, HostConfig, HostError, Observer,
-    lifecycle::Lifecycle,
-    outbox::{Outbox, Route},
+    DropReason, Envelope, HostConfig, HostError, Observer, lifecycle::Lifecycle, outbox::Outbox,
     state_machine::StateMachine,
 };
 use crate::{
-    net::socket::canonical,
+    net::{Link, canonical},
     protocol::{
-        Destination, Gossip, ManagerState, Message, ReplicaId, ReplicaManager, Sender, Sequencing,
-        Service, Timestamp, Votes,
+        Destination, Gossip, ManagerState, Message, ReplicaId, ReplicaManager, Sequencing, Service,
+        Timestamp, View, Votes,
     },
-    wire::{Conflict, InstanceId, LAGS_MAX, LinkError, Packet, Rejection},
+    wire::{
+        Conflict, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink, Rejection,
+    },
 };
 use history::{History, expected_at};
 use identity::{IdentityCheck, IdentityClaim, PeerIdentity};
 use liveness::Liveness;
-use pacing::Pacing;
-use pulls::Pulls;
+use pulls::{Need, Pulls};
+use replication::Replication;
+use sources::Sources;
 use std::{collections::BTreeMap, fmt::Display, net::SocketAddr, time::Duration};
 use tracing::error;
 
@@ -47,12 +48,20 @@ const CONFLICT_SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// How often the duration of a lost contact is reported to the observer.
 const LOST_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Gossip is sent early for a client's sake only to a peer with at least this round trip, and at most once in
+/// this time. A nearer peer can pull as quickly.
+const HURRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A peer gets no further proposal while this many bytes of earlier ones are on their way, so that a slow
+/// voter keeps room on its link for gossip. The leader repeats the proposal if it needs this vote.
+const PROPOSAL_BACKLOG_BYTES_MAX: u64 = 1 << 20;
+
 /// The peers of a replica.
 #[derive(Debug)]
 pub(super) struct Peers {
-    me: ReplicaId,
     /// By replica number. The entries of this replica and of replaced ones are not active.
     all: Vec<Peer>,
+    sources: Sources,
     /// False if this replica has no data directory. It then accepts every process as its peer.
     verifies_identities: bool,
     sweep_conflicts_at: Duration,
@@ -70,13 +79,34 @@ struct Peer {
     is_writable: bool,
     /// The configured address, once its name is resolved.
     address: Option<SocketAddr>,
+    /// When a verified message of the peer arrived last, and from which address.
+    heard: Option<(Duration, SocketAddr)>,
+    link: Link,
     identity: PeerIdentity,
     history: History,
     liveness: Liveness,
-    pacing: Pacing,
+    /// Whether the last report has named the peer as lost.
+    was_lost: bool,
+    replication: Replication,
     pulls: Pulls,
+    /// The records that the peer has according to its gossip, and when its last gossip was accepted.
+    reported: Timestamp,
+    reported_at: Option<Duration>,
+    /// Gossip that has taught nothing because it has named records which had not arrived.
+    early: Option<EarlyGossip>,
     /// The conflicts with the peer, each with the time at which it was noticed last.
     conflicts: BTreeMap<Conflict, Duration>,
+}
+
+/// Gossip that the protocol gets once more when the records of its timestamp have arrived from other peers.
+///
+/// A replica learns what a peer has only from gossip whose timestamp it covers. If the records of a third
+/// replica always reach the peer first, that is never the case under load, and the log would keep growing.
+#[derive(Debug)]
+pub(super) struct EarlyGossip {
+    ts: Timestamp,
+    pub from: SocketAddr,
+    pub bytes: Vec<u8>,
 }
 
 /// A packet that names a peer as its sender.
@@ -90,6 +120,10 @@ pub(super) struct Arrival<'a, S: Service> {
 impl<'a, S: Service> Arrival<'a, S> {
     pub fn new(envelope: Envelope<'a>, peer: ReplicaId, packet: &'a Packet<S>) -> Self {
         Self { envelope, peer, instance: InstanceId::of(envelope.bytes), packet }
+    }
+
+    fn time_and_address(&self) -> (Duration, SocketAddr) {
+        (self.envelope.now, self.envelope.from.socket)
     }
 }
 
@@ -109,21 +143,29 @@ impl Peers {
     pub fn new(config: &HostConfig, directories: &[u32], now: Duration) -> Self {
         let ReplicaManager { id: me, membership, .. } = config.node;
         let directory = |id: ReplicaId| directories.get(id.index()).copied().unwrap_or_default();
+        let members = membership.members().map(|_| 1).sum();
+        let is_voter = membership.is_writable(me);
         let peer = |id| Peer {
             id,
             is_active: id != me && membership.is_member(id),
             is_writable: membership.is_writable(id),
             address: None,
+            heard: None,
+            link: Link::default(),
             identity: PeerIdentity::new(directory(id)),
             history: History::default(),
             liveness: Liveness::new(now),
-            pacing: Pacing::new(&membership.zero(), config.gossip_interval),
+            was_lost: false,
+            replication: Replication::new(me, &membership.zero(), members, config.gossip_interval),
             pulls: Pulls::default(),
+            reported: membership.zero(),
+            reported_at: None,
+            early: None,
             conflicts: BTreeMap::new(),
         };
         Self {
-            me,
             all: membership.places().map(peer).collect(),
+            sources: Sources::new(me, is_voter, membership.zero(), config.gossip_interval),
             verifies_identities: directory(me) != 0,
             sweep_conflicts_at: now + CONFLICT_SWEEP_INTERVAL,
             report_lost_at: None,
@@ -140,18 +182,15 @@ impl Peers {
         self.all[peer.index()].identity = PeerIdentity::new(directory);
     }
 
-    pub fn route(&self, id: ReplicaId) -> Option<Route<'_>> {
-        let peer = &self.all[id.index()];
-        Some(Route::Peer { id, address: peer.address?, held: peer.pacing.held() })
+    pub fn address(&self, now: Duration, peer: ReplicaId) -> Option<SocketAddr> {
+        self.all[peer.index()].route(now)
     }
 
-    /// Returns the time of the next heartbeat or pull. `held` are the records of this replica.
-    pub fn deadline(&self, held: &Timestamp) -> Option<Duration> {
-        let of_peer = |peer: &Peer| {
-            let heartbeat = peer.liveness.deadline();
-            peer.pulls.deadline(peer.count_in(held)).map_or(heartbeat, |pull| pull.min(heartbeat))
-        };
-        self.active().map(of_peer).min()
+    /// Returns the time of the next heartbeat, pull or change of a source.
+    pub fn deadline(&self) -> Option<Duration> {
+        let of_peer =
+            |peer: &Peer| peer.pulls.deadline().into_iter().chain([peer.liveness.deadline()]);
+        self.active().flat_map(of_peer).chain(self.sources.deadline()).min()
     }
 
     fn active(&self) -> impl Iterator<Item = &Peer> {
@@ -196,11 +235,11 @@ impl Peers {
             }
             _ => self.all[index].verify_identity(arrival, state, outbox, observer),
         };
-        let Envelope { now, from, .. } = arrival.envelope;
+        let (now, from) = arrival.time_and_address();
         if let Verdict::Dropped(DropReason::Conflict(_)) = verdict {
             self.all[index].liveness.on_link_error(now, LinkError::Refused);
         } else {
-            self.all[index].liveness.on_datagram(now, from);
+            self.all[index].liveness.on_message(now, from);
         }
         Ok(verdict)
     }
@@ -214,9 +253,9 @@ impl Peers {
         outbox: &mut Outbox<S>,
         observer: &mut impl Observer<S>,
     ) -> Result<Option<DropReason>, HostError> {
-        let Envelope { now, from, bytes, .. } = arrival.envelope;
+        let (now, from) = arrival.time_and_address();
         let peer = &mut self.all[arrival.peer.index()];
-        let digests = outbox.codec().evidence_in(bytes).digests;
+        let digests = outbox.codec().evidence_in(arrival.envelope.bytes).digests;
         let Some(conflict) = peer.history.check(arrival, &digests, machine)? else {
             return Ok(None);
         };
@@ -232,9 +271,18 @@ impl Peers {
         Ok(Some(peer.record_conflict(now, from, conflict, observer)))
     }
 
-    /// Records that a packet of this peer has passed both checks.
-    pub fn on_verified(&mut self, peer: ReplicaId) {
-        self.all[peer.index()].pacing.on_datagram();
+    /// Records that a packet has passed both checks, and handles the state of the flow in it.
+    pub fn on_verified<S: Service>(&mut self, arrival: &Arrival<'_, S>, flow: Option<Flow>) {
+        let (now, from) = arrival.time_and_address();
+        let peer = &mut self.all[arrival.peer.index()];
+        peer.heard = Some((now, from));
+        peer.early.take_if(|early| InstanceId::of(&early.bytes) != arrival.instance);
+        peer.replication.on_message(
+            matches!(arrival.packet, Packet::Message(Message::Gossip(gossip)) if !gossip.log.is_empty()),
+        );
+        if let Some(flow) = flow {
+            peer.replication.on_flow(now, flow);
+        }
     }
 
     /// Handles the notice that a peer does not accept this replica. `other` is the process that it accepts.
@@ -246,7 +294,7 @@ impl Peers {
         lifecycle: &mut Lifecycle<S>,
         observer: &mut impl Observer<S>,
     ) -> Result<DropReason, HostError> {
-        let Envelope { now, from, .. } = arrival.envelope;
+        let (now, from) = arrival.time_and_address();
         let peer = &mut self.all[arrival.peer.index()];
         match why {
             Rejection::Checking => {
@@ -277,7 +325,7 @@ impl Peers {
         lifecycle: &Lifecycle<S>,
         observer: &mut impl Observer<S>,
     ) -> (DropReason, bool) {
-        let Envelope { now, from, .. } = arrival.envelope;
+        let (now, from) = arrival.time_and_address();
         let dropped = self.all[arrival.peer.index()].record_conflict(now, from, conflict, observer);
         let all_refuse = self.active().all(|peer| peer.conflicts.contains_key(&conflict));
         (dropped, all_refuse || !lifecycle.is_serving())
@@ -344,68 +392,160 @@ impl Peers {
     pub fn report_lost<S: Service>(&mut self, now: Duration, observer: &mut impl Observer<S>) {
         let mut is_due = self.report_lost_at.is_some_and(|at| now >= at);
         for peer in self.active_mut() {
-            is_due |= peer.liveness.has_changed(now);
+            if peer.liveness.is_lost(now) {
+                peer.replication.excuse(now);
+            }
+            let is_lost = peer.lost(now).is_some();
+            is_due |= std::mem::replace(&mut peer.was_lost, is_lost) != is_lost;
         }
         if is_due {
-            let lost: Vec<_> = self
-                .active()
-                .filter_map(|peer| peer.liveness.lost(now, peer.id, peer.address))
-                .collect();
+            let lost: Vec<_> = self.active().filter_map(|peer| peer.lost(now)).collect();
             self.report_lost_at = (!lost.is_empty()).then_some(now + LOST_REPORT_INTERVAL);
             observer.peers_lost(&lost);
         }
     }
 
-    // ---- pacing and pulls ----
+    // ---- links ----
 
-    /// Returns whether the peer has left gossip unanswered for so long that it is probably absent.
-    pub fn is_silent(&self, peer: ReplicaId, now: Duration) -> bool {
-        self.all[peer.index()].pacing.is_silent(now)
-    }
-
-    /// Returns whether the peer is silent and has got gossip recently.
-    pub fn is_throttled(&self, peer: ReplicaId, now: Duration) -> bool {
-        self.all[peer.index()].pacing.is_throttled(now)
-    }
-
-    /// Removes the records from gossip that the peer probably gets anyway. Returns whether to send the rest.
-    pub fn pace<S: Service>(
-        &mut self,
-        now: Duration,
-        peer: ReplicaId,
-        gossip: &mut Gossip<S>,
-    ) -> bool {
-        self.all[peer.index()].pacing.trim(self.me, gossip, now)
-    }
-
-    /// Notes which records the sender of an accepted message has, and which it requests.
-    pub fn before_step<S: Service>(
-        &mut self,
-        sender: Sender,
-        message: &Message<S>,
-        held: &Timestamp,
-    ) {
-        if let Sender::Replica(peer) = sender {
-            self.all[peer.index()].pacing.on_message(message, held);
+    /// Takes over the measurements of the transport.
+    pub fn measure(&mut self, now: Duration, link: impl Fn(SocketAddr) -> Option<Link>) {
+        for peer in self.active_mut() {
+            let idle = Link { round_trip: peer.link.round_trip, ..Link::default() };
+            peer.link = peer.route(now).and_then(&link).unwrap_or(idle);
+            peer.liveness.set_round_trip(peer.link.round_trip);
         }
     }
 
-    /// Notes the updates that are still missing after a message was handled.
-    pub fn after_step(&mut self, now: Duration, hint: Option<PullHint>, held: &Timestamp) {
-        match hint {
-            None => {}
-            Some(PullHint::Claim(peer, count)) => {
-                let peer = &mut self.all[peer.index()];
-                peer.pulls.on_claim(count, peer.count_in(held));
-            }
-            Some(PullHint::Fragment(peer)) => self.all[peer.index()].pulls.on_fragment(now),
-            Some(PullHint::Dependencies(prev)) => {
-                for (origin, count) in prev.entries() {
-                    // The leader sends ordered updates without being asked.
-                    if origin != ReplicaId::SEQUENCER && count > held.get(origin) {
-                        self.all[origin.index()].pulls.on_dependency(count);
-                    }
-                }
+    pub fn link(&self, peer: ReplicaId) -> Link {
+        self.all[peer.index()].link
+    }
+
+    /// Returns the round trip to the most distant voter.
+    pub fn longest_round_trip(&self) -> Duration {
+        let voters = self.active().filter(|peer| peer.is_writable);
+        voters.map(|peer| peer.link.round_trip).max().unwrap_or_default()
+    }
+
+    /// Returns the measurements for the peers that were ever connected.
+    pub fn links(&self) -> impl Iterator<Item = PeerLink> {
+        self.active().filter(|peer| !peer.link.round_trip.is_zero()).map(|peer| PeerLink {
+            peer: peer.id,
+            round_trip_us: u32::try_from(peer.link.round_trip.as_micros()).unwrap_or(u32::MAX),
+            in_flight_bytes: peer.replication.in_flight_bytes(),
+            loss_permille: peer.link.loss_permille,
+        })
+    }
+
+    // ---- sending records ----
+
+    /// Returns whether the peer has left gossip unanswered for so long that it is probably absent.
+    pub fn is_silent(&self, peer: ReplicaId, now: Duration) -> bool {
+        let peer = &self.all[peer.index()];
+        peer.replication.is_silent(now, &peer.link)
+    }
+
+    /// Returns whether the timer for gossip to this peer should wait. `held` are the records of this replica.
+    pub fn is_throttled(&self, peer: ReplicaId, now: Duration, held: &Timestamp) -> bool {
+        let peer = &self.all[peer.index()];
+        peer.replication.is_throttled(now, held, &peer.link)
+    }
+
+    /// Returns whether this peer wants records among `held` that were not sent yet.
+    pub fn has_unsent(&self, peer: ReplicaId, held: &Timestamp) -> bool {
+        self.all[peer.index()].replication.has_unsent(held)
+    }
+
+    /// Returns the distant peers that should get their gossip now, because a client may turn to them next.
+    pub fn distant_and_behind(&self, now: Duration, held: &Timestamp) -> Vec<ReplicaId> {
+        let is_due = |peer: &&Peer| {
+            peer.link.round_trip >= HURRY_INTERVAL
+                && peer.replication.has_unsent(held)
+                && peer.replication.told_at().is_none_or(|at| now >= at + HURRY_INTERVAL)
+        };
+        self.active().filter(is_due).map(|peer| peer.id).collect()
+    }
+
+    /// Sends the part of this gossip that the peer needs now.
+    pub fn release_gossip<S: Service>(
+        &mut self,
+        now: Duration,
+        (to, mut gossip): (ReplicaId, Gossip<S>),
+        machine: &StateMachine<S>,
+        outbox: &mut Outbox<S>,
+        observer: &mut impl Observer<S>,
+    ) {
+        let flow = self.flow(now, to, machine.replica().replica_ts());
+        let peer = &mut self.all[to.index()];
+        let Some(address) = peer.route(now) else { return observer.dropped(DropReason::NoAddress) };
+        peer.replication.select(now, &mut gossip, &peer.link);
+        let fragments = outbox.codec().fragments(gossip.clone());
+        observer.sent(Destination::Replica(to), &Message::Gossip(gossip), fragments.len());
+        for fragment in fragments {
+            let has_records = !fragment.log.is_empty();
+            let flow = Flow { number: peer.replication.begin_fragment(&fragment), ..flow.clone() };
+            let bytes = outbox.release_gossip(address, fragment, flow, machine.digests(), observer);
+            peer.replication.end_fragment(now, if has_records { bytes as u64 } else { 0 });
+        }
+    }
+
+    /// Returns whether to send a message of the vote to this peer, and if so, notes it.
+    pub fn admit_vote<S: Service>(&mut self, peer: ReplicaId, message: &Sequencing<S>) -> bool {
+        let peer = &mut self.all[peer.index()];
+        let is_behind = peer.link.sending_bytes > PROPOSAL_BACKLOG_BYTES_MAX;
+        if is_behind && matches!(message, Sequencing::Propose(_)) {
+            return false;
+        }
+        peer.replication.on_vote(message);
+        true
+    }
+
+    // ---- receiving records ----
+
+    /// Returns the state of the flow for a message to this peer. `held` are the records of this replica.
+    pub fn flow(&self, now: Duration, to: ReplicaId, held: &Timestamp) -> Flow {
+        let is_unreachable = |peer: &Peer| peer.was_lost || self.is_silent(peer.id, now);
+        Flow {
+            number: 0,
+            seen: self.all[to.index()].replication.seen(),
+            held: held.clone(),
+            wanted: self.sources.wanted_from(to),
+            wants_table: self.active().any(|peer| peer.id != to && is_unreachable(peer)),
+        }
+    }
+
+    /// Notes that the protocol has handled gossip. `claim` is its timestamp if it is complete, and `held` are
+    /// the records of this replica before and after it.
+    pub fn on_gossip(
+        &mut self,
+        (peer, envelope): (ReplicaId, Envelope<'_>),
+        claim: Option<Timestamp>,
+        (before, held): (&Timestamp, &Timestamp),
+    ) {
+        let peer = &mut self.all[peer.index()];
+        peer.pulls.on_gossip(before != held);
+        let Some(ts) = claim else { return };
+        peer.reported.merge(&ts);
+        peer.reported_at = Some(envelope.now);
+        self.sources.on_report(&ts);
+        if held.covers(&ts) {
+            peer.early.take_if(|early| ts.covers(&early.ts));
+        } else if peer.early.is_none() {
+            let bytes = envelope.bytes.to_vec();
+            peer.early = Some(EarlyGossip { ts, from: envelope.from.socket, bytes });
+        }
+    }
+
+    /// Returns gossip that came too early, if this replica now has the records of its timestamp.
+    pub fn take_early(&mut self, held: &Timestamp) -> Option<EarlyGossip> {
+        self.all.iter_mut().find_map(|peer| peer.early.take_if(|early| held.covers(&early.ts)))
+    }
+
+    /// Notes the dependencies of a request that are not among the records in `held`.
+    pub fn on_dependencies(&mut self, prev: &Timestamp, held: &Timestamp) {
+        for (origin, count) in prev.entries() {
+            // The leader sends ordered updates without being asked.
+            if origin != ReplicaId::SEQUENCER && count > held.get(origin) {
+                self.all[origin.index()].pulls.on_dependency(count);
             }
         }
     }
@@ -414,7 +554,7 @@ impl Peers {
     pub fn pull_missing<S: Service>(
         &mut self,
         now: Duration,
-        held: &Timestamp,
+        (held, view): (&Timestamp, View),
         messages: &mut Vec<(Destination, Message<S>)>,
     ) {
         let mut requested = Vec::new();
@@ -425,12 +565,19 @@ impl Peers {
             }
             _ => true,
         });
-        for peer in self.active_mut() {
-            if peer.pulls.try_pull(now, requested.contains(&peer.id), peer.count_in(held)) {
-                messages.push((
-                    Destination::Replica(peer.id),
-                    Message::Pull { replica_ts: held.clone() },
-                ));
+        self.sources.set_leader((view != View::NONE).then_some(view.leader));
+        let changed = self.sources.update(now, held, &self.all);
+        for peer in self.all.iter_mut().filter(|peer| peer.is_active) {
+            let is_behind = !held.covers(&peer.reported) && {
+                let wanted = self.sources.wanted_from(peer.id);
+                let mut reported = peer.reported.entries();
+                reported.any(|(origin, count)| wanted.contains(origin) && count > held.get(origin))
+            };
+            let is_requested = requested.contains(&peer.id);
+            let need = Need { is_behind, is_requested, held: peer.count_in(held) };
+            if peer.pulls.try_pull(now, need, peer.link.round_trip) || changed.contains(&peer.id) {
+                let pull = Message::Pull { replica_ts: held.clone() };
+                messages.push((Destination::Replica(peer.id), pull));
             }
         }
     }
@@ -485,6 +632,28 @@ impl Peers {
 }
 
 impl Peer {
+    /// Returns where to send: to the address from which the peer was heard lately, because a NAT admits only
+    /// replies, and otherwise to the configured one.
+    fn route(&self, now: Duration) -> Option<SocketAddr> {
+        let heard = self.heard.filter(|(at, _)| now < *at + LOST_AFTER);
+        heard.map(|(_, address)| address).or(self.address)
+    }
+
+    /// Returns whether the peer has left gossip or several pulls unanswered.
+    fn is_absent(&self, now: Duration) -> bool {
+        self.replication.is_silent(now, &self.link) || self.pulls.is_unanswered()
+    }
+
+    /// Describes the peer if it does not answer, or if gossip does not reach it.
+    fn lost(&self, now: Duration) -> Option<LostPeer> {
+        self.liveness.lost(now, self.id, self.address).or_else(|| {
+            // A conflict is reported by itself, and explains why gossip has no effect.
+            let waited = self.replication.stalled_for(now).filter(|_| self.conflicts.is_empty())?;
+            let seconds = u32::try_from(waited.as_secs()).unwrap_or(u32::MAX);
+            Some(LostPeer { peer: self.id, seconds, link_error: LinkError::Stalled })
+        })
+    }
+
     /// Returns how many of this peer's own updates a timestamp counts: zero for a read-only peer.
     fn count_in(&self, ts: &Timestamp) -> u64 {
         if self.is_writable { ts.get(self.id) } else { 0 }
@@ -497,7 +666,8 @@ impl Peer {
         outbox: &mut Outbox<S>,
         observer: &mut impl Observer<S>,
     ) -> Verdict {
-        let Arrival { envelope: Envelope { now, from, .. }, instance, packet, .. } = *arrival;
+        let Arrival { instance, packet, .. } = *arrival;
+        let (now, from) = arrival.time_and_address();
         let takes_part = matches!(packet, Packet::Message(_));
         if self.identity.is_current(instance, from, takes_part) {
             if matches!(packet, Packet::HeartbeatReply(_))
@@ -513,7 +683,7 @@ impl Peer {
             state.replica.restore().is_none() && expected_at(state, self.id).weight() == 0;
         let claim =
             IdentityClaim { instance, from, configured: self.address, holds_nothing, takes_part };
-        let (rejection, why) = match self.identity.check(now, claim) {
+        let (rejection, why) = match self.identity.check(now, claim, self.link.round_trip) {
             IdentityCheck::Accepted => return Verdict::Accepted,
             IdentityCheck::FirstContact => {
                 return Verdict::FirstContact { directory: instance.directory };
@@ -544,7 +714,7 @@ impl Peer {
         let heard = self.identity.address();
         let configured = self.address.filter(|at| Some(*at) != heard);
         for to in [heard, configured].into_iter().flatten().filter(|at| *at != rival) {
-            outbox.queue_datagram(to, &Packet::Heartbeat { replica_ts: held.clone() });
+            outbox.queue_addressed(to.into(), &Packet::Heartbeat { replica_ts: held.clone() });
         }
     }
 
@@ -561,7 +731,7 @@ impl Peer {
             other: self.identity.address(),
             timeline: outbox.codec().timeline,
         };
-        outbox.queue_datagram(address, &rejected);
+        outbox.queue_addressed(address.into(), &rejected);
     }
 
     /// Tells the peer, which has the records in `held`, which state it must have.
@@ -595,6 +765,7 @@ mod tests {
     use super::*;
     use crate::{
         host::fixtures::{MEMBERS, MS, PEER, Parts, SECOND, address, config},
+        protocol::Sender,
         services::Counter,
     };
 
@@ -611,8 +782,12 @@ mod tests {
         let bytes = &InstanceId { directory: 7, process: 2 }.bytes();
 
         for ms in 0..1_000 {
-            let envelope =
-                Envelope { now: ms * MS, sender: Sender::Replica(PEER), from: address(2), bytes };
+            let envelope = Envelope {
+                now: ms * MS,
+                sender: Sender::Replica(PEER),
+                from: address(2).into(),
+                bytes,
+            };
             let arrival = Arrival::new(envelope, PEER, &packet);
             let verdict = peers.verify_identity(
                 &arrival,
@@ -624,7 +799,7 @@ mod tests {
             assert_eq!(verdict.unwrap(), Verdict::Dropped(DropReason::Unconfirmed));
         }
 
-        assert_eq!(parts.sent().iter().filter(|(to, _)| *to == address(1)).count(), 10);
+        assert_eq!(parts.sent().iter().filter(|(to, _)| *to == address(1).into()).count(), 10);
     }
 
     #[test]

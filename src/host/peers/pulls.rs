@@ -1,124 +1,93 @@
-//! Requests missing updates from the replicas that accepted them.
+//! Decides when to ask one peer for missing records. `sources.rs` decides which peer has to send them.
 //!
-//! The gossip of a peer or the dependencies of a request show that updates are missing. The replica pulls
-//! them at once, and again after each incomplete answer, so a long backlog costs round trips instead of
-//! gossip intervals. It does not pull while the fragments of a message are arriving. Without an answer, it
-//! backs off and finally leaves the updates to gossip. To the protocol, an extra pull is a duplicated
-//! message, and an omitted pull is a lost one.
+//! The gossip of the peer or the dependencies of a request show that records are missing. The replica pulls
+//! at once, and again whenever some have arrived, because each pull also makes room in the peer's window.
+//! Without progress, it backs off and finally leaves the records to gossip. To the protocol, an extra pull is
+//! a duplicated message, and an omitted pull is a lost one.
 
-use crate::protocol::{Message, ReplicaId, Sender, Service, Timestamp};
 use std::time::Duration;
 
-/// The initial time to wait for the answer to a pull, or for the rest of a message. It doubles with each
-/// attempt.
+/// The time to wait for the answer to a pull, beside one round trip. It doubles with each attempt.
 pub const PULL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Maximum number of requests without success. After that, gossip brings the updates.
+/// Maximum number of pulls without success. After that, gossip brings the records.
 pub const PULLS_MAX: u32 = 6;
 
-/// The missing updates of one peer. In all methods, `held` is the number of its updates that this replica
-/// has.
+/// After this number of pulls without any answer, another peer may be the better source.
+const UNANSWERED_MAX: u32 = 3;
+
+/// The pulls from one peer.
 #[derive(Debug, Default)]
 pub(super) struct Pulls {
-    /// The number of updates that the peer has, according to itself.
-    claimed: u64,
-    /// The number of updates that the peer has, according to a request. This can be false.
-    wanted: u64,
-    /// The time of the last pull, and how many updates of the peer this replica had then.
-    last_pull: Option<(Duration, u64)>,
-    /// The number of pulls since the back-off was last reset.
+    /// The number of updates that the peer has made, according to a request. This can be false.
+    dependency: u64,
+    /// The time of the last pull, unless records have arrived since.
+    pulled_at: Option<Duration>,
+    /// The number of pulls since the back-off was last reset, and since the last gossip of the peer.
     attempts: u32,
-    /// The deadline for the remaining fragments of a message. After it, they count as lost.
-    fragments_until: Option<Duration>,
+    unanswered: u32,
+    /// When to pull next, if anything is missing.
+    due_at: Option<Duration>,
 }
 
-/// Information in a message about missing updates.
-pub(in crate::host) enum PullHint {
-    /// This peer has accepted this number of updates.
-    Claim(ReplicaId, u64),
-    /// More fragments of this peer's message follow.
-    Fragment(ReplicaId),
-    /// A request depends on these updates.
-    Dependencies(Timestamp),
-}
-
-impl PullHint {
-    /// Extracts the information before a handler consumes the message.
-    pub fn of<S: Service>(from: Sender, message: &Message<S>, held: &Timestamp) -> Option<Self> {
-        let dependencies =
-            |prev: &Timestamp| (!held.covers(prev)).then(|| Self::Dependencies(prev.clone()));
-        match (from, message) {
-            (Sender::Replica(peer), Message::Gossip(gossip)) if gossip.complete => {
-                // A read-only replica has no entry and records no updates.
-                let count = if peer.index() < gossip.ts.len() { gossip.ts.get(peer) } else { 0 };
-                Some(Self::Claim(peer, count))
-            }
-            (Sender::Replica(peer), Message::Gossip(_)) => Some(Self::Fragment(peer)),
-            (_, Message::Query { prev, .. }) => dependencies(prev),
-            (_, Message::Update(update)) => dependencies(&update.prev),
-            _ => None,
-        }
-    }
+/// The reasons for a pull.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Need {
+    /// The peer has reported records that it should send, and they have not arrived.
+    pub is_behind: bool,
+    /// A handler of the protocol wants a pull.
+    pub is_requested: bool,
+    /// The number of the peer's own updates that this replica has.
+    pub held: u64,
 }
 
 impl Pulls {
-    /// Notes the number of its own updates that the peer reports in a complete message.
-    pub fn on_claim(&mut self, count: u64, held: u64) {
-        self.fragments_until = None;
-        self.claimed = self.claimed.max(count);
-        if count > held {
-            // The peer is reachable.
-            self.attempts = 0;
+    /// Notes that gossip of the peer was accepted, and whether it has brought new records.
+    pub fn on_gossip(&mut self, has_news: bool) {
+        self.unanswered = 0;
+        if has_news {
+            self.pulled_at = None;
         }
-    }
-
-    /// Notes that a fragment has arrived and that more will follow.
-    pub fn on_fragment(&mut self, now: Duration) {
-        self.fragments_until = Some(now + PULL_INTERVAL);
-        self.attempts = 0;
+        // The peer is reachable, so a further attempt can succeed.
+        self.attempts = if has_news { 0 } else { self.attempts.min(PULLS_MAX - 1) };
     }
 
     /// Notes that a request depends on this number of the peer's updates, some of which are missing.
     pub fn on_dependency(&mut self, count: u64) {
-        if count > self.wanted || self.attempts >= PULLS_MAX {
-            self.wanted = count;
+        if count > self.dependency || self.attempts >= PULLS_MAX {
+            self.dependency = count;
             self.attempts = 0;
         }
     }
 
-    /// Returns whether to pull now, and if so, records the pull. `is_requested`: a handler wants a pull.
-    pub fn try_pull(&mut self, now: Duration, is_requested: bool, held: u64) -> bool {
-        let requested_at = is_requested.then(|| self.earliest(held));
-        let is_due = self.deadline(held).or(requested_at).is_some_and(|at| at <= now);
+    /// Returns whether to pull now, and if so, records the pull.
+    pub fn try_pull(&mut self, now: Duration, need: Need, round_trip: Duration) -> bool {
+        let is_missing = need.is_behind || self.dependency > need.held;
+        let is_wanted = is_missing && self.attempts < PULLS_MAX || need.is_requested;
+        let is_due = is_wanted && self.earliest(round_trip) <= now;
         if is_due {
-            self.attempts = (self.attempts(held) + 1).min(PULLS_MAX);
-            self.last_pull = Some((now, held));
-            self.fragments_until = None;
+            self.attempts = (self.attempts + 1).min(PULLS_MAX);
+            self.unanswered = self.unanswered.saturating_add(u32::from(is_missing));
+            self.pulled_at = Some(now);
         }
+        self.due_at = (is_missing && self.attempts < PULLS_MAX).then(|| self.earliest(round_trip));
         is_due
     }
 
-    /// Returns when to pull, if anything is missing.
-    pub fn deadline(&self, held: u64) -> Option<Duration> {
-        let is_missing = self.claimed.max(self.wanted) > held || self.fragments_until.is_some();
-        (is_missing && self.attempts(held) < PULLS_MAX).then(|| self.earliest(held))
+    /// Returns when to call [`Pulls::try_pull`] again.
+    pub fn deadline(&self) -> Option<Duration> {
+        self.due_at
     }
 
-    /// Returns the earliest time for the next pull: at once if updates have arrived since the last one.
-    fn earliest(&self, held: u64) -> Duration {
-        let unanswered = self.last_pull.filter(|_| !self.has_answered(held));
-        let again =
-            unanswered.map(|(at, _)| at + PULL_INTERVAL * (1 << self.attempts.saturating_sub(1)));
-        again.unwrap_or_default().max(self.fragments_until.unwrap_or_default())
+    /// Returns whether the peer has answered none of several pulls.
+    pub fn is_unanswered(&self) -> bool {
+        self.unanswered >= UNANSWERED_MAX
     }
 
-    fn has_answered(&self, held: u64) -> bool {
-        self.last_pull.is_some_and(|(_, then)| held > then)
-    }
-
-    /// The answer can bring all updates that the peer has claimed. It may not have the others.
-    fn attempts(&self, held: u64) -> u32 {
-        if self.claimed > held && self.has_answered(held) { 0 } else { self.attempts }
+    fn earliest(&self, round_trip: Duration) -> Duration {
+        let wait =
+            round_trip + (PULL_INTERVAL + round_trip / 4) * (1 << self.attempts.saturating_sub(1));
+        self.pulled_at.map_or(Duration::ZERO, |at| at + wait)
     }
 }
 
@@ -127,13 +96,20 @@ mod tests {
     use super::*;
     use crate::host::fixtures::MS;
 
-    #[test]
-    fn unanswered_pulls_back_off_and_end() {
+    fn times_of_pulls(round_trip_ms: u32) -> Vec<u32> {
         let mut pulls = Pulls::default();
         pulls.on_dependency(1);
+        let is_due = |ms: &u32| pulls.try_pull(*ms * MS, Need::default(), round_trip_ms * MS);
+        (0..10_000).filter(is_due).collect()
+    }
 
-        let times: Vec<_> = (0..1_000).filter(|ms| pulls.try_pull(*ms * MS, false, 0)).collect();
+    #[test]
+    fn unanswered_pulls_back_off_and_end() {
+        assert_eq!(times_of_pulls(0), [0, 5, 15, 35, 75, 155]);
+    }
 
-        assert_eq!(times, [0, 5, 15, 35, 75, 155]);
+    #[test]
+    fn pull_is_not_repeated_within_a_round_trip() {
+        assert_eq!(times_of_pulls(100), [0, 130, 290, 510, 850, 1_430]);
     }
 }

@@ -12,9 +12,7 @@ mod polls;
 pub use local::{MAILBOX_MAX, Subscription, Subscriptions};
 pub use polls::POLLS_MAX;
 
-use super::{
-    DropReason, Envelope, Observer, clients::Clients, lifecycle::Lifecycle, outbox::Outbox,
-};
+use super::{DropReason, Envelope, Observer, lifecycle::Lifecycle, outbox::Outbox};
 use crate::{
     protocol::{Event, Feed, ProcessedRecord, Replica, Rules, Service, ServicePanic, Timestamp},
     wire::{Codec, Cursor, PROGRESS_INTERVAL_MIN, Poll, ResumePoint},
@@ -217,17 +215,11 @@ impl<S: Service> Subscribers<S> {
     }
 
     /// Releases the replies to polls, and reports the panics that have ended subscriptions.
-    pub fn release(
-        &mut self,
-        now: Duration,
-        clients: &mut Clients,
-        outbox: &mut Outbox<S>,
-        observer: &mut impl Observer<S>,
-    ) {
+    pub fn release(&mut self, outbox: &mut Outbox<S>, observer: &mut impl Observer<S>) {
         for panic in self.panics.drain(..) {
             observer.event(&Event::Panicked(panic));
         }
-        self.polls.release(now, clients, outbox, observer);
+        self.polls.release(outbox, observer);
     }
 
     /// Removes the subscribers that have left.

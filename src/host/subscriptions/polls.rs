@@ -4,24 +4,21 @@
 use super::builder::{Due, NotificationBuilder};
 use crate::{
     encoding,
-    host::{
-        DropReason, Envelope, Observer, Shares, clients::Clients, lifecycle::Lifecycle,
-        outbox::Outbox,
-    },
+    host::{DropReason, Envelope, Observer, lifecycle::Lifecycle, outbox::Outbox},
+    net::{Address, Shares},
     protocol::{ClientId, Refusal, Replica, RequestId, Service, ServiceTypes, Timestamp},
     wire::{
-        Codec, Cursor, Notification, NotificationKind, POLL_HELD_FOR, Poll, PollError, PollResult,
-        Reader,
+        Codec, Cursor, Notification, NotificationKind, POLL_HELD_FOR, Packet, Poll, PollError,
+        PollResult, Reader,
     },
 };
 use std::{
     collections::{BTreeMap, VecDeque},
-    net::{IpAddr, SocketAddr},
+    net::IpAddr,
     time::Duration,
 };
 
-/// Maximum number of subscribers in other processes. It is below
-/// [`SENDERS_MAX`](crate::net::SENDERS_MAX), so that they leave room for other clients.
+/// Maximum number of subscribers in other processes.
 pub const POLLS_MAX: usize = 12_000;
 
 /// Room for the header of a reply and the identifier of its poll, in bytes.
@@ -37,20 +34,20 @@ const EXPIRE_INTERVAL: Duration = Duration::from_millis(20);
 /// The polls that a replica holds, one for each client.
 pub(super) struct Polls<S: Service> {
     held: BTreeMap<ClientId, HeldPoll<S>>,
-    /// The number of held polls, by IP address and port.
-    shares: Shares<IpAddr, u16>,
+    /// The number of held polls, by IP address and session.
+    shares: Shares<IpAddr, Address>,
     /// The polls that may be due, in the order in which they are checked. Exactly these have `is_queued`.
     queue: VecDeque<ClientId>,
     /// Every poll that is not queued was checked at this value timestamp.
     checked: Option<Timestamp>,
     expire_at: Duration,
     /// The encoded results that leave with the next commit.
-    replies: Vec<(SocketAddr, RequestId, Vec<u8>)>,
+    replies: Vec<(Address, RequestId, Vec<u8>)>,
 }
 
 struct HeldPoll<S: Service> {
     id: RequestId,
-    address: SocketAddr,
+    address: Address,
     query: S::Query,
     from: Cursor,
     until: Duration,
@@ -121,11 +118,11 @@ impl<S: Service> Polls<S> {
         let address = envelope.from;
         let earlier = self.held.get(&client).map(|held| held.address);
         if earlier != Some(address) {
-            if !self.shares.take(&(address.ip(), address.port()), 1) {
+            if !self.shares.take(&(address.socket.ip(), address), 1) {
                 return Err(Refusal::Overloaded);
             }
             if let Some(earlier) = earlier {
-                self.shares.release(&(earlier.ip(), earlier.port()), 1);
+                self.shares.release(&(earlier.socket.ip(), earlier), 1);
             }
         }
         let until = envelope.now + POLL_HELD_FOR;
@@ -138,18 +135,9 @@ impl<S: Service> Polls<S> {
     }
 
     /// Releases the prepared replies.
-    pub fn release(
-        &mut self,
-        now: Duration,
-        clients: &mut Clients,
-        outbox: &mut Outbox<S>,
-        observer: &mut impl Observer<S>,
-    ) {
+    pub fn release(&mut self, outbox: &mut Outbox<S>, observer: &mut impl Observer<S>) {
         for (to, id, result) in std::mem::take(&mut self.replies) {
-            if outbox.release_poll_reply(now, to, id, result, observer) {
-                // The chunks of a transfer go to the latest address of their client.
-                clients.set_address(id.front_end, to, S::version());
-            }
+            outbox.release_to_client(to, &Packet::PollReply { id, result }, observer);
         }
     }
 
@@ -178,7 +166,7 @@ impl<S: Service> Polls<S> {
                 Due::Failed => Some(encode_error(PollError::Refused(Refusal::ServiceFailed))),
             };
             self.replies.extend(reply.map(|reply| (held.address, held.id, reply)));
-            self.shares.release(&(held.address.ip(), held.address.port()), 1);
+            self.shares.release(&(held.address.socket.ip(), held.address), 1);
             self.held.remove(&client);
         }
     }

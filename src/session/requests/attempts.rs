@@ -4,7 +4,7 @@
 use crate::{
     encoding::DataError,
     protocol::{Membership, Refusal, ReplicaId, RequestId},
-    session::{ClientError, Replicas, UnavailableDependencies},
+    session::{ClientError, Context, Replicas, UnavailableDependencies},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ const BACK_OFF_MAX: u32 = 16;
 #[derive(Debug)]
 pub(super) struct Attempts {
     /// The encoded request. Each repetition sends the same bytes.
-    datagrams: Vec<Vec<u8>>,
+    bytes: Vec<u8>,
     /// The replicas that got the request.
     sent: BTreeMap<ReplicaId, Copies>,
     /// The addresses to which the request was sent.
@@ -34,10 +34,12 @@ pub(super) struct Attempts {
     /// The caller has given up. Later replies say nothing about response times, because they may have
     /// waited in the socket.
     is_abandoned: bool,
-    /// The request or its reply needs a transfer, so its duration says nothing about the replica.
+    /// The request or its reply is long, so its duration says nothing about the replica.
     is_long: bool,
     first_sent_at: Duration,
     retry_at: Option<Duration>,
+    /// The time for round trips that `retry_at` includes.
+    allowance: Duration,
     /// When to send the request to one more replica.
     hedge_at: Option<Duration>,
     /// When to check next whether a replica has the dependencies of the request.
@@ -61,9 +63,9 @@ enum SpaceSearch {
 }
 
 impl Attempts {
-    pub fn new(datagrams: Vec<Vec<u8>>, now: Duration, check_at: Duration) -> Self {
+    pub fn new(bytes: Vec<u8>, now: Duration, check_at: Duration) -> Self {
         Self {
-            datagrams,
+            bytes,
             sent: BTreeMap::new(),
             addresses: BTreeSet::new(),
             round: Vec::new(),
@@ -76,6 +78,7 @@ impl Attempts {
             is_long: false,
             first_sent_at: now,
             retry_at: None,
+            allowance: Duration::ZERO,
             hedge_at: None,
             check_at,
         }
@@ -83,14 +86,14 @@ impl Attempts {
 
     // ---- sending ----
 
-    /// Records a further copy, and returns its datagrams.
-    pub fn send(&mut self, now: Duration, replica: ReplicaId, address: SocketAddr) -> &[Vec<u8>] {
+    /// Records a further copy, and returns its bytes.
+    pub fn send(&mut self, now: Duration, replica: ReplicaId, address: SocketAddr) -> Vec<u8> {
         self.addresses.insert(address);
         self.round.push(replica);
         let copies = self.sent.entry(replica).or_default();
         copies.last_sent_at = now;
         copies.sent += 1;
-        &self.datagrams
+        self.bytes.clone()
     }
 
     /// Returns the replicas that got the request.
@@ -114,6 +117,7 @@ impl Attempts {
     /// Returns the replicas of [`Attempts::hold_for`], and restarts the timer.
     pub fn release(&mut self, retry_at: Duration) -> Vec<ReplicaId> {
         self.retry_at = Some(retry_at);
+        self.allowance = Duration::ZERO;
         std::mem::take(&mut self.round)
     }
 
@@ -137,6 +141,7 @@ impl Attempts {
     pub fn start_round(&mut self, now: Duration, retry_after: Duration) -> bool {
         let factor = 1u32.checked_shl(self.rounds).unwrap_or(BACK_OFF_MAX);
         self.retry_at = Some(now + retry_after * factor.min(BACK_OFF_MAX));
+        self.allowance = Duration::ZERO;
         self.rounds += 1;
         self.rounds == 1
     }
@@ -165,11 +170,22 @@ impl Attempts {
         is_due
     }
 
-    /// Postpones the repetition, because a second transfer would slow down the first one.
-    pub fn on_transfer(&mut self, now: Duration, retry_after: Duration) {
-        self.hedge_at = None;
-        self.is_long = true;
-        self.retry_at = self.retry_at.map(|at| at.max(now + retry_after * 2));
+    /// Prolongs the round by the time that the network needs for the request.
+    ///
+    /// That is a handshake and a round trip to the receiver, and `for_vote` between the replicas. A long
+    /// request or reply is not repeated while it is on its way, because a copy would slow it down.
+    pub fn allow_for_network(&mut self, cx: &Context<'_>, for_vote: Duration) {
+        let links = || self.round.iter().map(|replica| cx.replicas.link(*replica));
+        let allowance =
+            links().map(|link| link.round_trip * 2).max().unwrap_or_default() + for_vote;
+        let mut retry_at = self.retry_at.map(|at| at + allowance.saturating_sub(self.allowance));
+        if links().any(|link| link.is_busy()) {
+            self.hedge_at = None;
+            self.is_long = true;
+            retry_at = retry_at.map(|at| at.max(cx.now + cx.setup.retry_after * 2 + allowance));
+        }
+        self.retry_at = retry_at;
+        self.allowance = self.allowance.max(allowance);
     }
 
     // ---- replies ----
@@ -288,8 +304,7 @@ impl Attempts {
 
     /// Returns whether a copy of the update was sent and not refused. It may be recorded, now or later.
     ///
-    /// A refused copy is not recorded later, because an encrypted datagram is accepted only once, and
-    /// unencrypted ones are limited to loopback.
+    /// A refused copy is not recorded later, because a connection delivers each message at most once.
     pub fn may_be_recorded(&self, membership: Membership) -> bool {
         let mut sent = self.sent.iter();
         sent.any(|(replica, copies)| {

@@ -2,7 +2,7 @@
 //!
 //! A replica keeps an update beside all others that its session has not seen. A new session has seen nothing,
 //! so its first `put` or `delete` would replace nothing. The session therefore *catches up* first: it asks
-//! all replicas for their timestamps. This costs one round trip, and only for the first update.
+//! all writable replicas for their timestamps. This costs one round trip, and only for the first update.
 
 use crate::{
     protocol::{Order, ReplicaId, Timestamp},
@@ -14,22 +14,35 @@ use std::time::Duration;
 /// How often a session asks again while no replica has applied all updates that the cluster has logged.
 const ASK_AGAIN_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The replicas whose updates a session wants to see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::session) enum Scope {
+    /// All that are reachable.
+    Cluster,
+    /// The first one that answers and can serve the request.
+    Nearest,
+}
+
 /// The search for a replica that has applied all updates of the reachable replicas.
 #[derive(Debug)]
 pub(super) struct CatchUp {
     /// The order of the update that follows, or `None` for a query.
     order: Option<Order>,
-    /// After this time, the session does not wait for silent or lagging replicas.
+    scope: Scope,
+    /// After this time, the session does not wait for silent or lagging replicas, beside two round trips.
     late_at: Duration,
     ask_at: Duration,
     /// All updates that a replica had logged when it was asked first. Later ones are concurrent.
     target: Option<Timestamp>,
+    /// When the catch-up began, and later when `target` was set.
+    target_at: Duration,
 }
 
 impl CatchUp {
-    pub fn begin(cx: &mut Context<'_>, order: Option<Order>) -> Self {
+    pub fn begin(cx: &mut Context<'_>, order: Option<Order>, scope: Scope) -> Self {
         cx.replicas.forget_statuses();
-        Self { order, late_at: cx.now + cx.setup.retry_after, ask_at: cx.now, target: None }
+        let late_at = cx.now + cx.setup.retry_after;
+        Self { order, scope, late_at, ask_at: cx.now, target: None, target_at: cx.now }
     }
 
     pub fn deadline(&self) -> Duration {
@@ -45,14 +58,21 @@ impl CatchUp {
     ) -> Result<Option<(ReplicaId, Timestamp)>, ClientError> {
         let replicas = &mut *cx.replicas;
         let membership = replicas.membership();
-        let is_late = cx.now >= self.late_at;
+        // The most distant replica may need a handshake before it can answer.
+        let is_late = cx.now >= self.late_at + replicas.longest_round_trip() * 2;
         let all_answered = !membership.members().any(|replica| is_awaited(replicas, replica));
-        if self.target.is_none() && (all_answered || is_late) {
+        if self.scope == Scope::Nearest {
+            self.target = replicas.statuses().next().map(|_| membership.zero());
+        } else if self.target.is_none() && (all_answered || is_late) {
+            self.target_at = cx.now;
+            self.ask_at = self.ask_at.min(cx.now + ASK_AGAIN_INTERVAL);
             for (_, status) in replicas.statuses() {
                 self.target.get_or_insert_with(|| membership.zero()).merge(&status.replica_ts);
             }
         }
-        if let Some(found) = self.most_recent(replicas, is_late) {
+        if let Some(found) = self.most_recent(replicas, is_late)
+            && (is_late || !self.awaits_nearer(cx.now, replicas, found.0))
+        {
             return Ok(Some(found));
         }
         if is_late {
@@ -66,12 +86,47 @@ impl CatchUp {
             self.ask_at =
                 cx.now + if has_target { ASK_AGAIN_INTERVAL } else { cx.setup.retry_after / 2 };
             for replica in membership.members() {
-                if has_target || is_awaited(replicas, replica) {
+                let is_new = replicas.status(replica).is_none();
+                // The others are asked only if the preferred replica does not answer at once.
+                let is_passed_over = self.scope == Scope::Nearest
+                    && cx.now == self.target_at
+                    && replicas.preferred().is_some_and(|preferred| preferred != replica);
+                if self.is_asked(replicas, replica) && (has_target || is_new) && !is_passed_over {
                     replicas.request_status(replica);
                 }
             }
         }
         Ok(None)
+    }
+
+    /// Returns whether to ask a replica. A read-only one has no updates of its own, so it matters only if it
+    /// may serve the request.
+    fn is_asked(&self, replicas: &Replicas, replica: ReplicaId) -> bool {
+        let is_near = || {
+            let all = replicas.membership().members();
+            replicas.late_after(replica).is_none() || replicas.fastest(all) == Some(replica)
+        };
+        replicas.membership().is_writable(replica)
+            || self.may_serve(replicas, replica)
+                && (replicas.route() != Route::Fastest || is_near())
+    }
+
+    fn may_serve(&self, replicas: &Replicas, replica: ReplicaId) -> bool {
+        match replicas.route() {
+            Route::Only(only) => replica == only,
+            Route::Fastest => self.order.is_none() || replicas.membership().is_writable(replica),
+        }
+    }
+
+    /// Returns whether to wait until a much nearer replica than `found` has the same updates. They are on
+    /// their way, because a replica sends its gossip together with its status.
+    fn awaits_nearer(&self, now: Duration, replicas: &Replicas, found: ReplicaId) -> bool {
+        let able = replicas.statuses().map(|(replica, _)| replica);
+        let nearest = replicas.fastest(able.filter(|replica| self.may_serve(replicas, *replica)));
+        let saved = replicas.cost(found).saturating_sub(replicas.cost(nearest.unwrap_or(found)));
+        let is_leader = replicas.status(found).is_some_and(|status| status.leads);
+        let is_direct = is_leader && self.order.is_some_and(|order| order != Order::Causal);
+        !is_direct && saved > ASK_AGAIN_INTERVAL * 2 && now < self.target_at + saved / 2
     }
 
     /// Returns the replica to which the request goes, and the updates that it has applied.
@@ -84,12 +139,8 @@ impl CatchUp {
         let is_update = self.order.is_some();
         let is_ordered = self.order.is_some_and(|order| order != Order::Causal);
         let rank = |(replica, status): (ReplicaId, &Status)| {
-            let may_serve = match replicas.route() {
-                Route::Only(only) => replica == only,
-                Route::Fastest => !is_update || replicas.membership().is_writable(replica),
-            };
             // A replica that is recovering drops updates.
-            let is_able = may_serve && !(is_update && status.recovering);
+            let is_able = self.may_serve(replicas, replica) && !(is_update && status.recovering);
             // After a panic of its service, a replica never applies all that it has received.
             let is_blocked = matches!(status.panic.as_deref(), Some(PanicReport::Blocked { .. }));
             let reached = if is_blocked { &status.replica_ts } else { &status.value_ts };
@@ -107,10 +158,14 @@ impl CatchUp {
     }
 }
 
-/// Returns whether a replica has not answered yet, and no other one reports that it has lost contact to it.
+/// Returns whether a needed replica has not answered yet, and no other one reports that it has lost
+/// contact to it.
 fn is_awaited(replicas: &Replicas, replica: ReplicaId) -> bool {
     let reports_lost = |status: &Status| status.lost.iter().any(|lost| lost.peer == replica);
-    replicas.address(replica).is_some()
+    let is_needed =
+        replicas.membership().is_writable(replica) || replicas.route() == Route::Only(replica);
+    is_needed
+        && replicas.address(replica).is_some()
         && replicas.status(replica).is_none()
         && !replicas.statuses().any(|(_, status)| reports_lost(status))
 }
@@ -121,11 +176,18 @@ pub(super) struct StatusRound {
     replicas: Vec<ReplicaId>,
     /// `None` before the first requests.
     repeat_at: Option<Duration>,
+    /// The end of the wait for near replicas.
+    deadline: Duration,
 }
 
 impl StatusRound {
-    pub fn new(replicas: Vec<ReplicaId>) -> Self {
-        Self { replicas, repeat_at: None }
+    pub fn new(replicas: Vec<ReplicaId>, deadline: Duration) -> Self {
+        Self { replicas, repeat_at: None, deadline }
+    }
+
+    /// Returns the end of the wait, which allows the most distant replica a handshake and a round trip.
+    pub fn ends_at(&self, replicas: &Replicas) -> Duration {
+        self.deadline.saturating_add(replicas.longest_round_trip() * 2)
     }
 
     pub fn deadline(&self) -> Option<Duration> {

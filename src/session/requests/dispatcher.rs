@@ -8,12 +8,12 @@ use crate::{
     encoding::DataError,
     protocol::{
         Cancel, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input, Membership,
-        Message, Refusal, ReplicaId, Request, RequestId, Routing, Sender, Serial, Service, Timer,
-        Timestamp, reason_to_decline,
+        Message, Order, Refusal, ReplicaId, Request, RequestId, Routing, Sender, Serial, Service,
+        Timer, Timestamp, reason_to_decline,
     },
     session::{
         Acknowledged, ClientError, ClientSetup, Completion, Context, MissingUpdates, OperationId,
-        Output, Replicas, Route, UnavailableDependencies,
+        Output, Replicas, Route, Transmit, UnavailableDependencies,
     },
 };
 use std::{
@@ -27,6 +27,10 @@ pub const HEDGE_ONE_IN: u32 = 10;
 
 /// Maximum number of such requests in a row.
 pub const HEDGES_AT_ONCE: u32 = 10;
+
+/// The round trips between replicas that an ordered update can need without any failure: it is forwarded, and
+/// waits for the open proposal and for its own one. An immediate one needs two more.
+const VOTE_ROUND_TRIPS: u32 = 5;
 
 pub(in crate::session) struct Dispatcher<S: Service> {
     front_end: FrontEnd,
@@ -90,10 +94,6 @@ impl<S: Service> Dispatcher<S> {
     pub(super) fn has_update(&self) -> bool {
         let in_flight = self.state.in_flight.values().map(|sent| &sent.request);
         in_flight.chain(&self.state.outbox).any(|request| !matches!(request, Request::Query(_)))
-    }
-
-    pub fn is_in_flight(&self, number: u64) -> bool {
-        self.attempts.contains_key(&number)
     }
 
     /// Returns whether a caller waits for a request. Otherwise nobody reads the socket, so it is unknown how
@@ -225,7 +225,9 @@ impl<S: Service> Dispatcher<S> {
         let due = self.attempts.iter().filter(|(_, attempts)| attempts.deadline() <= cx.now);
         let due: Vec<_> = due.map(|(number, _)| *number).collect();
         for number in due {
+            let round_trips = if self.is_ordered(number) { VOTE_ROUND_TRIPS } else { 0 };
             let Some(attempts) = self.attempts.get_mut(&number) else { continue };
+            attempts.allow_for_network(cx, cx.replicas.longest_round_trip() * round_trips);
             attempts.expire_space_search(cx.now);
             let is_late = attempts.poll_hedge(cx.now);
             let must_check = attempts.poll_dependency_check(cx.now, cx.setup.retry_after);
@@ -333,18 +335,11 @@ impl<S: Service> Dispatcher<S> {
         }
     }
 
-    /// Handles progress in the transfer of a long request, or of its reply.
-    pub fn on_transfer(&mut self, cx: &Context<'_>, number: u64) {
-        if let Some(attempts) = self.attempts.get_mut(&number) {
-            attempts.on_transfer(cx.now, cx.setup.retry_after);
-        }
-    }
-
     /// Sends the updates that a full log has refused to this replica, which accepts updates.
     pub fn on_replica_ready(&mut self, cx: &mut Context<'_>, replica: ReplicaId) {
-        for (number, attempts) in &mut self.attempts {
+        for attempts in self.attempts.values_mut() {
             if attempts.on_space(replica) {
-                send_copy(cx, *number, attempts, replica);
+                send_copy(cx, attempts, replica);
             }
         }
     }
@@ -357,20 +352,21 @@ impl<S: Service> Dispatcher<S> {
         let is_writable = self.membership().is_writable(replica);
         for (number, attempts) in &mut self.attempts {
             if is_writable || is_query(&self.state, *number) {
-                send_copy(cx, *number, attempts, replica);
+                send_copy(cx, attempts, replica);
             }
         }
     }
 
-    /// Sends or refuses the requests that have waited for the secret, which `fastest` has sent.
-    pub fn on_secret(&mut self, cx: &mut Context<'_>, fastest: ReplicaId) {
-        let may_switch = cx.replicas.route() == Route::Fastest
-            && cx.replicas.preferred().is_none()
-            && self.membership().is_writable(fastest);
+    /// Sends or refuses the requests that have waited for a reply of any replica, which `fastest` has sent.
+    pub fn release_held(&mut self, cx: &mut Context<'_>, fastest: ReplicaId) {
+        let may_switch = cx.replicas.may_choose();
+        let is_writable = self.membership().is_writable(fastest);
         for (number, held) in self.attempts.iter_mut().filter(|(_, attempts)| attempts.is_unsent())
         {
             held.set_refutation(cx.trust.refutation());
-            if !cx.trust.is_verified() {
+            // An update waits for the nearest replica that can take it.
+            let is_unable = may_switch && !is_writable && !is_query(&self.state, *number);
+            if !cx.trust.is_verified() || is_unable {
                 continue;
             }
             let mut selected = held.release(cx.now + cx.setup.retry_after);
@@ -379,7 +375,7 @@ impl<S: Service> Dispatcher<S> {
                 selected.push(fastest);
             }
             for replica in selected {
-                send_copy(cx, *number, held, replica);
+                transmit(cx, held, replica);
             }
         }
     }
@@ -427,17 +423,17 @@ impl<S: Service> Dispatcher<S> {
                 self.owners.extend(self.unsent.pop_front().map(|id| (number, id)));
             }
             let codec = cx.trust.request_codec(cx.setup.codec, &self.state.ts);
-            let datagrams = codec.datagrams(Sender::FrontEnd(self.front_end.id), message);
+            let bytes = codec.encode_message(Sender::FrontEnd(self.front_end.id), message);
             let check_after = cx.setup.retry_after.min(cx.setup.give_up_after / 2);
             // The submission has checked the encoding. If it fails now, the request counts as lost.
-            Attempts::new(datagrams.unwrap_or_default(), cx.now, cx.now + check_after)
+            Attempts::new(bytes.unwrap_or_default(), cx.now, cx.now + check_after)
         });
         for _ in 0..copies.clamp(1, COPIES_MAX) {
             let Some(replica) = cx.replicas.select(to, &receivers_of(number, receivers)) else {
                 return;
             };
             receivers.push((number, replica));
-            send_copy(cx, number, attempts, replica);
+            send_copy(cx, attempts, replica);
         }
     }
 
@@ -474,7 +470,7 @@ impl<S: Service> Dispatcher<S> {
             && let Some(replica) = cx.replicas.select(to, &attempts.receivers())
         {
             self.hedge_budget -= HEDGE_ONE_IN;
-            send_copy(cx, number, attempts, replica);
+            send_copy(cx, attempts, replica);
         }
     }
 
@@ -514,18 +510,28 @@ impl<S: Service> Dispatcher<S> {
     fn is_query(&self, number: u64) -> bool {
         is_query(&self.state, number)
     }
+
+    fn is_ordered(&self, number: u64) -> bool {
+        let request = self.state.in_flight.get(&number).map(|sent| &sent.request);
+        matches!(request, Some(Request::Update(op) | Request::Independent(op)) if S::order(op) != Order::Causal)
+    }
 }
 
-/// Sends a request to a replica, or holds it back until its dependencies are verified.
-fn send_copy(cx: &mut Context<'_>, number: u64, attempts: &mut Attempts, replica: ReplicaId) {
-    let Some(address) = cx.replicas.address(replica) else { return };
-    if !cx.trust.is_verified() && attempts.is_unsent() {
+/// Sends a request to a replica, or holds it back until its dependencies are verified and the nearest replica
+/// is known.
+fn send_copy(cx: &mut Context<'_>, attempts: &mut Attempts, replica: ReplicaId) {
+    let must_wait = !cx.trust.is_verified() || cx.replicas.is_searching();
+    if must_wait && attempts.is_unsent() && cx.replicas.address(replica).is_some() {
         attempts.hold_for(replica);
         // Each status has the secret that verifies tokens.
         return cx.replicas.request_all_statuses();
     }
-    for bytes in attempts.send(cx.now, replica, address) {
-        cx.outbox.send_request(cx.now, (replica, address), number, bytes.clone());
+    transmit(cx, attempts, replica);
+}
+
+fn transmit(cx: &mut Context<'_>, attempts: &mut Attempts, replica: ReplicaId) {
+    if let Some(to) = cx.replicas.address(replica) {
+        cx.outbox.push_back(Transmit { to, bytes: attempts.send(cx.now, replica, to) });
     }
 }
 

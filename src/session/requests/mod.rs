@@ -7,6 +7,7 @@ mod attempts;
 mod catch_up;
 mod dispatcher;
 
+pub(super) use catch_up::Scope;
 pub use dispatcher::{HEDGE_ONE_IN, HEDGES_AT_ONCE};
 
 use self::{
@@ -23,7 +24,7 @@ use crate::{
         CausalContext, ClientError, ClientSetup, Completion, Context, OperationId, Output,
         Replicas, Trust,
     },
-    wire::{COUNT_MAX, Claim, Codec, Packet, SessionError, SessionToken, long::check_length},
+    wire::{COUNT_MAX, Claim, Codec, Packet, SessionError, SessionToken, limits::check_length},
 };
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -68,7 +69,7 @@ enum Kind {
 /// The next step of an operation in the queue.
 enum Task<S: Service> {
     Send(Request<S>),
-    CatchUp(Option<Order>),
+    CatchUp(Option<Order>, Scope),
     Synchronize,
     Flush,
     Status(StatusRound),
@@ -156,7 +157,7 @@ impl<S: Service> Requests<S> {
         let id = self.dispatcher.id(COUNT_MAX);
         let message = Message::<S>::Query { id, prev: self.seen().clone(), query: query.clone() };
         let codec = cx.trust.request_codec(cx.setup.codec, self.seen());
-        let bytes = codec.encode_long(Sender::FrontEnd(id.front_end), &Packet::Message(message));
+        let bytes = codec.encode(Sender::FrontEnd(id.front_end), &Packet::Message(message));
         let length = bytes.map_err(ClientError::TooLarge)?.len();
         check_length(length, codec.request_bytes_max()).map_err(ClientError::TooLarge)
     }
@@ -215,8 +216,9 @@ impl<S: Service> Requests<S> {
         cx: &Context<'_>,
         id: OperationId,
         order: Option<Order>,
+        scope: Scope,
     ) -> Result<(), ClientError> {
-        self.enqueue(id, Task::CatchUp(order), Kind::Plain, Some(cx.deadline()))
+        self.enqueue(id, Task::CatchUp(order, scope), Kind::Plain, Some(cx.deadline()))
     }
 
     pub fn submit_synchronize(
@@ -237,7 +239,12 @@ impl<S: Service> Requests<S> {
         replicas: Vec<ReplicaId>,
         deadline: Duration,
     ) -> Result<(), ClientError> {
-        self.enqueue(id, Task::Status(StatusRound::new(replicas)), Kind::Plain, Some(deadline))
+        self.enqueue(
+            id,
+            Task::Status(StatusRound::new(replicas, deadline)),
+            Kind::Plain,
+            Some(deadline),
+        )
     }
 
     fn enqueue(
@@ -339,20 +346,22 @@ impl<S: Service> Requests<S> {
             Task::Send(request) => {
                 if let Request::Update(op) | Request::Independent(op) = &request
                     && (self.catch_up.is_some() || self.needs_catch_up())
-                    && !self.poll_catch_up(cx, Some(S::order(op)))?
+                    && !self.poll_catch_up(cx, Some(S::order(op)), Scope::Cluster)?
                 {
                     return Ok(Some(Task::Send(request)));
                 }
                 self.dispatcher.submit(cx, id, request);
             }
-            Task::CatchUp(order) => {
-                if !self.poll_catch_up(cx, order)? {
+            Task::CatchUp(order, scope) => {
+                if !self.poll_catch_up(cx, order, scope)? {
                     return Ok(Some(task));
                 }
                 self.complete(id, Ok(Output::CaughtUp(self.context(cx.replicas, cx.trust))));
             }
             Task::Synchronize => {
-                let Some(applied) = self.find_latest(cx, None)? else { return Ok(Some(task)) };
+                let Some(applied) = self.find_latest(cx, None, Scope::Cluster)? else {
+                    return Ok(Some(task));
+                };
                 let fence = required_fence::<S>(cx.replicas)?;
                 self.dispatcher.observe(&applied);
                 if let Some(fence) = fence {
@@ -370,6 +379,7 @@ impl<S: Service> Requests<S> {
             }
             Task::Status(mut round) => {
                 if !round.poll(cx) {
+                    self.register(id, Kind::Plain, Some(round.ends_at(cx.replicas)));
                     return Ok(Some(Task::Status(round)));
                 }
                 self.complete(id, Ok(Output::Statuses(round.finish(cx.replicas))));
@@ -383,8 +393,9 @@ impl<S: Service> Requests<S> {
         &mut self,
         cx: &mut Context<'_>,
         order: Option<Order>,
+        scope: Scope,
     ) -> Result<bool, ClientError> {
-        let Some(applied) = self.find_latest(cx, order)? else { return Ok(false) };
+        let Some(applied) = self.find_latest(cx, order, scope)? else { return Ok(false) };
         self.dispatcher.observe(&applied);
         Ok(true)
     }
@@ -395,8 +406,9 @@ impl<S: Service> Requests<S> {
         &mut self,
         cx: &mut Context<'_>,
         order: Option<Order>,
+        scope: Scope,
     ) -> Result<Option<Timestamp>, ClientError> {
-        let catch_up = self.catch_up.get_or_insert_with(|| CatchUp::begin(cx, order));
+        let catch_up = self.catch_up.get_or_insert_with(|| CatchUp::begin(cx, order, scope));
         let Some((replica, applied)) = catch_up.poll(cx)? else { return Ok(None) };
         self.catch_up = None;
         cx.replicas.set_first_choice(Some(replica));

@@ -1,7 +1,8 @@
 //! The limits of this machine: servers without a protocol, under the same load.
 
 use super::load::{Load, Measurement, Target, drive};
-use chinwag::{net::STOP_POLL, net::UdpTransport};
+use chinwag::net::{Address, STOP_POLL, Transport};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::{
     fs::{self, File},
     io::{self, Seek, SeekFrom, Write},
@@ -9,6 +10,7 @@ use std::{
     path::{Path, PathBuf},
     sync::atomic::{AtomicBool, Ordering},
     thread,
+    time::Duration,
 };
 
 /// Maximum number of requests that share one write and one sync, as in a replica.
@@ -95,6 +97,33 @@ fn append_and_echo(socket: &UdpSocket, stop: &AtomicBool, file: &mut File) -> io
     Ok(())
 }
 
+/// A socket without QUIC, as the limit for any transport.
+pub(super) struct PlainUdp(UdpSocket);
+
+impl PlainUdp {
+    pub fn bind() -> io::Result<Self> {
+        let socket = UdpSocket::bind("127.0.0.1:0")?;
+        socket.set_nonblocking(true)?;
+        Ok(Self(socket))
+    }
+}
+
+impl Transport for PlainUdp {
+    fn send(&mut self, to: Address, bytes: Vec<u8>) -> io::Result<()> {
+        self.0.send_to(&bytes, to.socket).map(drop)
+    }
+
+    fn receive(&mut self, wait: Duration) -> io::Result<Option<(Address, Vec<u8>)>> {
+        if !wait.is_zero() {
+            let wait = Timespec::try_from(wait).map_err(io::Error::other)?;
+            poll(&mut [PollFd::new(&self.0, PollFlags::IN)], Some(&wait))?;
+        }
+        let mut buffer = [0; REQUEST_BYTES];
+        let received = next(&self.0, &mut buffer)?;
+        Ok(received.map(|(length, from)| (from.into(), buffer[..length].to_vec())))
+    }
+}
+
 fn next(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<Option<(usize, SocketAddr)>> {
     match socket.recv_from(buffer) {
         Ok(received) => Ok(Some(received)),
@@ -112,7 +141,7 @@ fn measure(
     let socket = UdpSocket::bind("127.0.0.1:0")?;
     socket.set_read_timeout(Some(STOP_POLL))?;
     let mut echo = Echo { to: socket.local_addr()?, numbers: vec![0; load.clients] };
-    let mut transport = UdpTransport::bind("127.0.0.1:0")?;
+    let mut transport = PlainUdp::bind()?;
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         let serving = scope.spawn(|| serve(&socket, &stop));

@@ -1,12 +1,15 @@
-//! A cluster in this process, whose datagrams between replicas are counted.
+//! A cluster in this process, whose messages between replicas are counted.
 
 use chinwag::{
     ReplicaId,
-    client::{self, UdpConnection},
+    client::{self, QuicConnection},
     config::RequestPolicy,
     encoding::erased::ErasedService,
     host::{Counters, Host, HostConfig},
-    net::{self, Channel, SystemClock, Transport, UdpTransport},
+    net::{
+        Address, ClientOptions, ClientTransport, Link, ReplicaOptions, ReplicaTransport,
+        SystemClock, Transport,
+    },
     protocol::{Membership, ReplicaManager},
     server,
     session::ClientSetup,
@@ -41,10 +44,10 @@ pub struct GossipSettings {
     pub batch: u32,
 }
 
-/// Datagrams to other replicas, and their bytes.
+/// Messages to other replicas, and their bytes.
 #[derive(Debug, Default)]
 pub struct Counts {
-    pub datagrams: AtomicU64,
+    pub messages: AtomicU64,
     pub bytes: AtomicU64,
 }
 
@@ -64,9 +67,18 @@ impl Cluster {
         let membership = Membership::of(gossip.replicas);
         // All replicas run in this program, so their types are equal.
         let codec = Codec::new(ClusterId::of("bench", "kv", membership), membership);
-        let bind = |_| UdpTransport::bind("127.0.0.1:0");
-        let sockets = (0..membership.replicas).map(bind).collect::<io::Result<Vec<_>>>()?;
-        let addresses = sockets.iter().map(UdpTransport::local_addr).collect::<io::Result<_>>()?;
+        let bind = |id| {
+            let request_bytes_max = codec.request_bytes_max();
+            let options = ReplicaOptions {
+                id,
+                keys: None,
+                congestion_control: Default::default(),
+                request_bytes_max,
+            };
+            ReplicaTransport::bind(([127, 0, 0, 1], 0).into(), options)
+        };
+        let sockets = membership.members().map(bind).collect::<io::Result<Vec<_>>>()?;
+        let addresses = sockets.iter().map(ReplicaTransport::address).collect();
         let counts = Arc::default();
         let mut cluster = Self {
             codec,
@@ -85,7 +97,7 @@ impl Cluster {
     fn run(
         &mut self,
         replica: ReplicaId,
-        socket: UdpTransport,
+        socket: ReplicaTransport,
         gossip: GossipSettings,
         directory: &Path,
     ) -> Result<(), Box<dyn Error>> {
@@ -112,7 +124,7 @@ impl Cluster {
         self.tell.push(tell);
         let stop = Arc::clone(&self.stop);
         let counts = Arc::clone(&self.counts);
-        let transport = CountingTransport { socket, peers: self.addresses.clone(), counts };
+        let transport = CountingTransport { socket, counts };
         self.running.push(thread::spawn(move || serve(config, storage, transport, &told, &stop)));
         Ok(())
     }
@@ -128,7 +140,7 @@ impl Cluster {
     }
 
     /// A client that has seen nothing.
-    pub fn client(&self) -> io::Result<UdpConnection<ErasedService>> {
+    pub fn client(&self) -> io::Result<QuicConnection<ErasedService>> {
         let setup = ClientSetup {
             front_end: client::random_client_id()?,
             incarnation: 0,
@@ -139,8 +151,8 @@ impl Cluster {
             give_up_after: TIMEOUT,
             sending: RequestPolicy::default(),
         };
-        let transport = net::client_transport(&self.addresses)?;
-        Ok(UdpConnection::new(setup, Channel::new(transport, None), SystemClock::default()))
+        let transport = ClientTransport::open(ClientOptions::default())?;
+        Ok(QuicConnection::new(setup, transport, SystemClock::default()))
     }
 
     /// Waits until all replicas have applied the same updates and their logs are empty.
@@ -194,27 +206,30 @@ fn serve(
     Ok(host.observer().clone())
 }
 
-/// A socket that counts the datagrams to peers.
+/// A transport that counts the messages to peers.
 struct CountingTransport {
-    socket: UdpTransport,
-    peers: Vec<SocketAddr>,
+    socket: ReplicaTransport,
     counts: Arc<Counts>,
 }
 
 impl Transport for CountingTransport {
-    fn send(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
-        if self.peers.contains(&to) {
-            self.counts.datagrams.fetch_add(1, Ordering::Relaxed);
+    fn send(&mut self, to: Address, bytes: Vec<u8>) -> io::Result<()> {
+        if to.channel == 0 {
+            self.counts.messages.fetch_add(1, Ordering::Relaxed);
             self.counts.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         }
         self.socket.send(to, bytes)
     }
 
-    fn receive(
-        &mut self,
-        buffer: &mut [u8],
-        wait: Duration,
-    ) -> io::Result<Option<(usize, SocketAddr)>> {
-        self.socket.receive(buffer, wait)
+    fn flush(&mut self) -> io::Result<()> {
+        self.socket.flush()
+    }
+
+    fn receive(&mut self, wait: Duration) -> io::Result<Option<(Address, Vec<u8>)>> {
+        self.socket.receive(wait)
+    }
+
+    fn link(&self, to: SocketAddr) -> Option<Link> {
+        self.socket.link(to)
     }
 }

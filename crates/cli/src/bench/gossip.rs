@@ -8,10 +8,9 @@ use super::{
 use chinwag::encoding::erased::{ErasedOp, ErasedQuery, ErasedService};
 use chinwag::{
     ReplicaId, Route, client,
-    net::{self, Transport},
+    net::{ClientOptions, ClientTransport, Transport},
     protocol::Request,
     services::{Store, StoreOp, StoreQuery},
-    wire::DATAGRAM_BYTES_MAX,
 };
 use hdrhistogram::Histogram;
 use serde::Serialize;
@@ -59,7 +58,7 @@ pub struct GossipReport {
     /// Bytes between replicas, per update and receiving replica.
     pub bytes_per_update_and_receiver: f64,
     /// Datagrams between replicas in a round of gossip with nothing new.
-    pub idle_datagrams_per_round: f64,
+    pub idle_messages_per_round: f64,
 }
 
 /// Runs all measurements, with temporary files in the directory.
@@ -86,7 +85,7 @@ pub fn measure(
             messages_per_update: messages as f64 / updates as f64,
             formula: (gossip.batch > 0).then(|| 2.0 + others / f64::from(gossip.batch)),
             bytes_per_update_and_receiver: bytes as f64 / (updates as f64 * others.max(1.0)),
-            idle_datagrams_per_round: idle,
+            idle_messages_per_round: idle,
         })
     })();
     let _ = std::fs::remove_dir_all(&scratch);
@@ -152,7 +151,7 @@ fn converge(
     Ok(elapsed)
 }
 
-/// Messages, bytes between replicas, and datagrams in a round without news.
+/// Messages, bytes between replicas, and messages in a round without news.
 fn load(
     gossip: GossipSettings,
     updates: u64,
@@ -163,42 +162,41 @@ fn load(
     fill(&cluster, updates)?;
     cluster.settle()?;
     let counts = &cluster.counts;
-    let datagrams = counts.datagrams.load(Ordering::Relaxed);
+    let messages = counts.messages.load(Ordering::Relaxed);
     let bytes = counts.bytes.load(Ordering::Relaxed);
     thread::sleep(gossip.every * IDLE_ROUNDS);
-    let idle = counts.datagrams.load(Ordering::Relaxed) - datagrams;
+    let idle = counts.messages.load(Ordering::Relaxed) - messages;
     cluster.stop()?;
-    Ok((2 * updates + datagrams, bytes, idle as f64 / f64::from(IDLE_ROUNDS)))
+    Ok((2 * updates + messages, bytes, idle as f64 / f64::from(IDLE_ROUNDS)))
 }
 
 /// Sends this number of updates to the first replica.
 fn fill(cluster: &Cluster, updates: u64) -> Result<(), Box<dyn Error>> {
-    let mut transport = net::client_transport(&cluster.addresses)?;
+    let mut transport = ClientTransport::open(ClientOptions::default())?;
     let work = (0..CLIENTS).map(|client| Request::Update(put(client))).collect();
     let to = vec![cluster.addresses[0]];
     let first = client::random_client_id()?.0;
     let mut sessions: Sessions<ErasedService> = Sessions::new(cluster.codec, to, work, first);
     let mut in_flight: Vec<_> = (0..CLIENTS).map(|client| sessions.request(client)).collect();
     let mut asked = CLIENTS as u64;
-    let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
     for (to, bytes) in &in_flight {
-        transport.send(*to, bytes)?;
+        transport.send((*to).into(), bytes.clone())?;
     }
     let mut answered = 0;
     while answered < updates {
-        let Some((length, _)) = transport.receive(&mut buffer, LOST_AFTER)? else {
+        let Some((_, reply)) = transport.receive(LOST_AFTER)? else {
             for (to, bytes) in &in_flight {
-                transport.send(*to, bytes)?;
+                transport.send((*to).into(), bytes.clone())?;
             }
             continue;
         };
-        let Some(client) = sessions.reply(&buffer[..length]) else { continue };
+        let Some(client) = sessions.reply(&reply) else { continue };
         answered += 1;
         if asked < updates {
             asked += 1;
             in_flight[client] = sessions.request(client);
             let (to, bytes) = &in_flight[client];
-            transport.send(*to, bytes)?;
+            transport.send((*to).into(), bytes.clone())?;
         }
     }
     Ok(())

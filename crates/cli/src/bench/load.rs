@@ -1,9 +1,6 @@
-//! Load over one socket: many clients, each with one request in flight.
+//! Load over one connection to each replica: many clients, each with one request in flight.
 
-use chinwag::{
-    net::{Clock, SystemClock, Transport},
-    wire::DATAGRAM_BYTES_MAX,
-};
+use chinwag::net::{Clock, SystemClock, Transport};
 use hdrhistogram::Histogram;
 use std::{collections::VecDeque, io, net::SocketAddr, time::Duration};
 
@@ -77,13 +74,14 @@ pub fn drive(
     load: Load,
 ) -> io::Result<Measurement> {
     let mut run = Run::new(load);
-    let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
     while run.now < run.end {
         run.send_due(transport, target)?;
+        transport.flush()?;
         let mut wait = run.next_at().saturating_sub(run.clock.now());
-        while let Some((length, _)) = transport.receive(&mut buffer, wait)? {
+        for _ in 0..load.clients {
+            let Some((_, bytes)) = transport.receive(wait)? else { break };
             run.now = run.clock.now();
-            if let Some(client) = target.reply(&buffer[..length]) {
+            if let Some(client) = target.reply(&bytes) {
                 run.answered(client);
                 run.send_due(transport, target)?;
             }
@@ -147,7 +145,7 @@ impl Run {
             self.idle.pop_front();
             self.issued += 1;
             let (to, bytes) = target.request(client);
-            transport.send(to, &bytes)?;
+            transport.send(to.into(), bytes.clone())?;
             self.open[client] = Some(InFlight { due, sent: self.now, to, bytes });
         }
         Ok(())
@@ -176,7 +174,7 @@ impl Run {
             if open.sent + REPEAT_AFTER <= self.now {
                 open.sent = self.now;
                 self.measured.repeated += 1;
-                transport.send(open.to, &open.bytes)?;
+                transport.send(open.to.into(), open.bytes.clone())?;
             }
         }
         Ok(())
@@ -219,7 +217,7 @@ mod tests {
     fn latencies_include_requests_delayed_by_a_stall() {
         let server = UdpSocket::bind("127.0.0.1:0").unwrap();
         let mut target = Silent(server.local_addr().unwrap());
-        let mut transport = chinwag::net::UdpTransport::bind("127.0.0.1:0").unwrap();
+        let mut transport = super::super::baseline::PlainUdp::bind().unwrap();
         let time = Duration::from_millis(200);
         let load = Load { clients: 1, rate: Some(1_000.0), time };
 

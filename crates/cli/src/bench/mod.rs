@@ -11,7 +11,7 @@ use crate::{CliError, config_with, services};
 use chinwag::encoding::erased::ErasedService;
 use chinwag::{
     Config, client, config,
-    net::{self, Role},
+    net::{self, ClientOptions, ClientTransport},
     protocol::Request,
 };
 use chinwag::{Service, services::Store};
@@ -238,11 +238,12 @@ fn cluster(args: &ClusterLoad, updates: bool) -> Result<(), CliError> {
     let io = |error| CliError::new(1, error);
     let name = if updates { "update" } else { "query" };
     cases(&args.load, name, |load| {
-        let socket = net::client_transport(&addresses).map_err(io)?;
-        let mut transport = config::sealed(&config, Role::Client, socket).map_err(io)?;
+        let is_ipv6 = addresses.iter().any(SocketAddr::is_ipv6);
+        let options = ClientOptions { is_ipv6, ..config::client_options(&config).map_err(io)? };
+        let mut transport = ClientTransport::open(options).map_err(io)?;
         let first = client::random_client_id().map_err(io)?;
         if transport.begin_session(first) != first {
-            let why = "a named key has one session for each socket: use the shared client key";
+            let why = "a named key has one session at a time: use the shared client key";
             return Err(CliError::usage(why));
         }
         let work = (0..load.clients).map(work).collect::<Result<Vec<_>, _>>()?;

@@ -166,11 +166,11 @@ impl<C: Checker> Cluster<C> {
         let told = driver.take_told();
         let wake_at = driver.wake_at().map(|at| at.as_micros() as u64);
         for (ClientId(other), message) in told {
-            let Ok(encoded) = self.codec(is_reconfigured).datagrams(me, &message) else {
+            let Ok(encoded) = self.codec(is_reconfigured).encode_message(me, &message) else {
                 return self.fail("every message to a client can be sent");
             };
             let to = self.clients[other as usize].address;
-            datagrams.extend(encoded.into_iter().map(|bytes| (to, bytes)));
+            datagrams.push((to, encoded));
         }
         for (to, bytes) in datagrams {
             self.log_message(client, "sends", &bytes);
@@ -214,7 +214,7 @@ impl<C: Checker> Cluster<C> {
                 self.workloads[index].hear(now, from, &body, bytes);
             }
             Ok(_) => {
-                self.workloads[index].driver().handle_datagram(now, bytes);
+                self.workloads[index].driver().handle_message(now, bytes);
                 self.workloads[index].poll(now);
             }
         }

@@ -37,6 +37,7 @@ impl Connection {
             session = session.with_rules(mutant.rules);
         }
         session.build_on_latest(true);
+        session.begin_at_nearest();
         let now = Duration::from_micros(cluster.now);
         Self { session, id, address, running: None, rejected: None, now }
     }
@@ -45,7 +46,7 @@ impl Connection {
     pub fn submit(&mut self, cluster: &mut Replicas, operation: Operation<Ledger>) {
         self.now = Duration::from_micros(cluster.now);
         if matches!(operation, Operation::CatchUp(_) | Operation::Synchronize)
-            || self.session.expects_datagrams()
+            || self.session.expects_messages()
         {
             self.receive(cluster);
         }
@@ -78,7 +79,7 @@ impl Connection {
     fn receive(&mut self, cluster: &mut Replicas) {
         self.now = Duration::from_micros(cluster.now);
         while let Some(bytes) = cluster.receive(self.address) {
-            self.session.handle_datagram(self.now, &bytes);
+            self.session.handle_message(self.now, &bytes);
         }
     }
 

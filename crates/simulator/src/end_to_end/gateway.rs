@@ -125,6 +125,7 @@ impl Gateway {
             Some(Preparation::CatchUp(order)) => {
                 Stage::AwaitsCatchUp { order, arrived: Duration::from_micros(cluster.now) }
             }
+            Some(Preparation::CatchUpNearest(_)) => unreachable!("no user sends this header"),
             Some(Preparation::Synchronize) => {
                 connection.submit(cluster, Operation::Synchronize);
                 Stage::Synchronizes

@@ -19,7 +19,7 @@ use chinwag::{
     ReplicaId, RequestId,
     protocol::{ClientId, Message, Sender, Serial, Update},
     storage::Backup,
-    wire::{Conflict, IncomingTransfer, Packet},
+    wire::{Conflict, IncomingSnapshot, Packet},
 };
 use std::{net::SocketAddr, time::Duration};
 
@@ -51,7 +51,7 @@ struct Download {
     source: ReplicaId,
     client: ClientId,
     address: SocketAddr,
-    transfer: IncomingTransfer,
+    transfer: IncomingSnapshot,
     deadline: u64,
     /// Whether the cluster is restored from this backup.
     is_for_restore: bool,
@@ -174,7 +174,7 @@ impl Operator {
             source,
             client,
             address,
-            transfer: IncomingTransfer::default(),
+            transfer: IncomingSnapshot::default(),
             deadline: cluster.now + BACKUP_TIMEOUT,
             is_for_restore: self.must_restore,
         });
@@ -243,7 +243,7 @@ impl Download {
                 return Some(snapshot);
             }
         }
-        while let Some(request) = self.transfer.ask(now) {
+        if let Some(request) = self.transfer.ask(now) {
             let bytes = codec
                 .encode(Sender::FrontEnd(self.client), &Packet::<Ledger>::BackupRequest(request));
             cluster.send(

@@ -47,7 +47,7 @@ impl Workload<Application> for FullClient {
         while self.local.required.is_none()
             && let Some((from, body, datagram)) = self.held.pop_front()
         {
-            self.driver.handle_datagram(now, &datagram);
+            self.driver.handle_message(now, &datagram);
             self.process_results(now, Some((from, &body)));
         }
     }

@@ -2,9 +2,9 @@
 //!
 //! `"CW" | version u8 | kind u8 | cluster u64 little-endian | sender | evidence | payload`.
 //! `evidence.rs` has the optional fields before the payload. Each piece of the payload
-//! is `postcard`; see `fields.rs`. Kinds are never renumbered. `codec.rs` explains the version. On the
-//! network, datagrams are encrypted; see `net/seal/`. Datagrams to replicas end with the fingerprint of the
-//! sender's types, and those between replicas also with a [`InstanceId`](crate::wire::InstanceId).
+//! is `postcard`; see `fields.rs`. Kinds are never renumbered. `codec.rs` explains the version. Messages to
+//! replicas end with the fingerprint of the sender's types, and those between replicas also with an
+//! [`InstanceId`](crate::wire::InstanceId).
 
 use crate::{
     encoding::{DataError, erased::Earlier},
@@ -13,16 +13,18 @@ use crate::{
         ServicePanic, ServiceTypes, Timestamp, reason_to_decline,
     },
     wire::{
-        Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction, EncodeError, Evidence,
-        GOSSIP_FRAGMENTS_MAX, GOSSIP_RECORDS_MAX, HEADER_BYTES, INSTANCE_ID_BYTES, MAGIC,
-        MESSAGE_BYTES_MAX, Packet, Reader, Writer,
+        Codec, DecodeError, Direction, EncodeError, Evidence, Flow, HEADER_BYTES,
+        INSTANCE_ID_BYTES, KIND_AT, MAGIC, MESSAGE_BYTES_MAX, Packet, Reader, Writer,
         codec::{service_version, version_byte},
         fields::record_bytes,
-        long::check_length,
+        limits::check_length,
         payload::{self, direction},
     },
 };
-use std::cell::Cell;
+
+/// The size of the records in one fragment of gossip at most, in bytes, unless a single record is longer. The
+/// receiver stores and applies a backlog in such steps.
+const FRAGMENT_BYTES_MAX: usize = 64 << 10;
 
 /// Flags before the sender: it is a client, and each timestamp has the number of ordered updates.
 const FROM_CLIENT: u8 = 1;
@@ -41,24 +43,22 @@ pub(crate) struct Unreadable {
 }
 
 impl Codec {
-    /// Encodes a message, and cuts gossip into fragments. A result that is longer than
-    /// [`DATAGRAM_BYTES_MAX`] needs a [`Transfer`](super::Transfer).
-    pub fn datagrams<S: Service>(
+    /// Encodes a message of the protocol. A reply takes the form that its client can read.
+    pub fn encode_message<S: Service>(
         &self,
         sender: Sender,
         message: &Message<S>,
-    ) -> Result<Vec<Vec<u8>>, EncodeError> {
+    ) -> Result<Vec<u8>, EncodeError> {
         match message {
-            Message::Gossip(gossip) => self.gossip(sender, gossip, None, |_| Vec::new()),
             Message::QueryReply { id, ts, answer } => {
                 // The service may shorten or migrate the answer.
                 let encode = || self.answer::<S>(sender, *id, ts, answer);
                 let reason = match ServicePanic::catch("shortened", id, encode) {
-                    Ok(Ok(datagrams)) => return Ok(datagrams),
+                    Ok(Ok(bytes)) => return Ok(bytes),
                     Ok(Err(_)) => Refusal::Encoding,
                     Err(_) => Refusal::ServiceFailed,
                 };
-                self.datagrams(sender, &Message::<S>::Refused { id: *id, reason })
+                self.encode_message(sender, &Message::<S>::Refused { id: *id, reason })
             }
             Message::UpdateReply { id, ts, decided: Some(op) }
                 if self.written::<S>() != S::version() =>
@@ -69,23 +69,14 @@ impl Codec {
                     Some(reason) => Packet::<S>::Declined { id, ts, reason },
                     None => Packet::Message(Message::UpdateReply { id, ts, decided: None }),
                 };
-                Ok(vec![self.encode_long(sender, &packet)?])
+                self.encode(sender, &packet)
             }
-            message => Ok(vec![self.encode_long(sender, &Packet::Message(message.clone()))?]),
+            message => self.encode(sender, &Packet::Message(message.clone())),
         }
     }
 
-    /// Encodes a packet as one datagram.
-    pub fn encode<S: Service>(
-        &self,
-        sender: Sender,
-        packet: &Packet<S>,
-    ) -> Result<Vec<u8>, EncodeError> {
-        within(self.encode_long(sender, packet)?, DATAGRAM_BYTES_MAX)
-    }
-
     /// Encodes a packet of up to [`MESSAGE_BYTES_MAX`] bytes.
-    pub fn encode_long<S: Service>(
+    pub fn encode<S: Service>(
         &self,
         sender: Sender,
         packet: &Packet<S>,
@@ -93,10 +84,24 @@ impl Codec {
         self.encode_with(sender, packet, &self.evidence(payload::kind(packet)))
     }
 
+    /// Encodes a packet for a peer, with the state of the flow if its kind has one, and with the digests that
+    /// accompany gossip.
+    pub fn encode_for_peer<S: Service>(
+        &self,
+        sender: ReplicaId,
+        packet: &Packet<S>,
+        flow: impl FnOnce() -> Flow,
+        digests: Vec<u64>,
+    ) -> Result<Vec<u8>, EncodeError> {
+        let flow = payload::has_flow(payload::kind(packet)).then(flow);
+        let evidence = Evidence { flow, digests, ..Evidence::default() };
+        self.encode_with(Sender::Replica(sender), packet, &evidence)
+    }
+
     fn evidence(&self, kind: u8) -> Evidence {
         let secret = self.secret.filter(|_| payload::has_secret(kind));
         let timeline = secret.map_or(0, |_| self.timeline);
-        Evidence { identity: self.identity, secret, timeline, digests: Vec::new() }
+        Evidence { identity: self.identity, secret, timeline, ..Evidence::default() }
     }
 
     fn encode_with<S: Service>(
@@ -117,7 +122,8 @@ impl Codec {
         if direction == Some(Direction::BetweenReplicas) {
             out.raw(&self.instance.bytes());
         }
-        within(out.finish()?, MESSAGE_BYTES_MAX)
+        let bytes = out.finish()?;
+        check_length(bytes.len(), MESSAGE_BYTES_MAX).map(|()| bytes)
     }
 
     /// Writes everything before the payload. `ordered`: timestamps have the number of ordered updates.
@@ -145,7 +151,7 @@ impl Codec {
         id: RequestId,
         ts: &Timestamp,
         answer: &S::Answer,
-    ) -> Result<Vec<Vec<u8>>, EncodeError> {
+    ) -> Result<Vec<u8>, EncodeError> {
         let mut whole = self.encode_answer::<S>(sender, id, ts, answer)?;
         if whole.len() > self.answer_bytes_max()
             && let Some(short) = S::shortened(answer)
@@ -153,10 +159,10 @@ impl Codec {
             whole = self.encode_answer::<S>(sender, id, ts, &short)?;
         }
         if whole.len() <= self.answer_bytes_max() {
-            return Ok(vec![whole]);
+            return Ok(whole);
         }
         let bytes = whole.len() as u64;
-        Ok(vec![self.encode::<S>(sender, &Packet::AnswerTooLarge { id, bytes })?])
+        self.encode::<S>(sender, &Packet::AnswerTooLarge { id, bytes })
     }
 
     fn encode_answer<S: Service>(
@@ -184,81 +190,22 @@ impl Codec {
         out.finish()
     }
 
-    /// Encodes gossip. A long message omits the records in `held`, which the receiver has reported.
-    /// `digests` returns the digests that accompany a fragment.
-    pub(crate) fn gossip<S: Service>(
-        &self,
-        sender: Sender,
-        whole: &Gossip<S>,
-        held: Option<&Timestamp>,
-        digests: impl Fn(&Gossip<S>) -> Vec<u64>,
-    ) -> Result<Vec<Vec<u8>>, EncodeError> {
-        let room = DATAGRAM_BYTES_MAX.saturating_sub(self.gossip_overhead(whole.table.len()));
-        let beyond = |held: Option<&Timestamp>| {
-            let new =
-                whole.log.iter().filter(|r| held.is_none_or(|ts| r.key().seq > ts.get(r.origin)));
-            let mut log = Vec::with_capacity(whole.log.len().min(GOSSIP_RECORDS_MAX));
-            log.extend(new.take(GOSSIP_RECORDS_MAX).cloned());
-            Gossip { log, ts: whole.ts.clone(), table: whole.table.clone(), ..*whole }
-        };
-        let gossip = beyond(None);
-        let longest = Cell::new(0);
+    /// Cuts gossip into fragments, each of which is a message of its own.
+    pub(crate) fn fragments<S: Service>(&self, gossip: Gossip<S>) -> Vec<Gossip<S>> {
         // Each record counts with at least this size, so that at most `records_max` fit into a fragment.
-        let least = room / self.records_max.saturating_add(1) + 1;
-        let stamps =
-            gossip.table.iter().chain([&gossip.ts]).chain(gossip.log.iter().map(|r| &r.ts));
-        let has_order = stamps.into_iter().any(|ts| ts.ordered() > 0);
+        let least = FRAGMENT_BYTES_MAX / self.records_max.saturating_add(1) + 1;
         // A record that cannot be encoded has no size, and is refused when it is written.
-        let size = |record: &LogRecord<S>| {
-            let bytes = record_bytes(record, has_order).unwrap_or(0);
-            longest.set(bytes.max(longest.get()));
-            bytes.max(least)
-        };
-        let encode = |gossip| {
-            let evidence = Evidence { digests: digests(&gossip), ..Evidence::default() };
-            self.encode_with(sender, &Packet::Message(Message::Gossip(gossip)), &evidence)
-        };
-        let cut = gossip.fragments(room, size);
-        if longest.get() > room {
-            return Ok(vec![encode(Self::long_gossip(beyond(held)))?]);
-        }
-        // The last fragment is always sent, because it alone contains the complete timestamp and requests
-        // the acknowledgement.
-        let last = cut.len().saturating_sub(1);
-        let kept = cut.into_iter().enumerate();
-        let kept = kept.filter(|(i, _)| *i < GOSSIP_FRAGMENTS_MAX - 1 || *i == last);
-        kept.map(|(_, fragment)| within(encode(fragment)?, DATAGRAM_BYTES_MAX)).collect()
+        let size = |record: &LogRecord<S>| record_bytes(record, true).unwrap_or(0).max(least);
+        gossip.fragments(FRAGMENT_BYTES_MAX, size)
     }
 
-    fn timestamp_bytes_max(&self) -> usize {
-        10 * (usize::from(self.membership.writable) + 1)
-    }
-
-    /// Header, flags, digests, lengths, timestamp and table of a gossip message at their longest.
-    fn gossip_overhead(&self, rows: usize) -> usize {
-        let header = 12 + 11 + Evidence::digest_bytes_max(self.membership.writable);
-        header
-            + 2
-            + 5
-            + 3
-            + TYPES_BYTES
-            + INSTANCE_ID_BYTES
-            + self.timestamp_bytes_max() * (1 + rows)
-    }
-
-    /// Reads one datagram. Never panics, and allocates in proportion to the length of the input.
+    /// Reads one packet. Never panics, and allocates in proportion to the length of the input.
     pub fn decode<S: Service>(&self, bytes: &[u8]) -> Result<(Sender, Packet<S>), DecodeError> {
-        if bytes.len() > DATAGRAM_BYTES_MAX {
+        let is_request =
+            bytes.get(KIND_AT).copied().and_then(direction) == Some(Direction::ToReplica);
+        if bytes.len() > if is_request { self.request_bytes_max() } else { MESSAGE_BYTES_MAX } {
             return Err(DecodeError::TooLong);
         }
-        self.decode_long(bytes)
-    }
-
-    /// Reads a packet of any length. Never panics, and allocates in proportion to the length of the input.
-    pub fn decode_long<S: Service>(
-        &self,
-        bytes: &[u8],
-    ) -> Result<(Sender, Packet<S>), DecodeError> {
         let (sender, kind, mut reader) = self.read_header::<S>(bytes)?;
         let packet = payload::read(self, &mut reader, sender, kind)?;
         reader.end()?;
@@ -326,14 +273,14 @@ impl Codec {
         Ok((sender?, Evidence::read(reader, flags)?))
     }
 
-    /// Reads only the sender of an encoded packet.
-    pub(crate) fn sender_of(&self, bytes: &[u8]) -> Result<Sender, DecodeError> {
-        self.head(bytes).map(|(sender, _)| sender)
-    }
-
     /// Reads only the evidence of an encoded packet. A malformed packet has none.
     pub(crate) fn evidence_in(&self, bytes: &[u8]) -> Evidence {
         self.head(bytes).map(|(_, evidence)| evidence).unwrap_or_default()
+    }
+
+    /// Reads only the state of the flow in an encoded packet.
+    pub fn flow_in(&self, bytes: &[u8]) -> Option<Flow> {
+        self.evidence_in(bytes).flow
     }
 
     /// Returns whether a request names the random identity of a cluster whose secret this codec does not
@@ -349,8 +296,4 @@ impl Codec {
             self.membership,
         ))
     }
-}
-
-fn within(bytes: Vec<u8>, limit: usize) -> Result<Vec<u8>, EncodeError> {
-    check_length(bytes.len(), limit).map(|()| bytes)
 }

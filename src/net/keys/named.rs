@@ -4,9 +4,8 @@
 //! answers show the identifiers of sessions. So a request with a named key contains a *seed* in the place of
 //! its session, and the replica computes the session as a hash of the name and the seed.
 
-use super::{Key, KeyRing, KeyUse, SealError, key_ring::NamedKey};
+use super::{Key, KeyRing, KeyUse, NamedKey, public_key};
 use crate::{protocol::ClientId, wire::HEADER_BYTES};
-use hkdf::Hkdf;
 use sha2::{Digest, Sha256};
 
 /// Maximum number of characters in the name of a client.
@@ -55,44 +54,44 @@ impl KeyRing {
     }
 
     /// Returns a named key with its secret, unless it is revoked.
-    pub(super) fn derive(&self, named: &NamedKey) -> Option<Key> {
-        let NamedKey { id, name, from, revoked: false } = named else { return None };
-        let used_by = KeyUse::Client;
-        let shared = self.keys.iter().find(|key| key.id == *from && key.used_by == used_by)?;
-        let info = [b"chinwag named key 1".as_slice(), &id.to_le_bytes(), name.as_bytes()].concat();
-        let mut secret = [0; 32];
-        let hkdf = Hkdf::<Sha256>::new(None, &shared.secret);
-        hkdf.expand(&info, &mut secret).expect("32 bytes can be derived");
-        Some(Key { id: *id, used_by, primary: true, name: Some(name.clone()), secret })
+    fn derive(&self, named: &NamedKey) -> Option<Key> {
+        let key = self.accept_key(named.id)?;
+        Some(Key {
+            id: key.id,
+            used_by: KeyUse::Client,
+            primary: true,
+            name: key.name,
+            secret: key.dial_secret,
+            replica_key: Some(public_key(&key.secret)),
+        })
     }
 }
 
 /// Returns the session for a seed. It does not depend on the secret, so sessions survive a key rotation.
-pub(super) fn session(name: &str, seed: u64) -> ClientId {
+pub(crate) fn session(name: &str, seed: u64) -> ClientId {
     let digest = Sha256::new().chain_update(seed.to_le_bytes()).chain_update(name).finalize();
     let hash = u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes"));
     ClientId(hash | 1 << 63)
 }
 
-/// Replaces the session in a plain request by its seed. Fails for a request of another session.
-pub(super) fn write_seed(request: &mut [u8], name: &str, seed: u64) -> Result<(), SealError> {
-    let sender = sender(request).ok().filter(|sender| **sender == encoded(session(name, seed)));
-    let sender = sender.ok_or(SealError::NotAllowed)?;
+/// Replaces the session in a request by its seed. Returns `None` for a request of another session.
+pub(crate) fn write_seed(request: &mut [u8], name: &str, seed: u64) -> Option<()> {
+    let sender = sender(request).filter(|sender| **sender == encoded(session(name, seed)))?;
     sender[..8].copy_from_slice(&seed.to_le_bytes());
-    Ok(())
+    Some(())
 }
 
-/// Replaces the seed in a plain request by its session.
-pub(super) fn write_session(request: &mut [u8], name: &str) -> Result<(), SealError> {
+/// Replaces the seed in a request by its session. Returns `None` if the request is too short.
+pub(crate) fn write_session(request: &mut [u8], name: &str) -> Option<()> {
     let sender = sender(request)?;
     let [seed @ .., _, _] = *sender;
     *sender = encoded(session(name, u64::from_le_bytes(seed)));
-    Ok(())
+    Some(())
 }
 
 /// The sender follows the header and one byte of flags.
-fn sender(request: &mut [u8]) -> Result<&mut [u8; SESSION_BYTES], SealError> {
-    request.get_mut(HEADER_BYTES + 1..).and_then(<[u8]>::first_chunk_mut).ok_or(SealError::Length)
+fn sender(request: &mut [u8]) -> Option<&mut [u8; SESSION_BYTES]> {
+    request.get_mut(HEADER_BYTES + 1..)?.first_chunk_mut()
 }
 
 fn encoded(session: ClientId) -> [u8; SESSION_BYTES] {

@@ -1,16 +1,18 @@
-//! The file of pre-shared keys.
+//! The file of keys. `derived.rs` computes the key pairs for TLS from its secrets.
 //!
 //! ```toml
 //! [[keys]]
 //! id = 1
 //! use = "peer"        # between replicas; "client": between clients and replicas
-//! primary = true      # the one to seal with; all are read
+//! primary = true      # the one for new connections; replicas accept all
 //! secret = "64 hexadecimal digits"
+//! replica_key = ".."  # only in the ring of a client: the public key of the replicas
 //! ```
 //!
 //! Keys are changed without downtime in three rounds over all files: add the new one, make it primary, remove
-//! the old one. At every moment, every process can then decrypt the datagrams of all others.
+//! the old one. At every moment, every replica then accepts the connections of all others.
 
+use super::{PublicKey, Secret};
 use crate::{
     encoding::{from_secret_toml, secret_file_name},
     storage::disk::replace_within,
@@ -37,7 +39,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NamedKey {
-    /// The number of the key, which every datagram contains.
+    /// The number of the key, which each new connection names.
     pub id: u16,
     /// The name of the client.
     pub name: String,
@@ -59,9 +61,9 @@ impl fmt::Debug for NamedKey {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum KeyUse {
-    /// For datagrams between replicas.
+    /// For connections between replicas.
     Peer,
-    /// For datagrams between clients and replicas.
+    /// For connections between clients and replicas.
     Client,
 }
 
@@ -77,15 +79,17 @@ impl fmt::Display for KeyUse {
 /// One key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key {
-    /// The number of the key, which every datagram names.
+    /// The number of the key, which each new connection names.
     pub id: u16,
     /// The processes that may use it.
     pub used_by: KeyUse,
-    /// Whether this key encrypts outgoing datagrams of its kind.
+    /// Whether new connections of its kind use this key.
     pub primary: bool,
     /// The name of the only client that has this key. `None` for a shared key.
     pub name: Option<String>,
-    pub(super) secret: [u8; 32],
+    pub(super) secret: Secret,
+    /// `Some` in the ring of a client, whose `secret` can only open connections.
+    pub(super) replica_key: Option<PublicKey>,
 }
 
 /// Omits the secret.
@@ -135,6 +139,7 @@ struct WrittenKey {
     primary: bool,
     name: Option<String>,
     secret: String,
+    replica_key: Option<String>,
 }
 
 impl KeyRing {
@@ -143,22 +148,30 @@ impl KeyRing {
         &self.keys
     }
 
-    /// The key to seal with.
+    /// Returns the key for new connections.
     pub fn primary(&self, used_by: KeyUse) -> Option<&Key> {
         self.keys.iter().find(|key| key.used_by == used_by && key.primary)
     }
 
     /// Adds a random key, and returns its number. The first key of each kind becomes primary.
     pub fn add(&mut self, used_by: KeyUse) -> Result<u16, String> {
+        if self.is_for_clients() {
+            return Err(
+                "this is the ring of a client. Add the key to the ring of the replicas, and write this \
+                 file again with `chinwag keys for-clients`"
+                    .into(),
+            );
+        }
         let mut secret = [0; 32];
         getrandom::fill(&mut secret).map_err(|error| format!("no randomness: {error}"))?;
         let id = self.next_id()?;
         let primary = self.primary(used_by).is_none();
-        self.keys.push(Key { id, used_by, primary, name: None, secret });
+        let secret = Secret(secret);
+        self.keys.push(Key { id, used_by, primary, name: None, secret, replica_key: None });
         self.problem().map_or(Ok(id), Err)
     }
 
-    /// Makes this the key to seal with.
+    /// Makes this the key for new connections.
     pub fn make_primary(&mut self, id: u16) -> Result<(), String> {
         let used_by = self.get(id)?.used_by;
         for key in self.keys.iter_mut().filter(|key| key.used_by == used_by) {
@@ -177,10 +190,15 @@ impl KeyRing {
         Ok(())
     }
 
-    /// The part of the key ring for clients.
+    /// Returns the key ring for clients, with which they cannot act as a replica.
     pub fn for_clients(&self) -> Self {
-        let keys = self.keys.iter().filter(|key| key.used_by == KeyUse::Client).cloned();
-        Self { keys: keys.collect(), named: Vec::new() }
+        let keys = self.keys.iter().filter(|key| key.used_by == KeyUse::Client);
+        Self { keys: keys.map(Key::for_dialing).collect(), named: Vec::new() }
+    }
+
+    /// Returns whether a key lacks the secret that a replica needs.
+    pub(super) fn is_for_clients(&self) -> bool {
+        self.keys.iter().any(|key| key.replica_key.is_some())
     }
 
     fn ids(&self) -> BTreeSet<u16> {
@@ -220,12 +238,22 @@ impl KeyRing {
         Self::parse(&text).map_err(error)
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
         let written: Written =
             from_secret_toml(text).map_err(|why| format!("not valid in a key ring: {why}"))?;
         let mut keys = written.keys.into_iter().map(read_key).collect::<Result<Vec<_>, _>>()?;
         keys.sort_by_key(|key| key.id);
         let ring = Self { keys, named: written.named };
+        let is_incomplete = |key: &&Key| key.replica_key.is_none();
+        if let Some(key) = ring.keys.iter().find(is_incomplete)
+            && ring.primary(KeyUse::Peer).is_none()
+        {
+            return Err(format!(
+                "key {} has no `replica_key`, so an earlier version has written this ring of a client. \
+                 Write it again with `chinwag keys for-clients` or `chinwag keys issue`",
+                key.id
+            ));
+        }
         ring.problem().map_or(Ok(ring), Err)
     }
 
@@ -266,21 +294,27 @@ impl KeyRing {
 }
 
 fn read_key(written: WrittenKey) -> Result<Key, String> {
-    let WrittenKey { id, used_by, primary, name, secret } = written;
-    let problem = || format!("the secret of key {id} is not 64 hexadecimal digits");
-    let digit =
-        |c: u8| (c as char).to_digit(16).and_then(|d| u8::try_from(d).ok()).ok_or_else(problem);
-    let digits = secret.bytes().map(digit).collect::<Result<Vec<u8>, _>>()?;
-    let bytes: Vec<u8> =
-        digits.chunks(2).map(|pair| pair.iter().fold(0, |b, d| b << 4 | d)).collect();
-    let secret = bytes.try_into().ok().filter(|_| digits.len() == 64).ok_or_else(problem)?;
-    Ok(Key { id, used_by, primary, name, secret })
+    let WrittenKey { id, used_by, primary, name, secret, replica_key } = written;
+    let read = |field, text: &str| {
+        from_hex(text)
+            .ok_or_else(|| format!("the {field} of key {id} is not 64 hexadecimal digits"))
+    };
+    let secret = Secret(read("secret", &secret)?);
+    let replica_key = replica_key.map(|text| read("replica_key", &text)).transpose()?;
+    Ok(Key { id, used_by, primary, name, secret, replica_key })
 }
 
 fn written_key(key: &Key) -> WrittenKey {
-    let Key { id, used_by, primary, name, secret } = key.clone();
-    let secret = secret.iter().map(|byte| format!("{byte:02x}")).collect();
-    WrittenKey { id, used_by, primary, name, secret }
+    let Key { id, used_by, primary, name, secret, replica_key } = key.clone();
+    let hex = |bytes: [u8; 32]| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let replica_key = replica_key.map(hex);
+    WrittenKey { id, used_by, primary, name, secret: hex(secret.0), replica_key }
+}
+
+fn from_hex(text: &str) -> Option<[u8; 32]> {
+    let digit = |c: char| u8::try_from(c.to_digit(16)?).ok();
+    let digits: [u8; 64] = text.chars().map(digit).collect::<Option<Vec<_>>>()?.try_into().ok()?;
+    Some(std::array::from_fn(|index| digits[2 * index] << 4 | digits[2 * index + 1]))
 }
 
 /// The mode of a key ring that other users can read; none if it is private.

@@ -1,13 +1,10 @@
-//! The size limits of messages, and the encoding of long gossip. `transfers.rs` carries long messages.
+//! The size limits of messages.
 
 use crate::{
-    protocol::{Gossip, LogRecord, Service, Update},
-    wire::{
-        Codec, EncodeError,
-        fields::{record_bytes, update_bytes},
-    },
+    protocol::{Service, Update},
+    wire::{Codec, EncodeError, fields::update_bytes},
 };
-use std::{ops::RangeInclusive, sync::Arc};
+use std::ops::RangeInclusive;
 
 /// The default of the setting `value_bytes_max`.
 pub const VALUE_BYTES_DEFAULT: usize = 1 << 20;
@@ -29,9 +26,6 @@ const ANSWER_VALUES: usize = 4;
 /// The header, sender, identity, fingerprint and number of ordered updates of a request, at their longest.
 const UPDATE_OVERHEAD: usize = 12 + 11 + 8 + 4 + 10;
 
-/// Bytes of records in one long gossip message, unless its first record is longer.
-const GOSSIP_BYTES_MAX: usize = 1 << 20;
-
 impl Codec {
     /// Sets the size of the largest value, in bytes: the nearest one in [`VALUE_BYTES_RANGE`].
     pub fn with_value_bytes_max(self, bytes: usize) -> Self {
@@ -52,19 +46,6 @@ impl Codec {
     /// Checks that replicas accept an update of this size.
     pub fn admit<S: Service>(&self, update: &Update<S>) -> Result<(), EncodeError> {
         check_length(update_bytes(update)? + UPDATE_OVERHEAD, self.request_bytes_max())
-    }
-
-    /// Keeps the first records for one message, for gossip with a record that exceeds a datagram.
-    ///
-    /// Short fragments would overtake the long one, and the receiver accepts no record after a gap.
-    pub(super) fn long_gossip<S: Service>(mut gossip: Gossip<S>) -> Gossip<S> {
-        let mut bytes = 0;
-        let fits = |record: &&Arc<LogRecord<S>>| {
-            bytes += record_bytes(record, true).unwrap_or(0);
-            bytes <= GOSSIP_BYTES_MAX
-        };
-        gossip.log.truncate(gossip.log.iter().take_while(fits).count().max(1));
-        gossip
     }
 }
 
