@@ -6,6 +6,7 @@ use chinwag::{
     AsyncClient, ClientError, Config, ConnectError, ReplicaId, Route, SessionError, SessionToken,
     config::ClientConfig,
     host::{Counters, Host, HostConfig, Input},
+    net::{ReplicaOptions, ReplicaTransport, Transport},
     protocol::{ClientId, ReplicaManager},
     services::Counter,
     session::{IdempotencyKey, MissingUpdates},
@@ -14,7 +15,6 @@ use chinwag::{
 use std::{
     cell::Cell,
     collections::BTreeSet,
-    net::UdpSocket,
     pin::pin,
     rc::Rc,
     task::{Context, Waker},
@@ -35,13 +35,20 @@ struct Site {
 
 fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let sockets = [0; 2].map(|_| UdpSocket::bind("127.0.0.1:0").unwrap());
+    let sockets = [0, 1].map(|id| {
+        let id = ReplicaId(id);
+        let congestion_control = Default::default();
+        let options =
+            ReplicaOptions { id, keys: None, congestion_control, request_bytes_max: 1 << 20 };
+        ReplicaTransport::bind(([127, 0, 0, 1], 0).into(), options).unwrap()
+    });
     let config = Config {
         cluster: "test".into(),
         service: "counter".into(),
-        replicas: sockets.iter().map(|s| s.local_addr().unwrap().to_string()).collect(),
+        replicas: sockets.iter().map(|s| s.address().to_string()).collect(),
         replaced: Vec::new(),
         value_bytes_max: None,
+        congestion_control: None,
         writable_replicas: None,
         key_file: None,
         replica: None,
@@ -56,7 +63,7 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
     });
 }
 
-async fn serve(site: Site, id: u16, socket: UdpSocket) {
+async fn serve(site: Site, id: u16, mut socket: ReplicaTransport) {
     let node = ReplicaManager::new(ReplicaId(id), site.config.membership());
     let config = HostConfig {
         gossip_interval: TIMEOUT,
@@ -65,17 +72,16 @@ async fn serve(site: Site, id: u16, socket: UdpSocket) {
     let storage = hosts::founded::<Counter>(site.config.membership());
     let counters = Counters::default();
     let mut host = Host::<Counter, _, _>::open(config, storage, counters, Duration::ZERO).unwrap();
-    socket.set_nonblocking(true).unwrap();
     let start = Instant::now();
-    let mut buffer = [0; 2_000];
     loop {
         while site.open[usize::from(id)].get() {
-            let Ok((length, from)) = socket.recv_from(&mut buffer) else { break };
-            let input = Input::Datagram { from, bytes: &buffer[..length] };
-            for (to, bytes) in host.handle(start.elapsed(), input).unwrap().datagrams {
-                socket.send_to(&bytes, to).unwrap();
+            let Some((from, bytes)) = socket.receive(Duration::ZERO).unwrap() else { break };
+            let input = Input::Message { from, bytes: &bytes };
+            for (to, bytes) in host.handle(start.elapsed(), input).unwrap().messages {
+                socket.send(to, bytes).unwrap();
             }
         }
+        socket.flush().unwrap();
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -10,6 +10,7 @@ use chinwag::{
     storage::MemoryStorage,
     wire::{Codec, Packet},
 };
+use std::net::SocketAddr;
 use std::time::Duration;
 
 const GROUP: Membership = Membership::of(2);
@@ -33,10 +34,10 @@ fn host_with(missing_dependencies: MissingDependencies) -> MemoryHost {
 /// Delivers a packet, and returns the replies.
 fn give(host: &mut MemoryHost, sender: Sender, message: Message<Counter>) -> Vec<Packet<Counter>> {
     let bytes = codec().encode(sender, &Packet::Message(message)).unwrap();
-    let from = ([127, 0, 0, 1], 7).into();
+    let from = SocketAddr::from(([127, 0, 0, 1], 7));
     let now = Duration::from_secs(1);
-    let output = host.handle(now, Input::Datagram { from, bytes: &bytes }).unwrap();
-    output.datagrams.iter().map(|(_, bytes)| codec().decode(bytes).unwrap().1).collect()
+    let output = host.handle(now, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
+    output.messages.iter().map(|(_, bytes)| codec().decode(bytes).unwrap().1).collect()
 }
 
 fn update(front_end: u64, number: u64, prev: [u64; 2]) -> (Sender, Message<Counter>) {
@@ -123,7 +124,7 @@ fn waiting_queries_fill_only_their_own_share() {
                 codec().encode(Sender::FrontEnd(id.front_end), &Packet::Message(query)).unwrap();
             host.handle_input(
                 Duration::from_secs(seconds),
-                Input::Datagram { from: hosts::address(port), bytes: &bytes },
+                Input::Message { from: hosts::address(port).into(), bytes: &bytes },
             )
             .unwrap();
         }

@@ -2,14 +2,14 @@
 
 use crate::fuzz::{
     TARGETS,
-    datagrams::{codec, named},
+    messages::{codec, named},
 };
 use chinwag::{Service, services::Store, wire::DecodeError};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus, seq::IndexedRandom};
 use std::{collections::BTreeMap, fs, panic::catch_unwind, path::Path};
 
 fn corpus() -> BTreeMap<String, Vec<u8>> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus/datagram");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus/message");
     let files = fs::read_dir(directory).unwrap().map(Result::unwrap);
     let read = |file: fs::DirEntry| {
         (file.file_name().into_string().unwrap(), fs::read(file.path()).unwrap())
@@ -53,7 +53,7 @@ fn each_decoder_accepts_a_seed_and_withstands_damage() {
         );
 
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
-        for _ in 0..if target.name == "datagram" { 20_000 } else { 100 } {
+        for _ in 0..if target.name == "message" { 20_000 } else { 100 } {
             check(&damaged(&seeds, &mut rng));
         }
     }
@@ -75,14 +75,14 @@ fn each_decoder_has_a_fuzz_target() {
 }
 
 #[test]
-fn reading_a_datagram_allocates_in_proportion_to_it() {
+fn reading_a_message_allocates_in_proportion_to_it() {
     let bytes = many_strings();
 
     let allocated = allocation_counter::measure(|| drop(codec().decode::<Store>(&bytes))).bytes_max;
 
     assert!(allocated > 10_000, "nothing was counted: {allocated}");
-    let datagram = TARGETS.iter().find(|target| target.name == "datagram").unwrap();
-    assert!((datagram.check)(&bytes));
+    let message = TARGETS.iter().find(|target| target.name == "message").unwrap();
+    assert!((message.check)(&bytes));
 }
 
 /// Returns one of the seeds with damage in one to four places.

@@ -68,7 +68,7 @@ fn send<D: Storage>(
     now: Duration,
     bytes: &[u8],
 ) -> Result<Vec<(SocketAddr, Packet<Counter>)>, HostError> {
-    let output = host.handle(now, Input::Datagram { from: address(9), bytes })?;
+    let output = host.handle(now, Input::Message { from: address(9).into(), bytes })?;
     Ok(read(&output))
 }
 
@@ -77,8 +77,10 @@ fn tick(host: &mut DiskHost, now: Duration) -> Vec<(SocketAddr, Packet<Counter>)
 }
 
 fn read(output: &Output) -> Vec<(SocketAddr, Packet<Counter>)> {
-    let read = |(to, bytes): &(SocketAddr, Vec<u8>)| (*to, codec().decode(bytes).unwrap().1);
-    output.datagrams.iter().map(read).collect()
+    let read = |(to, bytes): &(chinwag::net::Address, Vec<u8>)| {
+        (to.socket, codec().decode(bytes).unwrap().1)
+    };
+    output.messages.iter().map(read).collect()
 }
 
 fn is_reply(packet: &Packet<Counter>) -> bool {
@@ -175,13 +177,13 @@ fn after_a_failed_sync_nothing_is_acknowledged_any_more() {
 fn digest_of_a_value_covers_only_durable_updates() {
     let mut host = on_disk(Durability::Os);
     let from = address(9);
-    host.handle(Duration::ZERO, Input::Datagram { from, bytes: &update(1) }).unwrap();
+    host.handle(Duration::ZERO, Input::Message { from: from.into(), bytes: &update(1) }).unwrap();
     let applied = host.status().value_ts;
     assert_ne!(durable(&mut host), applied);
 
     let packet = Packet::<Counter>::ValueRequest { round: 0, at: Some(applied.clone()) };
     let bytes = &codec().encode(Sender::FrontEnd(request(1).front_end), &packet).unwrap();
-    host.handle(Duration::ZERO, Input::Datagram { from, bytes }).unwrap();
+    host.handle(Duration::ZERO, Input::Message { from: from.into(), bytes }).unwrap();
 
     assert_eq!(durable(&mut host), applied);
 }

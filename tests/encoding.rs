@@ -6,7 +6,7 @@ use chinwag::{
     client::Connection,
     encoding::{self, DEPTH_MAX, REQUEST_DEPTH_MAX},
     host::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, Counters, Host, HostError, Input},
-    net::{Clock, Transport},
+    net::{Address, Clock, Transport},
     protocol::{
         ClientId, Effects, Membership, Message, Refusal, Replica, ReplicaManager, Serial, Update,
         WaitingQuery,
@@ -27,7 +27,7 @@ use std::{
     collections::{BTreeMap, HashMap, HashSet, VecDeque},
     io,
     marker::PhantomData,
-    net::{IpAddr, SocketAddr},
+    net::IpAddr,
     time::Duration,
 };
 use uuid::Uuid;
@@ -147,8 +147,8 @@ struct Network {
 impl Network {
     fn handle(&mut self, id: u16, input: Input<'_>) {
         let output = self.hosts[usize::from(id)].handle(self.now, input).unwrap();
-        for (to, bytes) in output.datagrams {
-            self.deliver(id, to.port() - address(0).port(), bytes);
+        for (to, bytes) in output.messages {
+            self.deliver(id, to.socket.port() - address(0).port(), bytes);
         }
     }
 
@@ -160,7 +160,7 @@ impl Network {
         }
         match to {
             CLIENT => self.inbox.push_back(bytes),
-            _ => self.handle(to, Input::Datagram { from: address(from), bytes: &bytes }),
+            _ => self.handle(to, Input::Message { from: address(from).into(), bytes: &bytes }),
         }
     }
 }
@@ -220,22 +220,17 @@ impl Clock for &Pair {
 }
 
 impl Transport for &Pair {
-    fn send(&mut self, _: SocketAddr, bytes: &[u8]) -> io::Result<()> {
-        self.0.borrow_mut().deliver(CLIENT, 0, bytes.to_vec());
+    fn send(&mut self, _: Address, bytes: Vec<u8>) -> io::Result<()> {
+        self.0.borrow_mut().deliver(CLIENT, 0, bytes);
         Ok(())
     }
 
-    fn receive(
-        &mut self,
-        buffer: &mut [u8],
-        wait: Duration,
-    ) -> io::Result<Option<(usize, SocketAddr)>> {
+    fn receive(&mut self, wait: Duration) -> io::Result<Option<(Address, Vec<u8>)>> {
         let Some(bytes) = self.0.borrow_mut().inbox.pop_front() else {
             self.pass(wait);
             return Ok(None);
         };
-        buffer[..bytes.len()].copy_from_slice(&bytes);
-        Ok(Some((bytes.len(), address(0))))
+        Ok(Some((address(0).into(), bytes)))
     }
 }
 

@@ -214,7 +214,7 @@ const GROUP: Membership = Membership::of(2).and_read_only(1);
 fn open_host<D: Storage>(id: u16, storage: D) -> Host<Counter, D, Counters> {
     let mut host = hosts::open(hosts::config(id, GROUP), storage, Duration::ZERO);
     let asks_its_peers = host.commit(Duration::ZERO).unwrap();
-    assert_eq!(asks_its_peers.datagrams.len(), 2);
+    assert_eq!(asks_its_peers.messages.len(), 2);
     host
 }
 
@@ -264,10 +264,10 @@ fn only_durable_updates_are_acknowledged() {
     let mut host = open_host(0, Failing(1));
     let mut send = |number| {
         let bytes = update(number, GROUP.zero(), 1);
-        host.handle(Duration::ZERO, Input::Datagram { from: address(9), bytes: &bytes })
+        host.handle(Duration::ZERO, Input::Message { from: address(9).into(), bytes: &bytes })
     };
 
-    assert_eq!(send(1).unwrap().datagrams.len(), 1);
+    assert_eq!(send(1).unwrap().messages.len(), 1);
     assert!(matches!(send(2), Err(HostError::Storage(StorageError::Io { .. }))));
 }
 
@@ -276,13 +276,16 @@ fn replies_wait_for_the_common_append() {
     let mut host = open_host(0, MemoryStorage::default());
     for number in 1..=5 {
         let bytes = update(number, GROUP.zero(), 1);
-        host.handle_input(Duration::ZERO, Input::Datagram { from: address(9), bytes: &bytes })
-            .unwrap();
+        host.handle_input(
+            Duration::ZERO,
+            Input::Message { from: address(9).into(), bytes: &bytes },
+        )
+        .unwrap();
     }
 
     let output = host.commit(Duration::ZERO).unwrap();
 
-    assert_eq!(output.datagrams.len(), 5);
+    assert_eq!(output.messages.len(), 5);
     assert_eq!(host.into_storage().load().unwrap().batches.len(), 1);
 }
 

@@ -14,7 +14,7 @@ use chinwag::{
     wire::{DecodeError, LinkError, Packet},
 };
 use serde::{Deserialize, Serialize};
-use std::{path::Path, time::Duration};
+use std::{net::SocketAddr, path::Path, time::Duration};
 
 /// Defines a service whose value is the list of its operations.
 macro_rules! service {
@@ -127,8 +127,8 @@ fn written(checkpoint: bool) -> tempfile::TempDir {
         let packet = Packet::Message(Message::Update(update));
         let config = config(directory.path());
         let bytes = config.codec().encode(Sender::FrontEnd(front_end), &packet).unwrap();
-        let from = ([127, 0, 0, 1], 9).into();
-        host.handle(Duration::ZERO, Input::Datagram { from, bytes: &bytes }).unwrap();
+        let from = SocketAddr::from(([127, 0, 0, 1], 9));
+        host.handle(Duration::ZERO, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
         if checkpoint && number == 0 {
             host.checkpoint().unwrap();
         }
@@ -331,9 +331,11 @@ fn old_client_learns_the_decision_of_a_new_replica() {
         let decided = Some(second::Op::Check(item.into()));
         let reply =
             Message::<second::List>::UpdateReply { id, ts: config.membership().zero(), decided };
-        let sent =
-            config.codec().for_service_version(1).datagrams(Sender::Replica(ReplicaId(0)), &reply);
-        session.handle_message(Duration::ZERO, &sent.unwrap()[0]);
+        let sent = config
+            .codec()
+            .for_service_version(1)
+            .encode_message(Sender::Replica(ReplicaId(0)), &reply);
+        session.handle_message(Duration::ZERO, &sent.unwrap());
         let end = session.poll_completion().expect("the client can read the reply");
         end.result.map(drop).map_err(|error| error.to_string())
     });

@@ -5,7 +5,7 @@ use chinwag::{
     AppliedUpdate, ClientError, Order, ReplicaId, RequestId, Route, Service, Timestamp,
     client::Connection,
     host::{Counters, Host, HostConfig, Input},
-    net::{Clock, Transport},
+    net::{Address, Clock, Transport},
     protocol::{
         ClientId, Membership, Message, Refusal, Rules, Sender, Timer, Update, rules::STANDARD,
     },
@@ -166,14 +166,14 @@ impl<S: Service> Network<S> {
         if to == CLIENT {
             self.inbox.push_back((from, bytes));
         } else if self.down != Some(to) && (from == CLIENT || !self.is_partitioned) {
-            self.handle(to, Input::Datagram { from: address(from), bytes: &bytes });
+            self.handle(to, Input::Message { from: address(from).into(), bytes: &bytes });
         }
     }
 
     fn handle(&mut self, id: u16, input: Input<'_>) {
         let output = self.hosts[usize::from(id)].handle(self.now, input).unwrap();
-        for (to, bytes) in output.datagrams {
-            self.deliver(id, to.port() - address(0).port(), bytes);
+        for (to, bytes) in output.messages {
+            self.deliver(id, to.socket.port() - address(0).port(), bytes);
         }
     }
 
@@ -278,21 +278,17 @@ impl Clock for &Cluster {
 }
 
 impl Transport for &Cluster {
-    fn send(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
-        self.0.borrow_mut().deliver(CLIENT, to.port() - address(0).port(), bytes.to_vec());
+    fn send(&mut self, to: Address, bytes: Vec<u8>) -> io::Result<()> {
+        self.0.borrow_mut().deliver(CLIENT, to.socket.port() - address(0).port(), bytes);
         Ok(())
     }
 
-    /// As an encrypted transport does, this one knows that nothing was sent to an empty set of addresses.
+    /// As the real transport does, this one knows that nothing was sent to an empty set of addresses.
     fn take_back(&mut self, from: &[SocketAddr]) -> bool {
         from.is_empty()
     }
 
-    fn receive(
-        &mut self,
-        buffer: &mut [u8],
-        wait: Duration,
-    ) -> io::Result<Option<(usize, SocketAddr)>> {
+    fn receive(&mut self, wait: Duration) -> io::Result<Option<(Address, Vec<u8>)>> {
         let mut network = self.0.borrow_mut();
         let next = if network.reverses_replies {
             network.inbox.pop_back()
@@ -303,8 +299,7 @@ impl Transport for &Cluster {
             network.pass(wait.min(GOSSIP_INTERVAL));
             return Ok(None);
         };
-        buffer[..bytes.len()].copy_from_slice(&bytes);
-        Ok(Some((bytes.len(), address(from))))
+        Ok(Some((address(from).into(), bytes)))
     }
 }
 
@@ -497,7 +492,7 @@ fn reload_keeps_other_updates_of_the_batch() {
     for (number, amount) in [(1, 7), (2, 300), (3, 1), (4, 20), (5, 300), (6, 100)] {
         let from = address(CLIENT + number);
         let bytes = &datagram(number.into(), Op::Add(amount));
-        host.handle_input(Duration::ZERO, Input::Datagram { from, bytes }).unwrap();
+        host.handle_input(Duration::ZERO, Input::Message { from: from.into(), bytes }).unwrap();
         if number % 3 == 0 {
             host.commit(Duration::ZERO).unwrap();
         }
@@ -516,7 +511,7 @@ fn slow_reload_delays_only_its_own_client() {
     let mut give = |at, port, number, amount| {
         let from = address(port);
         let bytes = &datagram(number, Op::Add(amount));
-        network.hosts[0].handle_input(at, Input::Datagram { from, bytes }).unwrap();
+        network.hosts[0].handle_input(at, Input::Message { from: from.into(), bytes }).unwrap();
     };
 
     give(Duration::ZERO, CLIENT, 1, 300);
@@ -738,9 +733,9 @@ fn play(rules: &'static Rules, steps: Vec<Step>) -> Result<(), TestCaseError> {
                     network.now += 5 * GOSSIP_INTERVAL;
                     let host = &mut network.hosts[usize::from(from)];
                     host.fire_timer(network.now, Timer::Gossip { to: ReplicaId(to) }).unwrap();
-                    let sent = host.commit(network.now).unwrap().datagrams;
-                    for (_, bytes) in sent.iter().filter(|(at, _)| *at == address(to)) {
-                        network.handle(to, Input::Datagram { from: address(from), bytes });
+                    let sent = host.commit(network.now).unwrap().messages;
+                    for (_, bytes) in sent.iter().filter(|(at, _)| at.socket == address(to)) {
+                        network.handle(to, Input::Message { from: address(from).into(), bytes });
                     }
                 }
             }

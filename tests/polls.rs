@@ -11,6 +11,7 @@ use chinwag::{
     subscription::{Notification, NotificationKind},
     wire::{POLL_HELD_FOR, Packet, Poll},
 };
+use std::net::SocketAddr;
 use std::time::Duration;
 
 const GROUP: Membership = Membership::of(1);
@@ -20,7 +21,7 @@ fn host(durability: Durability) -> MemoryHost {
 }
 
 fn give(host: &mut MemoryHost, bytes: &[u8]) {
-    host.handle_input(MS, Input::Datagram { from: address(9), bytes }).unwrap();
+    host.handle_input(MS, Input::Message { from: address(9).into(), bytes }).unwrap();
 }
 
 /// The poll of a client that has seen the empty counter.
@@ -36,7 +37,7 @@ fn replies(host: &mut MemoryHost, now: Duration) -> Vec<Result<NotificationKind,
     let mut all = Vec::new();
     loop {
         let output = host.handle(now, Input::Tick).unwrap();
-        for (_, bytes) in output.datagrams {
+        for (_, bytes) in output.messages {
             if let (_, Packet::PollReply { result, .. }) =
                 codec(GROUP).decode::<Counter>(&bytes).unwrap()
             {
@@ -57,9 +58,12 @@ fn each_address_gets_a_share_of_the_polls() {
     let mut clients = 0..;
     let mut held = |count: usize, ip: u8, ports: usize| {
         for client in clients.by_ref().take(count) {
-            let from = ([10, 0, 0, ip], (client % ports) as u16).into();
-            host.handle_input(MS, Input::Datagram { from, bytes: &poll(client, Counter::VERSION) })
-                .unwrap();
+            let from = SocketAddr::from(([10, 0, 0, ip], (client % ports) as u16));
+            host.handle_input(
+                MS,
+                Input::Message { from: from.into(), bytes: &poll(client, Counter::VERSION) },
+            )
+            .unwrap();
         }
         count
             - replies(&mut host, MS)

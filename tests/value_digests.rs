@@ -250,9 +250,9 @@ impl Bench {
     fn send(&mut self, packet: &Packet<Watched>) -> Packet<Watched> {
         let codec = hosts::codec(GROUP);
         let bytes = codec.encode(Sender::FrontEnd(ClientId(self.updates)), packet).unwrap();
-        let input = Input::Datagram { from: hosts::address(9), bytes: &bytes };
+        let input = Input::Message { from: hosts::address(9).into(), bytes: &bytes };
         let output = self.host.handle(self.now, input).unwrap();
-        codec.decode(&output.datagrams[0].1).unwrap().1
+        codec.decode(&output.messages[0].1).unwrap().1
     }
 
     fn add(&mut self, op: i64) {

@@ -1,4 +1,4 @@
-//! Encoding and decoding are inverse, and no datagram from the network can do harm.
+//! Encoding and decoding are inverse, and no message from the network can do harm.
 
 use crate::common::hosts;
 use chinwag::{
@@ -8,26 +8,24 @@ use chinwag::{
     services::{Page, Store, StoreAnswer, StoreOp, StoreQuery},
     storage::MemoryStorage,
     wire::{
-        COUNT_MAX, Chunk, ClusterId, Codec, DATAGRAM_BYTES_MAX, DecodeError, Direction,
-        GOSSIP_FRAGMENTS_MAX, INSTANCE_ID_BYTES, Packet, SNAPSHOT_BYTES_MAX, TRANSFER_ID_BYTES,
-        Topic, Transfer, TransferOffer,
+        COUNT_MAX, Chunk, ClusterId, Codec, DecodeError, INSTANCE_ID_BYTES, MESSAGE_BYTES_MAX,
+        Packet, SNAPSHOT_BYTES_MAX, SNAPSHOT_ID_BYTES,
     },
 };
 use proptest::{collection::vec, prelude::*};
-use sha2::{Digest, Sha256};
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use crate::common::packets;
 use packets::{GROUP, codec, packet};
 
-fn datagram() -> impl Strategy<Value = Vec<u8>> {
+fn message() -> impl Strategy<Value = Vec<u8>> {
     packet().prop_map(|(sender, packet)| codec().encode(sender, &packet).unwrap())
 }
 
-/// A datagram with some bytes changed, cut off or added.
+/// A message with some bytes changed, cut off or added.
 fn damaged() -> impl Strategy<Value = Vec<u8>> {
     let damage = (vec((any::<prop::sample::Index>(), any::<u8>()), 0..4), any::<u16>());
-    (datagram().boxed(), damage, vec(any::<u8>(), 0..4)).prop_map(
+    (message().boxed(), damage, vec(any::<u8>(), 0..4)).prop_map(
         |(mut bytes, (flips, cut), extra)| {
             for (at, byte) in flips {
                 let at = at.index(bytes.len());
@@ -56,13 +54,12 @@ proptest! {
     #[test]
     fn decoding_inverts_encoding((sender, packet) in packet()) {
         let bytes = codec().encode(sender, &packet).unwrap();
-        prop_assert!(bytes.len() <= DATAGRAM_BYTES_MAX);
         prop_assert_eq!(codec().decode(&bytes), Ok((sender, packet)));
     }
 
     #[test]
-    fn truncated_datagram_is_rejected((sender, packet) in packet()) {
-        // The payload of these packets extends to the end of the datagram, so a shorter one is valid.
+    fn truncated_message_is_rejected((sender, packet) in packet()) {
+        // The payload of these packets extends to the end of the message, so a shorter one is valid.
         let is_tell = matches!(packet, Packet::Message(Message::Tell { .. }));
         prop_assume!(!is_tell && !matches!(packet, Packet::Poll(_) | Packet::PollReply { .. }));
         let bytes = codec().encode(sender, &packet).unwrap();
@@ -81,7 +78,7 @@ proptest! {
         )).unwrap();
         ours.truncate(12);
         ours.extend(&bytes[..bytes.len().min(1_188)]);
-        for (kind, version) in (0..30).flat_map(|kind| [1, 2, 0x31, 0x32, 0x33].map(|v| (kind, v))) {
+        for (kind, version) in (0..=30).flat_map(|kind| [2, 3, 0x23, 0x32, 0x33].map(|v| (kind, v))) {
             ours[2] = version;
             ours[3] = kind;
             let _ = codec().decode::<Store>(&ours);
@@ -89,41 +86,24 @@ proptest! {
     }
 
     #[test]
-    fn a_host_withstands_damaged_datagrams(datagrams in vec(damaged(), 1..20)) {
+    fn a_host_withstands_damaged_messages(messages in vec(damaged(), 1..20)) {
         let mut host = host();
-        let from = ([127, 0, 0, 1], 7).into();
-        for (i, bytes) in datagrams.iter().enumerate() {
+        let from = SocketAddr::from(([127, 0, 0, 1], 7));
+        for (i, bytes) in messages.iter().enumerate() {
             let now = Duration::from_millis(60 * i as u64);
-            let outcome = host.handle(now, Input::Datagram { from, bytes })
+            let outcome = host.handle(now, Input::Message { from: from.into(), bytes })
                 .and_then(|_| host.handle(now, Input::Tick));
             match outcome {
-                Ok(output) => for (_, bytes) in output.datagrams {
-                    prop_assert!(bytes.len() <= DATAGRAM_BYTES_MAX);
+                Ok(output) => for (_, bytes) in output.messages {
                     prop_assert!(codec().decode::<Store>(&bytes).is_ok());
                 },
-                // The damaged datagram looked like a valid message of a peer. It reported updates that this
+                // The damaged message looked like a valid message of a peer. It reported updates that this
                 // replica never made, or its replacement.
                 Err(HostError::StateLost { .. } | HostError::Replaced) => host = self::host(),
                 Err(HostError::VotesLost { .. } | HostError::NumbersReused { .. }) => host = self::host(),
                 Err(error) => return Err(TestCaseError::fail(error.to_string())),
             }
         }
-    }
-
-    #[test]
-    fn a_long_log_travels_in_datagrams_that_fit(
-        lengths in vec(0..900usize, 1..60),
-    ) {
-        let log = record_of_lengths(&lengths);
-        let ts = Timestamp::from_iter([log.len() as u64, 0, 0]);
-        let gossip = Gossip { log: log.clone(), ts, complete: true, asks: true, table: Vec::new(), epoch: 0 };
-        let sender = Sender::Replica(ReplicaId(0));
-        let datagrams = codec().datagrams(sender, &Message::Gossip(gossip)).unwrap();
-        let fragments: Vec<_> = datagrams.iter().map(|bytes| read_gossip(bytes)).collect();
-        let joined: Vec<_> = fragments.iter().flat_map(|gossip| gossip.log.clone()).collect();
-        prop_assert_eq!(joined, log);
-        let complete: Vec<_> = fragments.iter().map(|gossip| gossip.complete).collect();
-        prop_assert_eq!(complete.iter().position(|complete| *complete), Some(complete.len() - 1));
     }
 }
 
@@ -140,52 +120,6 @@ fn record_of_lengths(lengths: &[usize]) -> Vec<Arc<LogRecord<Store>>> {
     lengths.iter().enumerate().map(record).collect()
 }
 
-fn read_gossip(bytes: &[u8]) -> Gossip<Store> {
-    assert!(bytes.len() <= DATAGRAM_BYTES_MAX);
-    match codec().decode(bytes) {
-        Ok((_, Packet::Message(Message::Gossip(gossip)))) => gossip,
-        other => panic!("not gossip: {other:?}"),
-    }
-}
-
-#[test]
-fn limited_gossip_ends_with_a_complete_fragment() {
-    let log = record_of_lengths(&[800; 500]);
-    let ts = Timestamp::from_iter([500, 0, 0]);
-    let gossip = Gossip {
-        log: log.clone(),
-        ts: ts.clone(),
-        complete: true,
-        asks: true,
-        table: Vec::new(),
-        epoch: 0,
-    };
-
-    let sender = Sender::Replica(ReplicaId(0));
-    let datagrams = codec().datagrams(sender, &Message::Gossip(gossip)).unwrap();
-
-    assert_eq!(datagrams.len(), GOSSIP_FRAGMENTS_MAX);
-    let fragments: Vec<_> = datagrams.iter().map(|bytes| read_gossip(bytes)).collect();
-    let (last, others) = fragments.split_last().unwrap();
-    let first_records: Vec<_> = others.iter().flat_map(|gossip| gossip.log.clone()).collect();
-    assert_eq!(first_records, log[..others.len()]);
-    assert!(last.complete && last.ts == ts && others.iter().all(|gossip| !gossip.complete));
-}
-
-#[test]
-fn gossip_with_long_records_is_one_limited_message() {
-    let log = record_of_lengths(&[1, 600_000, 1, 600_000]);
-    let ts = Timestamp::from_iter([4, 0, 0]);
-    let mut gossip = Gossip { log, ts, complete: true, asks: true, table: Vec::new(), epoch: 0 };
-    let sender = Sender::Replica(ReplicaId(2));
-
-    let sent = codec().datagrams(sender, &Message::Gossip(gossip.clone())).unwrap();
-
-    gossip.log.pop();
-    let read: Vec<_> = sent.iter().map(|bytes| codec().decode(bytes).unwrap().1).collect();
-    assert!(read == [Packet::Message(Message::Gossip(gossip))]);
-}
-
 #[test]
 fn answer_beyond_the_limit_is_reported() {
     let codec = codec().with_value_bytes_max(100_000);
@@ -193,63 +127,23 @@ fn answer_beyond_the_limit_is_reported() {
         let answer = StoreAnswer::Keys(vec!["k".repeat(100_000); count]);
         let reply =
             Message::<Store>::QueryReply { id: hosts::request(1), ts: GROUP.zero(), answer };
-        let sent = codec.datagrams(Sender::Replica(ReplicaId(0)), &reply).unwrap();
-        matches!(codec.decode::<Store>(&sent[0]).unwrap().1, Packet::AnswerTooLarge { .. })
+        let sent = codec.encode_message(Sender::Replica(ReplicaId(0)), &reply).unwrap();
+        matches!(codec.decode::<Store>(&sent).unwrap().1, Packet::AnswerTooLarge { .. })
     };
 
     assert_eq!([4, 5].map(is_reported), [false, true]);
 }
 
-/// Hands a datagram of a client's transfer to the host.
-fn upload(host: &mut Host<Store, MemoryStorage, Counters>, transfer: Transfer) {
-    let packet = Packet::<Store>::Transfer(Direction::ToReplica, transfer);
-    let bytes = &codec().encode(Sender::FrontEnd(ClientId(7)), &packet).unwrap();
-    host.handle(Duration::ZERO, Input::Datagram { from: hosts::address(7), bytes }).unwrap();
-}
-
 #[test]
-fn offer_allocates_little_and_has_a_limit() {
-    let mut host = host();
-    let limit = codec().request_bytes_max() as u64;
-
-    for (total, dropped) in [(limit, 0), (limit + 1, 1)] {
-        let offer = TransferOffer {
-            digest: [1; TRANSFER_ID_BYTES],
-            total,
-            topic: Topic::Other,
-            is_eager: false,
-        };
-        let used = allocation_counter::measure(|| upload(&mut host, Transfer::Offer(offer)));
-
-        assert!(used.bytes_max < 20_000, "{used:?}");
-        assert_eq!(host.status().dropped, dropped);
-    }
-}
-
-#[test]
-fn client_cannot_send_gossip_inside_a_transfer() {
-    let update = record_of_lengths(&[1_500])[0].update.clone();
-    let origin = ReplicaId(1);
-    let ts = Timestamp::from_iter([0, 1, 0]);
-    let log = vec![Arc::new(LogRecord::new(origin, ts.clone(), update.clone()))];
-    let gossip = Gossip { log, ts, complete: true, asks: true, table: Vec::new(), epoch: 0 };
-    let records_after = |sender, message| {
-        let mut host = host();
-        let whole = codec().datagrams(sender, &message).unwrap().remove(0);
-        let digest = *Sha256::digest(&whole).first_chunk().unwrap();
-        let total = whole.len() as u64;
-        upload(
-            &mut host,
-            Transfer::Offer(TransferOffer { digest, total, topic: Topic::Other, is_eager: false }),
-        );
-        for (offset, bytes) in [0, 1_000].into_iter().zip(whole.chunks(1_000).map(Vec::from)) {
-            upload(&mut host, Transfer::Chunk(Chunk { digest, total, offset, bytes }));
-        }
-        host.status().log
+fn request_beyond_the_limit_is_rejected() {
+    let codec = codec().with_value_bytes_max(100_000);
+    let read = |length| {
+        let update = record_of_lengths(&[length])[0].update.clone();
+        let bytes = codec.encode_message(Sender::FrontEnd(ClientId(7)), &Message::Update(update));
+        codec.decode::<Store>(&bytes.unwrap()).err()
     };
 
-    assert_eq!(records_after(Sender::FrontEnd(ClientId(7)), Message::Update(update)), 1);
-    assert_eq!(records_after(Sender::Replica(origin), Message::Gossip(gossip)), 0);
+    assert_eq!([100_000, 110_000].map(read), [None, Some(DecodeError::TooLong)]);
 }
 
 #[test]
@@ -277,7 +171,7 @@ fn deeply_nested_request_is_malformed() {
 }
 
 #[test]
-fn invalid_datagram_is_rejected_with_its_reason() {
+fn invalid_message_is_rejected_with_its_reason() {
     let pull = Packet::<Store>::Message(Message::Pull { replica_ts: GROUP.zero() });
     let sender = Sender::Replica(ReplicaId(1));
     let good = codec().encode(sender, &pull).unwrap();
@@ -296,7 +190,7 @@ fn invalid_datagram_is_rejected_with_its_reason() {
     assert_eq!(other.decode::<Store>(&good).unwrap_err(), DecodeError::Cluster);
     assert_eq!(changed(13, 4), DecodeError::Sender, "there is no rm4");
     assert_eq!(changed(12, 1), DecodeError::Sender, "a client does not pull");
-    assert_eq!(codec().decode::<Store>(&[0; 1_201]), Err(DecodeError::TooLong));
+    assert_eq!(codec().decode::<Store>(&vec![0; MESSAGE_BYTES_MAX + 1]), Err(DecodeError::TooLong));
     assert_eq!(codec().decode::<Store>(&[]), Err(DecodeError::TooShort));
 }
 
@@ -347,14 +241,14 @@ fn table_beyond_the_timestamp_of_its_sender_is_rejected() {
 }
 
 #[test]
-fn datagram_of_a_later_version_is_only_counted() {
+fn message_of_a_later_version_is_only_counted() {
     let mut host = host();
-    let from = ([127, 0, 0, 1], 7).into();
+    let from = SocketAddr::from(([127, 0, 0, 1], 7));
     let pull = Packet::<Store>::Message(Message::Pull { replica_ts: GROUP.zero() });
     let mut bytes = codec().encode(Sender::Replica(ReplicaId(1)), &pull).unwrap();
     bytes[2] = 0x11;
     let before = host.state().clone();
-    host.handle_input(Duration::ZERO, Input::Datagram { from, bytes: &bytes }).unwrap();
+    host.handle_input(Duration::ZERO, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
     assert_eq!((host.status().other_versions, host.status().dropped), (1, 1));
     assert_eq!(*host.state(), before);
 }
@@ -371,14 +265,14 @@ fn wire_format_is_unchanged() {
     let sender = Sender::FrontEnd(update.id.front_end);
     assert_eq!(
         hex(sender, &Packet::Message(Message::Update(update))),
-        "435722003f26958b871bc2b001070001000100000000016b02767600000000"
+        "435723003f26958b871bc2b001070001000100000000016b02767600000000"
     );
     let log = record_of_lengths(&[2, 0, 1]);
     let ts = Timestamp::from_iter([3, 0, 0]);
     let gossip = Gossip { log, ts, complete: true, asks: false, table: Vec::new(), epoch: 0 };
     assert_eq!(
         hex(Sender::Replica(ReplicaId(1)), &Packet::Message(Message::Gossip(gossip))),
-        "435722053f26958b871bc2b0000101000300000003400107000100000000016b027676f0000200016b00f000030001\
+        "435723053f26958b871bc2b0000101000300000003400107000100000000016b027676f0000200016b00f000030001\
          6b017600000000000000000000"
     );
 }
@@ -409,13 +303,13 @@ fn record_with_an_invalid_reference_is_rejected() {
 #[test]
 fn query_with_false_dependencies_expires() {
     let mut host = host();
-    let from = ([127, 0, 0, 1], 7).into();
+    let from = SocketAddr::from(([127, 0, 0, 1], 7));
     let id = RequestId { front_end: ClientId(1), serial: Serial::default() };
     let prev = Timestamp::from_iter([0, 5, 0]);
     let packet =
         Packet::Message(Message::Query { id, prev, query: StoreQuery::Keys(Page::default()) });
     let bytes = codec().encode::<Store>(Sender::FrontEnd(id.front_end), &packet).unwrap();
-    host.handle(Duration::ZERO, Input::Datagram { from, bytes: &bytes }).unwrap();
+    host.handle(Duration::ZERO, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
     assert_eq!(host.status().waiting, 1);
 
     host.handle(QUERY_TIMEOUT, Input::Tick).unwrap();
@@ -425,9 +319,9 @@ fn query_with_false_dependencies_expires() {
 }
 
 #[test]
-fn pieces_outside_of_a_copy_are_rejected() {
+fn chunks_outside_of_a_snapshot_are_rejected() {
     let read = |total, offset| {
-        let digest = [1; TRANSFER_ID_BYTES];
+        let digest = [1; SNAPSHOT_ID_BYTES];
         let bytes = vec![0; 10];
         let part = Chunk { digest, total, offset, bytes };
         let packet = Packet::<Store>::SnapshotChunk(part);

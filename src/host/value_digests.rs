@@ -109,7 +109,7 @@ mod tests {
         let mut is_computed = |client, now| {
             parts.record(update(client, 0));
             let replica = parts.machine.replica();
-            digests.on_request(address(9), 0, Some(replica.value_ts().clone()));
+            digests.on_request(address(9).into(), 0, Some(replica.value_ts().clone()));
             let replies = digests.answer(now, replica, false, || Ok(())).unwrap();
             matches!(&replies[..], [(_, Packet::ValueReport(0, report))] if report.digest.is_ok())
         };

@@ -201,6 +201,11 @@ impl<S: Service> Server<S> {
         self.subscriptions.clone()
     }
 
+    #[cfg(all(test, feature = "http"))]
+    pub(crate) fn in_process(&self) -> crate::net::InProcess {
+        self.transport.in_process()
+    }
+
     /// Returns a flag that stops the replica when it is set.
     pub fn stop_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.stop)

@@ -225,8 +225,13 @@ impl Metrics {
     pub fn watch_transport(&self, transport: &mut crate::net::ReplicaTransport) {
         let mut dropped = self.dropped.clone();
         transport.on_drop(move |why| dropped.add(why.reason(), 1));
+        self.watch_socket(transport.address());
+    }
+
+    /// Reports the datagrams that the system drops at the socket with this address.
+    pub fn watch_socket(&self, at: std::net::SocketAddr) {
         // There is one socket; a second one would be reported under the first one's name.
-        let _ = self.system_drops.0.set(transport.address());
+        let _ = self.system_drops.0.set(at);
     }
 
     /// Returns all metrics in the OpenMetrics text format.

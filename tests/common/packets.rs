@@ -8,10 +8,9 @@ use chinwag::{
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
     wire::{
-        CHUNK_BYTES, COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Direction,
-        DurabilityLevel, InstanceId, LinkError, LostPeer, NoDigest, Packet, PanicReport,
-        PeerReport, Poll, Promises, Rejection, RestoreOffer, SNAPSHOT_BYTES_MAX, Status,
-        TRANSFER_ID_BYTES, Topic, Transfer, TransferOffer, ValueReport,
+        COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, DurabilityLevel, InstanceId,
+        LinkError, LostPeer, NoDigest, Packet, PanicReport, PeerLink, PeerReport, Poll, Promises,
+        Rejection, RestoreOffer, SNAPSHOT_BYTES_MAX, SNAPSHOT_ID_BYTES, Status, ValueReport,
     },
 };
 use proptest::{collection::vec, prelude::*};
@@ -203,6 +202,16 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
                             .into()
                     }),
                     service_version: log as u32,
+                    links: vec![
+                        PeerLink {
+                            peer: ReplicaId(1),
+                            round_trip_us: log as u32,
+                            in_flight_bytes: pending,
+                            loss_permille: 7
+                        };
+                        (waiting % 3) as usize
+                    ],
+                    leader_changes: dropped,
                     lost: vec![lost_peer(log as u32); (dedup_entries % 8) as usize],
                     conflicts: vec![
                         (ReplicaId(log as u16), Conflict::OtherDirectory);
@@ -226,7 +235,6 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
     ];
     let copy = prop_oneof![
         wanted().prop_map(Packet::SnapshotRequest),
-        transfer().prop_map(|sent| Packet::Transfer(Direction::BetweenReplicas, sent)),
         copy_part().prop_map(Packet::SnapshotChunk),
         copy_part().prop_map(Packet::BackupChunk),
         (request_id(), any::<Vec<u8>>()).prop_map(|(id, result)| Packet::PollReply { id, result }),
@@ -260,26 +268,16 @@ fn instance() -> impl Strategy<Value = InstanceId> {
 }
 
 fn wanted() -> impl Strategy<Value = ChunkRequest> {
-    any::<([u8; TRANSFER_ID_BYTES], u32, u64)>().prop_map(|(digest, first, mask)| ChunkRequest {
+    any::<([u8; SNAPSHOT_ID_BYTES], u64, u32)>().prop_map(|(digest, offset, length)| ChunkRequest {
         digest,
-        first,
-        mask,
+        offset,
+        length,
     })
 }
 
-fn transfer() -> BoxedStrategy<Transfer> {
-    let offer = (any::<([u8; TRANSFER_ID_BYTES], bool)>(), 1_201..2_000_000u64).prop_map(
-        |((digest, is_eager), total)| {
-            Transfer::Offer(TransferOffer { digest, total, topic: Topic::Vote, is_eager })
-        },
-    );
-    prop_oneof![offer, wanted().prop_map(Transfer::Request), copy_part().prop_map(Transfer::Chunk)]
-        .boxed()
-}
-
 pub fn copy_part() -> impl Strategy<Value = Chunk> {
-    let bytes = vec(any::<u8>(), 0..CHUNK_BYTES);
-    (any::<[u8; TRANSFER_ID_BYTES]>(), 0..SNAPSHOT_BYTES_MAX / 2, 0..SNAPSHOT_BYTES_MAX / 4, bytes)
+    let bytes = vec(any::<u8>(), 0..1_000);
+    (any::<[u8; SNAPSHOT_ID_BYTES]>(), 0..SNAPSHOT_BYTES_MAX / 2, 0..SNAPSHOT_BYTES_MAX / 4, bytes)
         .prop_map(|(digest, offset, beyond, bytes)| {
             let total = offset + bytes.len() as u64 + beyond;
             Chunk { digest, total, offset, bytes }
@@ -303,7 +301,6 @@ pub fn from_front_end() -> impl Strategy<Value = Packet<Store>> {
         (any::<u32>(), proptest::option::of(timestamp()))
             .prop_map(|(round, at)| Packet::ValueRequest { round, at }),
         wanted().prop_map(Packet::BackupRequest),
-        transfer().prop_map(|sent| Packet::Transfer(Direction::ToReplica, sent)),
     ]
 }
 

@@ -30,7 +30,7 @@ fn gossip(host: &mut DiskHost, from: u16, held: [u64; 2], log: Vec<Arc<LogRecord
     let gossip = Gossip { log, ts, complete: true, asks: false, table: Vec::new(), epoch: 0 };
     let packet = Packet::<Counter>::Message(Message::Gossip(gossip));
     let bytes = codec().encode(Sender::Replica(ReplicaId(from)), &packet).unwrap();
-    host.handle(MS, Input::Datagram { from: address(from), bytes: &bytes }).unwrap();
+    host.handle(MS, Input::Message { from: address(from).into(), bytes: &bytes }).unwrap();
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! `crates/fuzz` passes the inputs of libFuzzer to these checks, and `tests/corpus.rs` passes their seeds, so
 //! that they stay up to date. A check returns whether the decoder has accepted the input.
 
-pub mod datagrams;
+pub mod messages;
 mod network;
 mod storage;
 mod text;
@@ -21,10 +21,8 @@ pub struct Target {
 }
 
 pub const TARGETS: &[Target] = &[
-    Target { name: "datagram", check: network::datagram, seeds: network::datagram_seeds },
-    Target { name: "long_message", check: network::long_message, seeds: network::long_seeds },
+    Target { name: "message", check: network::message, seeds: network::message_seeds },
     Target { name: "replica", check: network::replica, seeds: network::replica_seeds },
-    Target { name: "sealed_datagram", check: network::sealed, seeds: network::datagram_seeds },
     Target { name: "token", check: network::token, seeds: network::token_seeds },
     Target { name: "journal", check: storage::journal, seeds: storage::journal_seeds },
     Target { name: "journal_batch", check: storage::batch, seeds: storage::batch_seeds },

@@ -1,25 +1,21 @@
-//! Bytes from the network: datagrams, long messages, encrypted datagrams and tokens.
+//! Bytes from the network: messages and tokens. The library for QUIC has fuzz targets of its own.
 
 use super::{
-    bounded,
-    datagrams::{GROUP, codec, named, seeds},
-    files, within,
+    bounded, files,
+    messages::{GROUP, codec, seeds},
+    within,
 };
 use chinwag::{
     ReplicaId, RequestId, Service, SessionToken,
     data::Place,
     host::{Counters, Host, HostConfig, HostError, Input},
-    net::{KeyRing, KeyUse, Opened, Role, SecureChannel},
     protocol::{ClientId, Message, ReplicaManager, Sender, Serial, Update},
     services::{BankAccount, BulletinBoard, Counter, OrSet, Store, StoreOp, StoreQuery},
     session::{ClientSetup, Session},
     storage::MemoryStorage,
     subscription::{Position, Since},
-    wire::{
-        CHUNK_BYTES, Chunk, DATAGRAM_BYTES_MAX, Direction, Packet, Topic, Transfer, TransferOffer,
-    },
+    wire::Packet,
 };
-use sha2::{Digest, Sha256};
 use std::{
     fmt::{Debug, Display},
     net::SocketAddr,
@@ -34,38 +30,27 @@ const ALLOCATED_PER_BYTE: u64 = 80;
 /// Bytes that decoding may allocate in addition, for any message.
 const ALLOCATED_ALWAYS: u64 = 256;
 
-/// The magic number, the version, the kind and the cluster.
-const HEADER_BYTES: usize = 12;
-
-/// Separates the datagrams in an input of [`replica`].
+/// Separates the messages in an input of [`replica`].
 const SEPARATOR: &[u8] = b"\n--\n";
 
-pub fn datagram(bytes: &[u8]) -> bool {
-    if bytes.len() > DATAGRAM_BYTES_MAX {
-        assert!(codec().decode::<Store>(bytes).is_err(), "a datagram above the limit is accepted");
-        return false;
-    }
-    message::<Store>(bytes)
-        | message::<Counter>(bytes)
-        | message::<OrSet>(bytes)
-        | message::<BulletinBoard>(bytes)
-        | message::<BankAccount>(bytes)
+pub fn message(bytes: &[u8]) -> bool {
+    decodes::<Store>(bytes)
+        | decodes::<Counter>(bytes)
+        | decodes::<OrSet>(bytes)
+        | decodes::<BulletinBoard>(bytes)
+        | decodes::<BankAccount>(bytes)
 }
 
-pub fn datagram_seeds() -> Vec<Vec<u8>> {
-    seeds().into_iter().map(|(_, bytes)| bytes).chain(files("tests/corpus/datagram")).collect()
+pub fn message_seeds() -> Vec<Vec<u8>> {
+    seeds()
+        .into_iter()
+        .map(|(_, bytes)| bytes)
+        .chain([long_update()])
+        .chain(files("tests/corpus/message"))
+        .collect()
 }
 
-/// The input is the content of a transfer whose digest is correct.
-pub fn long_message(bytes: &[u8]) -> bool {
-    message::<Store>(bytes)
-}
-
-pub fn long_seeds() -> Vec<Vec<u8>> {
-    [vec![long_update()], datagram_seeds()].concat()
-}
-
-fn message<S: Service>(bytes: &[u8]) -> bool {
+fn decodes<S: Service>(bytes: &[u8]) -> bool {
     let bytes_max = ALLOCATED_ALWAYS + ALLOCATED_PER_BYTE * bytes.len() as u64;
     let Ok((sender, packet)) = within(bytes_max, || codec().decode::<S>(bytes)) else {
         return false;
@@ -86,7 +71,7 @@ fn long_update() -> Vec<u8> {
     codec().encode(Sender::FrontEnd(id.front_end), &packet).unwrap()
 }
 
-/// A replica receives several datagrams, and assembles the chunks among them. Returns whether it has
+/// A replica receives several messages. Returns whether it has
 /// accepted an update.
 pub fn replica(mut input: &[u8]) -> bool {
     let config = HostConfig::without_handshake(ReplicaManager::new(ReplicaId(0), GROUP), codec());
@@ -101,7 +86,7 @@ pub fn replica(mut input: &[u8]) -> bool {
         let (bytes, rest) = input.split_at(end.unwrap_or(input.len()));
         input = rest.get(SEPARATOR.len()..).unwrap_or_default();
         now += Duration::from_millis(60);
-        for input in [Input::Datagram { from: address(1), bytes }, Input::Tick] {
+        for input in [Input::Message { from: address(1).into(), bytes }, Input::Tick] {
             let output = match host.handle(now, input) {
                 Ok(output) => output,
                 // A peer can report updates or votes that this replica has lost, or its replacement.
@@ -112,10 +97,10 @@ pub fn replica(mut input: &[u8]) -> bool {
                     | HostError::Superseded { .. }
                     | HostError::Replaced,
                 ) => return false,
-                Err(error) => panic!("a datagram stops the replica: {error}"),
+                Err(error) => panic!("a message stops the replica: {error}"),
             };
-            for (_, bytes) in output.datagrams {
-                codec().decode::<Store>(&bytes).expect("the replica sends valid datagrams");
+            for (_, bytes) in output.messages {
+                codec().decode::<Store>(&bytes).expect("the replica sends valid messages");
             }
         }
     }
@@ -123,60 +108,9 @@ pub fn replica(mut input: &[u8]) -> bool {
 }
 
 pub fn replica_seeds() -> Vec<Vec<u8>> {
-    let message = long_update();
-    let digest = *Sha256::digest(&message).first_chunk().unwrap();
-    let total = message.len() as u64;
-    let offer = TransferOffer { digest, total, topic: Topic::Request(0), is_eager: true };
-    let chunk = |(offset, bytes): (u64, &[u8])| {
-        Transfer::Chunk(Chunk { digest, total, offset, bytes: bytes.to_vec() })
-    };
-    let chunks = (0..).step_by(CHUNK_BYTES).zip(message.chunks(CHUNK_BYTES)).map(chunk);
-    let datagram = |transfer| {
-        let packet = Packet::<Store>::Transfer(Direction::ToReplica, transfer);
-        codec().encode(Sender::FrontEnd(ClientId(7)), &packet).unwrap()
-    };
-    let upload: Vec<_> = [Transfer::Offer(offer)].into_iter().chain(chunks).map(datagram).collect();
-    let mut seeds = datagram_seeds();
-    seeds.extend([seeds.join(SEPARATOR), upload.join(SEPARATOR)]);
+    let mut seeds = message_seeds();
+    seeds.push(seeds.join(SEPARATOR));
     seeds
-}
-
-/// The input is used twice: as a change of an encrypted datagram, which must be rejected, and as the
-/// message of a client that has the key, so that the code behind the authentication gets it too.
-pub fn sealed(input: &[u8]) -> bool {
-    let mut ring = KeyRing::default();
-    ring.add(KeyUse::Peer).and_then(|_| ring.add(KeyUse::Client)).unwrap();
-    let mut replica = SecureChannel::new(Role::Replica, codec().cluster, ring.clone(), [1; 40]);
-    let mut client = SecureChannel::new(Role::Client, codec().cluster, ring, [2; 40]);
-    let [of_client, of_replica] = [1, 2].map(address);
-    let query = named("query");
-    let hello = client.seal(of_replica, &query).unwrap();
-    let Ok(Opened::Answer(challenge, _)) = replica.open(of_client, &hello) else { panic!() };
-    let Ok(Opened::Answer(valid, _)) = client.open(of_replica, &challenge) else { panic!() };
-
-    let mut changed = valid.clone();
-    for (byte, change) in changed.iter_mut().zip(input) {
-        *byte ^= change;
-    }
-    for forged in [input, &changed].into_iter().filter(|bytes| **bytes != valid) {
-        assert!(
-            bounded(input, || replica.open(of_client, forged)).is_err(),
-            "a forgery is accepted"
-        );
-    }
-
-    // Encryption leaves out the header, except for the kind.
-    let (Some(kind), Some(body)) = (input.get(3), input.get(HEADER_BYTES..)) else { return false };
-    let mut plain = [&query[..HEADER_BYTES], body].concat();
-    plain[3] = *kind;
-    let Ok(datagram) = client.seal(of_replica, &plain) else { return false };
-    let Ok(Opened::Plain(opened)) = replica.open(of_client, &datagram) else {
-        assert!(plain.len() > DATAGRAM_BYTES_MAX, "a valid datagram is rejected");
-        return false;
-    };
-    assert_eq!(opened, plain);
-    assert!(replica.open(of_client, &datagram).is_err(), "a replay is accepted");
-    true
 }
 
 /// Texts that clients of the HTTP API send back: session tokens, positions, and identifiers.

@@ -2,7 +2,7 @@
 
 use super::{
     bounded,
-    datagrams::{GROUP, codec, gossip},
+    messages::{GROUP, codec, gossip},
 };
 use chinwag::{
     ReplicaId, encoding,

@@ -1,6 +1,6 @@
 //! The proposals of a leader, step by step.
 
-use crate::common::hosts::{codec, request};
+use crate::common::hosts::request;
 use chinwag::{
     ReplicaId, RequestId, Service,
     protocol::{
@@ -8,7 +8,6 @@ use chinwag::{
         Replica, ReplicaManager, Sender, Sequencing, Timer, Update, View,
     },
     services::{BankAccount, BankOp},
-    wire::{DATAGRAM_BYTES_MAX, Packet},
 };
 use std::sync::Arc;
 
@@ -39,17 +38,14 @@ impl Leader {
         self.step(Input::Message(Sender::Replica(ReplicaId(1)), Message::Sequencing(vote)))
     }
 
-    /// Returns the operations that the leader proposes in this step. They must fit into one datagram.
+    /// Returns the operations that the leader proposes in this step.
     fn step(&mut self, input: Input<BankAccount>) -> Vec<BankOp> {
         let mut fx = Effects::default();
         Self::node().handle(&mut self.0, input, &mut fx);
         let proposed = fx.sends.into_iter().find_map(|(_, message)| {
-            let Message::Sequencing(Sequencing::Propose(proposal)) = message.clone() else {
+            let Message::Sequencing(Sequencing::Propose(proposal)) = message else {
                 return None;
             };
-            let datagram =
-                codec(GROUP).encode(Sender::Replica(VIEW.leader), &Packet::Message(message));
-            assert!(datagram.unwrap().len() <= DATAGRAM_BYTES_MAX);
             Some(proposal.records.iter().map(|record| record.update.op.clone()).collect())
         });
         proposed.unwrap_or_default()
@@ -59,7 +55,7 @@ impl Leader {
 #[test]
 fn waiting_requests_share_proposals() {
     let mut leader = Leader::elected_for(BankOp::Withdraw(0));
-    for client in 0..100 {
+    for client in 0..3_000 {
         leader.update(request((1 << 60) + client), BankOp::Withdraw(0));
     }
 
@@ -67,7 +63,7 @@ fn waiting_requests_share_proposals() {
         |count| leader.hears(Sequencing::Accepted { ballot: Ballot { view: VIEW, count } }).len();
     let lengths: Vec<_> = (1..=5).map(accept).collect();
 
-    assert_eq!(lengths.iter().sum::<usize>(), 100, "{lengths:?}");
+    assert_eq!(lengths, [3_000, 0, 0, 0, 0]);
 }
 
 #[test]

@@ -281,6 +281,8 @@ mod tests {
         let zero = Timestamp::zero(2);
         let status = Status {
             leads: false,
+            leader_changes: 0,
+            links: Vec::new(),
             replica_ts: zero.clone(),
             value_ts: zero.clone(),
             discarded: zero,

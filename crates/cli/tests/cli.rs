@@ -1,8 +1,9 @@
 //! Commands, messages and exit codes of the program, for people and for scripts.
 
-use crate::common::processes::{Cluster, Process};
+use crate::common::processes::{Cluster, Process, TIMEOUT};
 use chinwag::{
-    Config, Service,
+    Config, ReplicaId, Service, config,
+    net::{ClientOptions, ClientTransport, ReplicaTransport, Transport},
     services::{BulletinBoard, Counter, OrSet, Store},
     wire::Packet,
 };
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 use std::{
     fs,
     io::Write,
-    net::{SocketAddr, UdpSocket},
+    net::SocketAddr,
     path::PathBuf,
     process::{Output, Stdio},
     thread,
@@ -35,26 +36,23 @@ impl One {
     fn behind_loss_of_updates(&self) -> String {
         let config = Config::read(self.0.path(0)).unwrap();
         let replica: SocketAddr = config.replicas[0].parse().unwrap();
-        let relay = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let options = config::replica_options(&config, ReplicaId(0)).unwrap();
+        let mut relay = ReplicaTransport::bind(([127, 0, 0, 1], 0).into(), options).unwrap();
+        let mut onward = ClientTransport::open_alone(ClientOptions::default()).unwrap();
         let path = self.path("lossy.toml");
-        let address = relay.local_addr().unwrap();
+        let address = relay.address();
         fs::write(
             &path,
             format!("cluster = 'test'\nservice = 'counter'\nreplicas = ['{address}']"),
         )
         .unwrap();
         thread::spawn(move || {
-            let mut buffer = [0; 2_000];
-            let mut client = replica;
-            while let Ok((length, from)) = relay.recv_from(&mut buffer) {
-                let bytes = &buffer[..length];
-                if from == replica {
-                    relay.send_to(bytes, client).unwrap();
-                } else if let Ok((_, Packet::StatusRequest { .. })) =
-                    config.codec().of_service::<Counter>().decode::<Counter>(bytes)
-                {
-                    client = from;
-                    relay.send_to(bytes, replica).unwrap();
+            let codec = config.codec().of_service::<Counter>();
+            while let Ok(Some((client, bytes))) = relay.receive(TIMEOUT) {
+                if let Ok((_, Packet::StatusRequest { .. })) = codec.decode::<Counter>(&bytes) {
+                    onward.send(replica.into(), bytes).unwrap();
+                    let Ok(Some((_, status))) = onward.receive(TIMEOUT) else { return };
+                    relay.send(client, status).unwrap();
                 }
             }
         });

@@ -315,7 +315,7 @@ fn wrong_migration_is_found_after_the_upgrade() {
 
 #[test]
 fn store_is_compared_with_keys_and_with_readers() {
-    let cluster = processes::Cluster::start_sealed::<Store>(2);
+    let cluster = processes::Cluster::start_with_keys::<Store>(2);
     let with_reader = processes::Cluster::start::<Store>(2, 1);
 
     for (cluster, names) in [(cluster, "rm0, rm1"), (with_reader, "rm0, rm1, rm2")] {

@@ -51,8 +51,8 @@ fn add(host: &mut DiskHost, now: Duration, number: u64) -> Message<Counter> {
     let packet = Packet::Message(Message::Update(update));
     let bytes = codec().encode(Sender::FrontEnd(front_end), &packet).unwrap();
     let from: SocketAddr = ([127, 0, 0, 1], 9).into();
-    let output = host.handle(now, Input::Datagram { from, bytes: &bytes }).unwrap();
-    match codec().decode(&output.datagrams[0].1).unwrap().1 {
+    let output = host.handle(now, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
+    match codec().decode(&output.messages[0].1).unwrap().1 {
         Packet::Message(message) => message,
         other => panic!("{other:?}"),
     }

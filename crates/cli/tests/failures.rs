@@ -13,6 +13,7 @@ pub mod seeds;
 mod system;
 
 use crate::common::processes::wait_until;
+use chinwag::net::{ClientOptions, ClientTransport, Transport};
 use chinwag::{
     ClientError, ReplicaId, RequestId, Route,
     protocol::{ClientId, Message, Refusal, Sender, Serial},
@@ -28,7 +29,7 @@ use seeds::{rng_of, seed};
 use std::{
     collections::BTreeSet,
     fs,
-    net::{Ipv4Addr, SocketAddr, UdpSocket},
+    net::{Ipv4Addr, UdpSocket},
     sync::atomic::{AtomicBool, Ordering},
     thread,
     time::Duration,
@@ -39,9 +40,9 @@ const MS: Duration = Duration::from_millis(1);
 const ALL: [usize; CLIENTS] = [0, 1, 2];
 
 /// Runs a scenario, and checks all guarantees.
-fn survives(sealed: bool, scenario: impl FnOnce(&mut Cluster, &Progress)) -> (Sessions, Cluster) {
+fn survives(has_keys: bool, scenario: impl FnOnce(&mut Cluster, &Progress)) -> (Sessions, Cluster) {
     let seed = seed();
-    let mut cluster = Cluster::start(seed, sealed);
+    let mut cluster = Cluster::start(seed, has_keys);
     let sessions = under_load(seed, &mut cluster, scenario);
     let answers = cluster.wait_until_quiet();
     verdict(&sessions, &answers).unwrap_or_else(|why| panic!("{why}"));
@@ -312,15 +313,13 @@ fn violated_guarantees_are_detected() {
     assert!(said.contains("does not hold") && said.contains("MonotonicReads"), "{said}");
 }
 
-/// Sends datagrams to a replica as fast as possible while the scenario runs, without the simulated network.
-/// `datagram` gets the number of each one.
-fn flooded(at: SocketAddr, datagram: impl Fn(u64) -> Vec<u8> + Sync, scenario: impl FnOnce()) {
+/// Calls `send` as fast as possible while the scenario runs, with the number of each call.
+fn flooded(mut send: impl FnMut(u64) + Send, scenario: impl FnOnce()) {
     let floods = AtomicBool::new(true);
     thread::scope(|scope| {
         scope.spawn(|| {
-            let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
             for number in (0..).take_while(|_| floods.load(Ordering::Relaxed)) {
-                let _ = socket.send_to(&datagram(number), at);
+                send(number);
             }
         });
         let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(scenario));
@@ -362,17 +361,22 @@ fn garbage_flood_stops_neither_timers_nor_clients() {
             }
             bytes
         };
-        flooded(cluster.address(0), garbage, || {
-            wait_until("garbage is dropped", || dropped() > before + 10_000);
-            goes_on(cluster, progress);
-        });
+        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let to = cluster.address(0);
+        flooded(
+            |number| drop(socket.send_to(&garbage(number), to)),
+            || {
+                wait_until("garbage is dropped", || dropped() > before + 10_000);
+                goes_on(cluster, progress);
+            },
+        );
         let peak = cluster.memory(0, "VmHWM:");
         assert!(peak < 64 << 10, "{peak} KiB");
     });
     cluster.stop_and_check_trace();
 }
 
-/// More datagrams than the replica can process: the excess is lost, and clients repeat their requests.
+/// More queries than the replica can process: the excess is lost, and clients repeat their requests.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn query_flood_stops_neither_timers_nor_clients() {
@@ -389,7 +393,13 @@ fn query_flood_stops_neither_timers_nor_clients() {
             let packet = Packet::<OrSet>::Message(query);
             codec.encode(Sender::FrontEnd(front_end), &packet).unwrap()
         };
-        flooded(cluster.address(0), query, || {
+        let mut transport = ClientTransport::open_alone(ClientOptions::default()).unwrap();
+        let to = cluster.address(0).into();
+        let send = move |number| {
+            transport.send(to, query(number)).and_then(|()| transport.flush()).unwrap();
+            while transport.receive(Duration::ZERO).unwrap().is_some() {}
+        };
+        flooded(send, || {
             wait_until("queries are answered", || answered() > before + 10_000);
             goes_on(cluster, progress);
         });

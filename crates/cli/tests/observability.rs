@@ -8,7 +8,7 @@ use chinwag::{
         BODY_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, HEADERS_MAX, TRANSFER_TIMEOUT,
         serve_monitoring,
     },
-    net::{Clock, KeyRing, KeyUse, Role, SystemClock, Transport, UdpTransport},
+    net::{Clock, KeyRing, KeyUse, ReplicaTransport, SystemClock, Transport},
     protocol::{ClientId, Membership, Message, ReplicaManager, Sender, Serial, Update},
     services::Counter,
     storage::{FaultyDisk, FileStorage, Identity, MemoryStorage, Storage},
@@ -48,7 +48,7 @@ struct Bench<D> {
     metrics: Metrics,
     health: Arc<Health>,
     host: Watched<D>,
-    sent: Vec<(SocketAddr, Vec<u8>)>,
+    sent: Vec<(chinwag::net::Address, Vec<u8>)>,
 }
 
 fn codec() -> Codec {
@@ -84,7 +84,7 @@ impl<D: Storage> Bench<D> {
     fn pass(&mut self, time: Duration) {
         self.clock.0.set(self.clock.now() + time);
         let output = self.host.handle(self.clock.now(), Input::Tick).unwrap();
-        self.sent.extend(output.datagrams);
+        self.sent.extend(output.messages);
     }
 
     fn take(&mut self, bytes: &[u8]) {
@@ -93,14 +93,18 @@ impl<D: Storage> Bench<D> {
 
     /// A host with a data directory accepts a peer at once only at its configured address.
     fn take_from(&mut self, from: SocketAddr, bytes: &[u8]) {
-        let input = Input::Datagram { from, bytes };
+        let input = Input::Message { from: from.into(), bytes };
         let output = self.host.handle(self.clock.now(), input).unwrap();
-        self.sent.extend(output.datagrams);
+        self.sent.extend(output.messages);
     }
 
     /// Returns the messages to this address since the last call.
     fn to(&mut self, to: SocketAddr) -> Vec<Vec<u8>> {
-        std::mem::take(&mut self.sent).into_iter().filter(|s| s.0 == to).map(|s| s.1).collect()
+        std::mem::take(&mut self.sent)
+            .into_iter()
+            .filter(|s| s.0.socket == to)
+            .map(|s| s.1)
+            .collect()
     }
 
     fn figures(&mut self) -> BTreeMap<String, f64> {
@@ -172,9 +176,9 @@ fn update_changes_the_update_metrics() {
         "chinwag_fsync_seconds_count",
         "chinwag_batch_records_sum",
         "chinwag_batch_bytes_count",
-        "chinwag_datagrams_received",
+        "chinwag_messages_received",
         "chinwag_bytes_received",
-        "chinwag_datagrams_sent_total{kind=\"up",
+        "chinwag_messages_sent_total{kind=\"up",
     ];
     let bytes = update(1).len() as f64;
     let moved = bench.moved(&names, |bench| bench.take(&update(1)));
@@ -182,8 +186,8 @@ fn update_changes_the_update_metrics() {
         ("chinwag_batch_bytes_count", 1.0),
         ("chinwag_batch_records_sum", 1.0),
         ("chinwag_bytes_received_total{kind=\"update\"}", bytes),
-        ("chinwag_datagrams_received_total{kind=\"update\"}", 1.0),
-        ("chinwag_datagrams_sent_total{kind=\"update_reply\"}", 1.0),
+        ("chinwag_messages_received_total{kind=\"update\"}", 1.0),
+        ("chinwag_messages_sent_total{kind=\"update_reply\"}", 1.0),
         ("chinwag_dedup_entries", 1.0),
         ("chinwag_fsync_seconds_count", 1.0),
         ("chinwag_log_records", 1.0),
@@ -267,7 +271,7 @@ fn metrics_show_drops_full_disks_and_checkpoints() {
 }
 
 #[test]
-fn sent_datagrams_and_bytes_are_counted() {
+fn sent_messages_and_bytes_are_counted() {
     let mut bench = Bench::new(0, MemoryStorage::default(), Duration::ZERO);
     for number in 1..=100 {
         bench.take(&update(number));
@@ -278,9 +282,9 @@ fn sent_datagrams_and_bytes_are_counted() {
         figures.iter().filter(|(name, _)| name.starts_with(start)).map(|(_, value)| value).sum()
     };
     let bytes: usize = bench.sent.iter().map(|(_, bytes)| bytes.len()).sum();
-    assert_eq!(sum("chinwag_datagrams_sent_total"), bench.sent.len() as f64);
+    assert_eq!(sum("chinwag_messages_sent_total"), bench.sent.len() as f64);
     assert_eq!(sum("chinwag_bytes_sent_total"), bytes as f64);
-    assert_eq!(figures["chinwag_datagrams_sent_total{kind=\"gossip\"}"], 2.0, "one for each peer");
+    assert_eq!(figures["chinwag_messages_sent_total{kind=\"gossip\"}"], 2.0, "one for each peer");
 }
 
 #[test]
@@ -436,11 +440,11 @@ fn dropped_datagrams_are_counted_by_reason() {
     let text = "cluster = 'c'\nservice = 'counter'\nreplicas = ['127.0.0.1:1']\nkey_file = 'x'";
     let mut config = Config::parse(Path::new("f.toml"), text).unwrap();
     config.key_file = Some(path);
-    let transport = UdpTransport::bind("127.0.0.1:0").unwrap();
-    let at = transport.local_addr().unwrap();
-    let mut channel = config::sealed(&config, Role::Replica, transport).unwrap();
+    let options = config::replica_options(&config, ReplicaId(0)).unwrap();
+    let mut transport = ReplicaTransport::bind(([127, 0, 0, 1], 0).into(), options).unwrap();
+    let at = transport.address();
     let metrics = Metrics::default();
-    metrics.watch_channel(&mut channel);
+    metrics.watch_transport(&mut transport);
 
     let sender = UdpSocket::bind("127.0.0.1:0").unwrap();
     let garbage: [&[u8]; 3] = [b"CW", b"short", &[7; 100]];
@@ -448,15 +452,12 @@ fn dropped_datagrams_are_counted_by_reason() {
         sender.send_to(bytes, at).unwrap();
     }
     let end = Instant::now() + 60 * SECOND;
-    while channel.refused() < 3 && Instant::now() < end {
-        assert!(channel.receive(&mut [0; 2_000], SECOND / 10).unwrap().is_none());
+    while transport.dropped() < 3 && Instant::now() < end {
+        assert!(transport.receive(SECOND / 10).unwrap().is_none());
     }
     let figures = openmetrics::read(&metrics.text());
-    let expected = [
-        ("chinwag_dropped_total{reason=\"invalid_length\"}".to_string(), 1.0),
-        ("chinwag_dropped_total{reason=\"not_encrypted\"}".to_string(), 2.0),
-    ];
-    let dropped = figures.into_iter().filter(|(name, _)| name.contains("dropped"));
+    let expected = [("chinwag_dropped_total{reason=\"invalid_datagram\"}".to_string(), 3.0)];
+    let dropped = figures.into_iter().filter(|(name, _)| name.contains("dropped_total"));
     assert_eq!(dropped.collect::<Vec<_>>(), expected);
 }
 

@@ -74,7 +74,7 @@ fn replacement_keeps_all_updates_that_peers_hold() {
 
 #[test]
 fn replacement_works_with_encryption() {
-    replaced(&mut Cluster::start_sealed::<OrSet>(3));
+    replaced(&mut Cluster::start_with_keys::<OrSet>(3));
 }
 
 #[test]

@@ -42,7 +42,7 @@ fn reload(cluster: &Cluster) {
 
 #[test]
 fn clients_need_a_key_and_keys_rotate_under_load() {
-    let cluster = Cluster::start_sealed::<Counter>(3);
+    let cluster = Cluster::start_with_keys::<Counter>(3);
     let for_clients = cluster.directory.path().join("clients");
     let file = for_clients.to_str().unwrap();
     assert!(keys(&cluster, &["keys", "for-clients"], &[file]).status.success());
@@ -91,7 +91,7 @@ fn clients_need_a_key_and_keys_rotate_under_load() {
 
 #[test]
 fn revoking_a_name_excludes_only_that_client() {
-    let cluster = Cluster::start_sealed::<Counter>(3);
+    let cluster = Cluster::start_with_keys::<Counter>(3);
     let [mut alice, mut bob] = ["alice", "bob"].map(|name| {
         let file = cluster.directory.path().join(name);
         assert!(
@@ -116,7 +116,7 @@ fn revoking_a_name_excludes_only_that_client() {
 /// The operator forgot the key ring of rm2 in a rotation.
 #[test]
 fn doctor_names_a_peer_with_an_unknown_key() {
-    let cluster = Cluster::start_sealed::<Counter>(3);
+    let cluster = Cluster::start_with_keys::<Counter>(3);
     for words in [["keys", "add", "peer"], ["keys", "activate", "3"], ["keys", "remove", "1"]] {
         assert!(keys(&cluster, &words[..2], &words[2..]).status.success());
     }
@@ -252,7 +252,7 @@ fn session_moves_between_blocking_and_async_clients() {
 
 #[test]
 fn large_value_reaches_encrypted_peers_and_survives_crashes() {
-    let mut cluster = Cluster::start_sealed::<Store>(2);
+    let mut cluster = Cluster::start_with_keys::<Store>(2);
     let value = "v".repeat(100_000);
 
     let put = StoreOp::Put { key: "large".into(), value: value.clone() };

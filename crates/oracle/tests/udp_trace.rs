@@ -6,7 +6,7 @@ use alterations::ALTERATIONS;
 use chinwag::{
     Client, Config, ReplicaId, Route,
     config::{ClientConfig, ReplicaConfig},
-    net::{self, SystemClock, UdpTransport},
+    net::{self, SystemClock},
     protocol::{Change, Input, Message, ReplicaManager, Sender},
     server,
     services::{Store, StoreAnswer, StoreOp, StoreQuery},
@@ -58,6 +58,7 @@ fn config() -> Config {
         replicas: addresses.iter().map(|address| address.to_string()).collect(),
         replaced: Vec::new(),
         value_bytes_max: None,
+        congestion_control: None,
         writable_replicas: None,
         key_file: None,
         replica: None,
@@ -94,7 +95,8 @@ fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &Atom
     let observer = (recorder, Guard::new(Rc::new(oracle), node));
     let mut host =
         server::open::<Store, _, _>(&config, storage, observer, &clock).expect("it starts");
-    let mut socket = UdpTransport::bind(&*config.replicas[usize::from(id)]).expect("it binds");
+    let mut socket = server::listen(&config, config.replica.as_ref().expect("it is a replica"))
+        .expect("it binds");
     let (sender, addresses) = channel();
     for (peer, address) in config.membership().members().zip(&config.replicas) {
         sender.send((peer, address.parse().expect("an address"))).expect("it is here");

@@ -1,7 +1,7 @@
 //! The messages that have arrived for a replica or a session, from the network or from the same process.
 
-use super::lock;
-use crate::net::Address;
+use super::{endpoint::split_channel, lock};
+use crate::net::{Address, Shares};
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt,
@@ -14,8 +14,11 @@ use std::{
 pub const IN_PROCESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// Maximum size of the messages in an inbox, in bytes. Those of clients and those of replicas count
-/// separately, so that clients cannot displace gossip.
+/// separately, so that clients cannot displace gossip, and each connection gets only a share.
 const INBOX_BYTES_MAX: usize = 64 << 20;
+
+/// An IP address can hold this multiple of the free memory, which is three quarters of all.
+const ADDRESS_FACTOR: usize = 3;
 
 /// A shorter message counts with this size, so that at most 16,384 messages wait.
 const MESSAGE_BYTES_MIN: usize = 4 << 10;
@@ -24,13 +27,19 @@ const MESSAGE_BYTES_MIN: usize = 4 << 10;
 #[derive(Default)]
 pub(super) struct Inbox(Mutex<State>);
 
-#[derive(Default)]
 struct State {
     messages: VecDeque<(Address, Vec<u8>)>,
     /// The size of the messages from replicas, and of those from clients.
-    bytes: [usize; 2],
+    shares: [Shares<IpAddr, u32>; 2],
     is_interrupted: bool,
     waker: Option<Waker>,
+}
+
+impl Default for State {
+    fn default() -> Self {
+        let shares = [(); 2].map(|()| Shares::new(INBOX_BYTES_MAX, ADDRESS_FACTOR));
+        Self { messages: VecDeque::new(), shares, is_interrupted: false, waker: None }
+    }
 }
 
 /// Connects sessions with the replica in their process, without the network.
@@ -48,14 +57,13 @@ impl fmt::Debug for InProcess {
 }
 
 impl Inbox {
-    /// Adds a message. Returns false if the inbox is full.
+    /// Adds a message. Returns false if the share of its sender is full.
     pub fn push(&self, from: Address, bytes: Vec<u8>) -> bool {
         let mut state = lock(&self.0);
-        let (kind, size) = account(from, &bytes);
-        if state.bytes[kind] + size > INBOX_BYTES_MAX {
+        let (kind, sender, size) = account(from, &bytes);
+        if !state.shares[kind].take(&sender, size) {
             return false;
         }
-        state.bytes[kind] += size;
         state.messages.push_back((from, bytes));
         let waker = state.waker.clone();
         drop(state);
@@ -68,8 +76,8 @@ impl Inbox {
     pub fn pop(&self) -> Option<(Address, Vec<u8>)> {
         let mut state = lock(&self.0);
         let (from, bytes) = state.messages.pop_front()?;
-        let (kind, size) = account(from, &bytes);
-        state.bytes[kind] -= size;
+        let (kind, sender, size) = account(from, &bytes);
+        state.shares[kind].release(&sender, size);
         Some((from, bytes))
     }
 
@@ -96,6 +104,12 @@ impl Wake for Inbox {
     }
 }
 
-fn account(from: Address, bytes: &[u8]) -> (usize, usize) {
-    (usize::from(from.channel != 0), bytes.len().max(MESSAGE_BYTES_MIN))
+/// Returns the shares in which a message counts, its sender there, and its size.
+fn account(from: Address, bytes: &[u8]) -> (usize, (IpAddr, u32), usize) {
+    let (connection, _) = split_channel(from.channel);
+    (
+        usize::from(from.channel != 0),
+        (from.socket.ip(), connection),
+        bytes.len().max(MESSAGE_BYTES_MIN),
+    )
 }

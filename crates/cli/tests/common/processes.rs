@@ -135,7 +135,7 @@ impl Cluster {
     }
 
     /// Starts a cluster with a key ring, which is required on all networks except loopback.
-    pub fn start_sealed<S: Service>(replicas: u16) -> Self {
+    pub fn start_with_keys<S: Service>(replicas: u16) -> Self {
         Self::of::<S>(replicas).with_keys().launch::<S>(|_| {})
     }
 

@@ -51,10 +51,10 @@ pub struct Cluster<S = OrSet> {
 
 impl<S: Service> Cluster<S> {
     /// Creates a cluster without starting its replicas.
-    pub fn of_service(seed: u64, sealed: bool) -> Self {
+    pub fn of_service(seed: u64, has_keys: bool) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let addresses = addresses();
-        let keys = sealed.then(|| directory.path().join("ring"));
+        let keys = has_keys.then(|| directory.path().join("ring"));
         let direct = Config {
             // A separate name, because a process from an earlier run may still send to one of our ports.
             cluster: format!("failing-{}", addresses[0].ip()),
@@ -73,7 +73,7 @@ impl<S: Service> Cluster<S> {
         }
         let children = (0..=GATEWAY).map(|_| None).collect();
         let cluster = Self { directory, direct, network, children, service: PhantomData };
-        if sealed {
+        if has_keys {
             text(&chinwag().arg("keygen").arg(cluster.path("ring")).output().unwrap());
         }
         for id in 0..REPLICAS {
@@ -223,13 +223,13 @@ impl<S: Service> Cluster<S> {
 
 impl Cluster {
     /// Creates a cluster of the service `set` without starting its replicas.
-    pub fn new(seed: u64, sealed: bool) -> Self {
-        Self::of_service(seed, sealed)
+    pub fn new(seed: u64, has_keys: bool) -> Self {
+        Self::of_service(seed, has_keys)
     }
 
     /// Creates a cluster, and starts it. Returns when all replicas are ready.
-    pub fn start(seed: u64, sealed: bool) -> Self {
-        let mut cluster = Self::new(seed, sealed);
+    pub fn start(seed: u64, has_keys: bool) -> Self {
+        let mut cluster = Self::new(seed, has_keys);
         for id in 0..REPLICAS {
             cluster.run(id, true);
         }

@@ -127,7 +127,7 @@ fn back_up_under_load(cluster: &Cluster) -> (Vec<Vec<Step>>, Instant, Instant) {
 
 #[test]
 fn restore_keeps_all_updates_seen_before_the_backup() {
-    let mut cluster = Cluster::start_sealed::<Store>(3);
+    let mut cluster = Cluster::start_with_keys::<Store>(3);
     let (sessions, begun, ended) = back_up_under_load(&cluster);
     lose_everything(&mut cluster);
     let configs = ["rm0.toml", "rm1.toml", "rm2.toml"];

@@ -31,7 +31,7 @@ fn subscribed<S: Service>(mut client: Client<S>, query: &S::Query) -> Client<S> 
 fn killed_replicas_lose_and_repeat_no_event() {
     const KILLS: u16 = 6;
     const SUBSCRIBERS: usize = 6;
-    let mut cluster = Cluster::start_sealed::<Counter>(3);
+    let mut cluster = Cluster::start_with_keys::<Counter>(3);
     let mut writer = cluster.client::<Counter>(TIMEOUT);
     let subscribers = [(); SUBSCRIBERS].map(|()| {
         let mut client = subscribed(cluster.client::<Counter>(TIMEOUT), &());
@@ -141,7 +141,7 @@ fn watch_command_resumes_after_a_position() {
 #[test]
 fn named_key_carries_long_updates_and_notifications() {
     use chinwag::{AsyncClient, Config, net::KeyRing};
-    let mut cluster = Cluster::start_sealed::<Store>(1);
+    let mut cluster = Cluster::start_with_keys::<Store>(1);
     let [all, own] = ["ring", "own"].map(|name| cluster.directory.path().join(name));
     let mut ring = KeyRing::read(&all).unwrap();
     ring.issue("gateway").unwrap().write(&own).unwrap();

@@ -32,9 +32,9 @@ pub fn open_to_all() -> Settings {
 pub fn serve<S: crate::Service>(
     config: &Config,
     settings: &Settings,
-    subscriptions: Option<Subscriptions<S>>,
+    replica: Option<(net::InProcess, Subscriptions<S>)>,
 ) -> String {
-    let api = Api::new(config.clone(), settings, subscriptions).unwrap();
+    let api = Api::new(config.clone(), settings, replica).unwrap();
     let server = api.listen((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     let scheme = if settings.certificate.is_some() { "https" } else { "http" };
     let url = format!("{scheme}://{}/v1", server.address());
@@ -79,9 +79,9 @@ impl Cluster {
             let start = ServerOptions { init: true, ..ServerOptions::default() };
             let server = Server::<S>::start(config.clone(), start).unwrap();
             stop.push(server.stop_flag());
-            let subscriptions = Some(server.subscriptions());
+            let replica = Some((server.in_process(), server.subscriptions()));
             thread::spawn(|| server.run());
-            urls.push(serve(&config, settings, subscriptions));
+            urls.push(serve(&config, settings, replica));
             configs.push(config);
         }
         Self { urls, configs, stop, _directory: directory }

@@ -1,23 +1,25 @@
-//! Pacing: when a host repeats records for its peers, and which records it omits because they are in flight.
+//! Which records a host sends to its peer, and when it sends them again. The simulator has the cases with
+//! more replicas.
 
 use crate::common::hosts::{
     self, GOSSIP_INTERVAL, MS, MemoryHost, address, codec, config, open, request,
 };
 use chinwag::{
     ReplicaId,
-    host::{Input, Output, PULL_INTERVAL, PULLS_MAX, SILENT_GOSSIP_INTERVAL, SILENT_RECORDS_MAX},
+    host::{Input, Output, PULLS_MAX, QUIET_GOSSIP_INTERVAL, WINDOW_BYTES_MIN},
+    net::Address,
     protocol::{Membership, Message, Sender},
     services::Counter,
     storage::MemoryStorage,
-    wire::{GOSSIP_FRAGMENTS_MAX, Packet},
+    wire::Packet,
 };
-use std::{net::SocketAddr, time::Duration};
+use std::time::Duration;
 
 const GROUP: Membership = Membership::of(2);
 /// A time at which the host may repeat the requests of its start.
 const LATER: Duration = Duration::from_millis(10);
 
-type Datagrams = Vec<(SocketAddr, Vec<u8>)>;
+type Messages = Vec<(Address, Vec<u8>)>;
 
 /// Creates a host that gossips after each update and has already sent its first messages.
 fn host(id: u16, batch: u32) -> MemoryHost {
@@ -29,47 +31,48 @@ fn host(id: u16, batch: u32) -> MemoryHost {
 }
 
 /// Delivers an update of a new client. Returns the messages to the peer.
-fn update(host: &mut MemoryHost, now: Duration, number: u64) -> Datagrams {
+fn update(host: &mut MemoryHost, now: Duration, number: u64) -> Messages {
     let bytes = hosts::update(GROUP, request(number), GROUP.zero(), 1);
-    let output = host.handle(now, Input::Datagram { from: address(9), bytes: &bytes }).unwrap();
-    output.datagrams.into_iter().filter(|(to, _)| *to != address(9)).collect()
+    let output =
+        host.handle(now, Input::Message { from: address(9).into(), bytes: &bytes }).unwrap();
+    output.messages.into_iter().filter(|(to, _)| *to != address(9).into()).collect()
 }
 
-fn tick(host: &mut MemoryHost, now: Duration) -> Datagrams {
-    host.handle(now, Input::Tick).unwrap().datagrams
+fn tick(host: &mut MemoryHost, now: Duration) -> Messages {
+    host.handle(now, Input::Tick).unwrap().messages
 }
 
-/// Delivers all datagrams, and returns the replies.
-fn deliver(host: &mut MemoryHost, now: Duration, from: u16, datagrams: &Datagrams) -> Datagrams {
+/// Delivers all messages, and returns the replies.
+fn deliver(host: &mut MemoryHost, now: Duration, from: u16, messages: &Messages) -> Messages {
     let mut back = Vec::new();
-    for (_, bytes) in datagrams {
-        let input = Input::Datagram { from: address(from), bytes };
-        back.extend(host.handle(now, input).unwrap().datagrams);
+    for (_, bytes) in messages {
+        let input = Input::Message { from: address(from).into(), bytes };
+        back.extend(host.handle(now, input).unwrap().messages);
     }
     back
 }
 
-/// Returns the number of records in these datagrams.
-fn records(datagrams: &Datagrams) -> usize {
-    let count = |(_, bytes): &(SocketAddr, Vec<u8>)| match codec(GROUP).decode::<Counter>(bytes) {
+/// Returns the number of records in these messages.
+fn records(messages: &Messages) -> usize {
+    let count = |(_, bytes): &(Address, Vec<u8>)| match codec(GROUP).decode::<Counter>(bytes) {
         Ok((_, Packet::Message(Message::Gossip(gossip)))) => gossip.log.len(),
         _ => 0,
     };
-    datagrams.iter().map(count).sum()
+    messages.iter().map(count).sum()
 }
 
 fn is_heartbeat(bytes: &[u8]) -> bool {
     matches!(codec(GROUP).decode::<Counter>(bytes), Ok((_, Packet::Heartbeat { .. })))
 }
 
-fn pulls(datagrams: &Datagrams) -> usize {
-    let is_pull = |(_, bytes): &&(SocketAddr, Vec<u8>)| {
+fn pulls(messages: &Messages) -> usize {
+    let is_pull = |(_, bytes): &&(Address, Vec<u8>)| {
         matches!(
             codec(GROUP).decode::<Counter>(bytes),
             Ok((_, Packet::Message(Message::Pull { .. })))
         )
     };
-    datagrams.iter().filter(is_pull).count()
+    messages.iter().filter(is_pull).count()
 }
 
 /// Returns the number of updates of rm0 that this host holds.
@@ -94,24 +97,33 @@ fn records_in_flight_are_not_repeated() {
 }
 
 #[test]
-fn lost_records_are_repeated_without_a_request() {
+fn lost_records_are_repeated_after_a_report() {
     let mut rm0 = host(0, 1);
     let mut rm1 = host(1, 1);
     update(&mut rm0, MS, 1);
 
-    let mut rounds = 0;
-    while held(&rm1) == 0 && rounds < 10 {
-        rounds += 1;
-        let gossip = tick(&mut rm0, rounds * GOSSIP_INTERVAL);
-        // The replies are lost.
-        deliver(&mut rm1, rounds * GOSSIP_INTERVAL, 0, &gossip);
-    }
+    let told = tick(&mut rm0, GOSSIP_INTERVAL);
+    let asked = deliver(&mut rm1, GOSSIP_INTERVAL, 0, &told);
+    let answer = deliver(&mut rm0, GOSSIP_INTERVAL, 1, &asked);
 
-    assert_eq!((held(&rm1), rounds), (1, 3));
+    assert_eq!((records(&told), pulls(&asked), records(&answer)), (0, 1, 1));
+}
+
+/// A pull says which records the peer had when it asked, and further ones were on their way by then.
+#[test]
+fn pull_does_not_repeat_records_in_flight() {
+    let mut rm0 = host(0, 1);
+    let mut rm1 = host(1, 1);
+    update(&mut rm0, LATER, 1);
+
+    let asked = query(&mut rm1, LATER, 1, 1);
+    let answer = deliver(&mut rm0, LATER, 1, &asked);
+
+    assert_eq!((pulls(&asked), records(&answer)), (1, 0));
 }
 
 #[test]
-fn silent_peer_gets_few_records_until_it_asks() {
+fn silent_peer_gets_no_records_until_it_asks() {
     let mut rm0 = host(0, 0);
     let mut rm1 = host(1, 0);
     for number in 1..=1_000 {
@@ -119,17 +131,16 @@ fn silent_peer_gets_few_records_until_it_asks() {
     }
     let mut ticks = (1..=200).map(|count| tick(&mut rm0, GOSSIP_INTERVAL * count));
 
-    let at_first: Datagrams = ticks.by_ref().take(100).flatten().collect();
-    let later: Datagrams = ticks.flatten().filter(|(_, bytes)| !is_heartbeat(bytes)).collect();
-    let now = GOSSIP_INTERVAL * 200 + SILENT_GOSSIP_INTERVAL;
+    let at_first: Messages = ticks.by_ref().take(100).flatten().collect();
+    let later: Messages = ticks.flatten().filter(|(_, bytes)| !is_heartbeat(bytes)).collect();
+    let now = GOSSIP_INTERVAL * 200 + QUIET_GOSSIP_INTERVAL;
     let told = tick(&mut rm0, now);
     let asked = deliver(&mut rm1, now, 0, &told);
     let answer = deliver(&mut rm0, now, 1, &asked);
     deliver(&mut rm1, now, 0, &answer);
 
-    assert!(records(&at_first) >= 1_000);
-    let few = 10 * SILENT_RECORDS_MAX;
-    assert_eq!((records(&later), later.len()), (few, 10), "one message each second");
+    assert_eq!(records(&at_first), 1_000);
+    assert_eq!((records(&later), later.len()), (0, 10), "one message each second");
     assert_eq!(held(&rm1), 1_000);
 }
 
@@ -148,7 +159,7 @@ fn gap_is_requested_and_filled_at_once() {
     assert_eq!(held(&rm1), 2);
 }
 
-/// One datagram is lost, and many follow it. If each of them caused a request for the gap, the answers would
+/// One message is lost, and many follow it. If each of them caused a request for the gap, the answers would
 /// pile up.
 #[test]
 fn gap_is_not_requested_twice_at_once() {
@@ -165,31 +176,32 @@ fn gap_is_not_requested_twice_at_once() {
     assert_eq!(asked, 1);
 }
 
-/// The backlog is longer than one gossip message. The clock stands still, so no timer fires.
+/// The backlog is longer than the window. The clock stands still, so no timer fires.
 #[test]
 fn long_backlog_needs_no_timer() {
     let mut rm0 = host(0, 0);
     let mut rm1 = host(1, 0);
-    for number in 1..=10_000 {
+    for number in 1..=20_000 {
         update(&mut rm0, LATER, number);
     }
 
     let mut to_rm1 = tick(&mut rm0, GOSSIP_INTERVAL);
-    let mut messages = 0;
+    let at_first: usize = to_rm1.iter().map(|(_, bytes)| bytes.len()).sum();
+    let mut sent = 0;
     while !to_rm1.is_empty() {
-        messages += 1;
-        assert!(to_rm1.len() <= GOSSIP_FRAGMENTS_MAX);
+        sent += records(&to_rm1);
         let asked = deliver(&mut rm1, GOSSIP_INTERVAL, 0, &to_rm1);
         to_rm1 = deliver(&mut rm0, GOSSIP_INTERVAL, 1, &asked);
     }
 
-    assert_eq!((held(&rm1), messages), (10_000, 5));
+    assert!(at_first as u64 <= WINDOW_BYTES_MIN, "{at_first}");
+    assert_eq!((held(&rm1), sent), (20_000, 20_000));
 }
 
 /// Sends a query that depends on this many updates of rm0. Returns the messages to rm0.
-fn query(host: &mut MemoryHost, now: Duration, number: u64, builds_on: u64) -> Datagrams {
+fn query(host: &mut MemoryHost, now: Duration, number: u64, builds_on: u64) -> Messages {
     let output = query_beyond(host, now, number, [builds_on, 0]);
-    output.datagrams.into_iter().filter(|(to, _)| *to == address(0)).collect()
+    output.messages.into_iter().filter(|(to, _)| *to == address(0).into()).collect()
 }
 
 fn query_beyond(host: &mut MemoryHost, now: Duration, number: u64, builds_on: [u64; 2]) -> Output {
@@ -197,7 +209,7 @@ fn query_beyond(host: &mut MemoryHost, now: Duration, number: u64, builds_on: [u
     let prev = builds_on.into_iter().collect();
     let packet = Packet::Message(Message::<Counter>::Query { id, prev, query: () });
     let bytes = codec(GROUP).encode(Sender::FrontEnd(id.front_end), &packet).unwrap();
-    host.handle(now, Input::Datagram { from: address(9), bytes: &bytes }).unwrap()
+    host.handle(now, Input::Message { from: address(9).into(), bytes: &bytes }).unwrap()
 }
 
 /// Clients write to one replica and read from the other. None of them waits for a timer.
@@ -213,46 +225,6 @@ fn each_query_pulls_its_dependencies_at_once() {
 
         assert_eq!((pulls(&asked), held(&rm1)), (1, number));
     }
-}
-
-#[test]
-fn gap_is_not_requested_during_a_long_message() {
-    let mut rm0 = host(0, 0);
-    let mut rm1 = host(1, 0);
-    for number in 1..=1_000 {
-        update(&mut rm0, LATER, number);
-    }
-    let message = tick(&mut rm0, GOSSIP_INTERVAL);
-    let (first, rest) = message.split_at(message.len() / 2);
-
-    let asked = deliver(&mut rm1, GOSSIP_INTERVAL, 0, &first.to_vec());
-    let asked_in_between = query(&mut rm1, GOSSIP_INTERVAL, 1, 1_000);
-    let asked_after = deliver(&mut rm1, GOSSIP_INTERVAL, 0, &rest.to_vec());
-
-    assert_eq!((pulls(&asked), pulls(&asked_in_between), pulls(&asked_after)), (0, 0, 0));
-    assert_eq!(held(&rm1), 1_000);
-}
-
-/// Only the last datagram of a message states how many records there are, and the sender assumes that all of
-/// them are in flight.
-#[test]
-fn lost_end_of_a_message_is_requested_later() {
-    let mut rm0 = host(0, 0);
-    let mut rm1 = host(1, 0);
-    for number in 1..=1_000 {
-        update(&mut rm0, LATER, number);
-    }
-    let mut message = tick(&mut rm0, GOSSIP_INTERVAL);
-    message.pop();
-    deliver(&mut rm1, GOSSIP_INTERVAL, 0, &message);
-
-    let late = GOSSIP_INTERVAL + PULL_INTERVAL;
-    let early = tick(&mut rm1, late - MS);
-    let asked = tick(&mut rm1, late);
-    let answer = deliver(&mut rm0, late, 1, &asked);
-    deliver(&mut rm1, late, 0, &answer);
-
-    assert_eq!((pulls(&early), pulls(&asked), held(&rm1)), (0, 1, 1_000));
 }
 
 /// A client can claim to have seen an update that does not exist. This causes a limited number of pulls, at
@@ -277,6 +249,6 @@ fn replica_never_pulls_from_itself() {
     let mut rm1 = host(1, 0);
     let output = query_beyond(&mut rm1, LATER, 1, [0, 77]);
 
-    assert_eq!(output.datagrams, []);
+    assert_eq!(output.messages, []);
     assert!(output.wake_at > LATER);
 }

@@ -1,4 +1,4 @@
-//! Valid datagrams of every kind.
+//! Valid messages of every kind.
 
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
@@ -9,14 +9,14 @@ use chinwag::{
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
     wire::{
-        Chunk, ChunkRequest, ClusterId, Codec, Conflict, Direction, DurabilityLevel, InstanceId,
-        LinkError, LostPeer, NoDigest, Packet, Rejection, RestoreOffer, Status, TRANSFER_ID_BYTES,
-        Topic, Transfer, TransferOffer, ValueReport,
+        Chunk, ChunkRequest, ClusterId, Codec, Conflict, DurabilityLevel, Flow, InstanceId,
+        LinkError, LostPeer, NoDigest, Packet, PeerLink, Rejection, RestoreOffer,
+        SNAPSHOT_ID_BYTES, Status, ValueReport,
     },
 };
 use std::sync::Arc;
 
-/// The cluster of the datagrams.
+/// The cluster of the messages.
 pub const GROUP: Membership = Membership::of(3).and_read_only(1);
 
 /// Returns the codec of this cluster.
@@ -24,17 +24,27 @@ pub fn codec() -> Codec {
     Codec::new(ClusterId::of("test", "kv", GROUP), GROUP)
 }
 
-/// Returns the datagram with this name.
+/// Returns the message with this name.
 pub fn named(name: &str) -> Vec<u8> {
     seeds().into_iter().find(|(found, _)| found == name).expect("it is listed").1
 }
 
-/// Returns at least one datagram of each kind, with its name.
+/// Returns at least one message of each kind, with its name.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
-    let datagram = |(name, sender, packet): (&str, Sender, Packet<Store>)| {
+    let encoded = |(name, sender, packet): (&str, Sender, Packet<Store>)| {
         (name.to_string(), codec().encode(sender, &packet).expect("it is small"))
     };
-    packets().into_iter().map(datagram).collect()
+    packets().into_iter().map(encoded).chain([with_flow()]).collect()
+}
+
+/// Returns gossip as a replica sends it: with digests, and with the state of the flow.
+fn with_flow() -> (String, Vec<u8>) {
+    let gossip = gossip(2, false);
+    let wanted = [ReplicaId(0), ReplicaId::SEQUENCER].into_iter().collect();
+    let flow = Flow { number: 9, seen: 1, held: gossip.ts.clone(), wanted, wants_table: true };
+    let packet = Packet::Message(Message::Gossip(gossip));
+    let bytes = codec().encode_for_peer(ReplicaId(1), &packet, || flow, vec![7]);
+    ("gossip-flow".into(), bytes.expect("it is small"))
 }
 
 fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
@@ -46,13 +56,10 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
     let values = ["open", "", "ü"].map(StoreValue::from).to_vec();
     let answer = StoreAnswer::Values(values);
     let query = StoreQuery::Get("door".into());
-    let digest = [3; TRANSFER_ID_BYTES];
+    let digest = [3; SNAPSHOT_ID_BYTES];
     let bytes = vec![7; 40];
     let copy = Chunk { digest, total: 1_000, offset: 900, bytes };
-    let wanted = ChunkRequest { digest, first: 900, mask: 0b1101 };
-    let offer =
-        TransferOffer { digest, total: 1 << 20, topic: Topic::Request(300), is_eager: false };
-    let between = |transfer| Packet::Transfer(Direction::BetweenReplicas, transfer);
+    let wanted = ChunkRequest { digest, offset: 900, length: 40 };
     let proposal = RestoreOffer { backup: 1 << 60, start: 1 << 51, agreed: false };
     let to = InstanceId { directory: 7, process: 1 };
     let restore = Restore { backup: 1 << 60, kept: ts.clone(), start: 1 << 51, agreed: true };
@@ -74,10 +81,6 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
         ("gossip-empty", replica, message(Message::Gossip(gossip(0, false)))),
         ("pull", replica, message(Message::Pull { replica_ts: ts.clone() })),
         ("tell", client, message(Message::Tell { ts: ts.clone(), body: b"hello".to_vec() })),
-        ("offer", client, Packet::Transfer(Direction::ToReplica, Transfer::Offer(offer))),
-        ("request", replica, Packet::Transfer(Direction::ToClient, Transfer::Request(wanted))),
-        ("piece", replica, between(Transfer::Chunk(copy.clone()))),
-        ("end", replica, between(Transfer::End(digest))),
         ("answer-too-large", replica, Packet::AnswerTooLarge { id, bytes: 1 << 40 }),
         ("status-request", client, Packet::StatusRequest { round: 7 }),
         ("status", replica, Packet::Status(7, status(&ts))),
@@ -154,6 +157,13 @@ fn status(ts: &Timestamp) -> Status {
         service_version: 2,
         lost: vec![LostPeer { peer: ReplicaId(2), seconds: 300, link_error: LinkError::Silent }],
         conflicts: vec![(ReplicaId(2), Conflict::SecondProcess)],
+        links: vec![PeerLink {
+            peer: ReplicaId(2),
+            round_trip_us: 150_000,
+            in_flight_bytes: 1 << 20,
+            loss_permille: 9,
+        }],
+        leader_changes: 3,
     }
 }
 
