@@ -7,7 +7,7 @@ pub use chinwag_models::mutants::runtime::{
 
 use chinwag::{
     RequestId, Service, Timestamp,
-    protocol::{Message, Serial},
+    protocol::{Message, Sender, Serial},
     wire::{Codec, Packet},
 };
 use chinwag_models::{
@@ -54,8 +54,13 @@ pub fn change<S: Service>(
     let Ok((sender, packet)) = codec.decode::<S>(&bytes) else { return Some(bytes) };
     let Packet::Message(message) = packet else { return Some(bytes) };
     let zero = codec.membership.zero();
-    let changed = change_message(mutation, message, &zero);
-    codec.encode(sender, &Packet::Message(changed)).ok()
+    let changed = Packet::Message(change_message(mutation, message, &zero));
+    match (sender, codec.flow_in(&bytes)) {
+        (Sender::Replica(id), Some(flow)) => {
+            codec.encode_for_peer(id, &changed, || flow, Vec::new()).ok()
+        }
+        _ => codec.encode(sender, &changed).ok(),
+    }
 }
 
 fn change_message<S: Service>(

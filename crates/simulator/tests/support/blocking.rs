@@ -4,10 +4,10 @@ use chinwag::{
     ReplicaId, Route, Service,
     client::Connection,
     config::{MissingDependencies, RequestPolicy},
-    net::{Clock, Transport},
+    net::{Address, Clock, Transport},
     protocol::{Message, Sender, Update},
     session::ClientSetup,
-    wire::{DurabilityLevel, Packet, Transfer},
+    wire::{DurabilityLevel, Packet},
 };
 use chinwag_models::model::ServiceKind;
 use chinwag_simulator::{
@@ -31,7 +31,7 @@ pub struct Shared<S: Service>(Rc<RefCell<World<S>>>);
 
 struct World<S: Service> {
     cluster: Cluster<Unchecked<S>>,
-    /// The updates, queries and status requests of all clients, by replica. A long query counts as an update.
+    /// The updates, queries and status requests of all clients, by replica.
     sent: [Vec<u64>; 3],
 }
 
@@ -219,38 +219,31 @@ impl<S: Service> Clock for Shared<S> {
 }
 
 impl<S: Service> Transport for Socket<S> {
-    fn send(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
+    fn send(&mut self, to: Address, bytes: Vec<u8>) -> io::Result<()> {
         let World { cluster, sent } = &mut *self.0.0.borrow_mut();
         let codec = cluster.config.codec(false);
-        let kind = match codec.decode::<S>(bytes).expect("a client sends valid datagrams").1 {
-            Packet::Message(Message::Update(_)) | Packet::Transfer(_, Transfer::Offer(_)) => {
-                Some(0)
-            }
+        let kind = match codec.decode::<S>(&bytes).expect("a client sends valid messages").1 {
+            Packet::Message(Message::Update(_)) => Some(0),
             Packet::Message(Message::Query { .. }) => Some(1),
             Packet::StatusRequest { .. } => Some(2),
-            Packet::Transfer(..) | Packet::Poll(_) => None,
+            Packet::Poll(_) => None,
             other => panic!("a client sends {other:?}"),
         };
         if let Some(kind) = kind {
-            sent[kind][usize::from(to.port() - 4_000)] += 1;
+            sent[kind][usize::from(to.socket.port() - 4_000)] += 1;
         }
-        cluster.send(self.1, to, bytes.to_vec());
+        cluster.send(self.1, to.socket, bytes);
         Ok(())
     }
 
-    fn receive(
-        &mut self,
-        buffer: &mut [u8],
-        wait: Duration,
-    ) -> io::Result<Option<(usize, SocketAddr)>> {
+    fn receive(&mut self, wait: Duration) -> io::Result<Option<(Address, Vec<u8>)>> {
         let cluster = &mut self.0.0.borrow_mut().cluster;
         let end = cluster.now + wait.as_nanos().div_ceil(1_000) as u64;
         loop {
             let inbox =
                 cluster.external_clients.get_mut(&self.1).expect("the client has an address");
             if let Some((from, bytes)) = inbox.pop_front() {
-                buffer[..bytes.len()].copy_from_slice(&bytes);
-                return Ok(Some((bytes.len(), from)));
+                return Ok(Some((from.into(), bytes)));
             }
             if !cluster.next(end) {
                 assert_eq!(cluster.end, None);
