@@ -41,7 +41,7 @@ pub enum NetworkModel {
     /// Each copy arrives once at most, and equal messages count as often as they were sent: a request that
     /// goes out in two copies arrives up to twice, where the network chooses. Any copy may be lost.
     CountsCopies,
-    /// Requests and replies can arrive any number of times at their first receiver, like datagrams. Gossip
+    /// Requests and replies can arrive any number of times at their first receiver. Gossip
     /// arrives at most once. Any message can be lost. Not for clients that repeat requests, because a
     /// repetition could not be distinguished.
     DuplicatesToSameReplica,

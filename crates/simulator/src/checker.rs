@@ -28,9 +28,9 @@ pub trait Workload<S: Service> {
     /// Starts a request, or a message to another client.
     fn ask(&mut self, now: Duration, action: Action);
 
-    /// Receives a message from another client in this datagram.
-    fn hear(&mut self, now: Duration, _from: ClientId, _body: &[u8], datagram: &[u8]) {
-        self.driver().handle_message(now, datagram);
+    /// Receives a message from another client, which is encoded in these bytes.
+    fn hear(&mut self, now: Duration, _from: ClientId, _body: &[u8], bytes: &[u8]) {
+        self.driver().handle_message(now, bytes);
         self.poll(now);
     }
 

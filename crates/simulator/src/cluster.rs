@@ -1,4 +1,4 @@
-//! Processes the events of a run in the order of virtual time: datagrams, steps of hosts, requests of
+//! Processes the events of a run in the order of virtual time: messages, steps of hosts, requests of
 //! clients, and faults.
 
 use crate::{
@@ -41,9 +41,9 @@ const MACHINES: [u8; 3] = [10, 3, 0];
 
 /// A future event.
 enum Scheduled {
-    /// A datagram arrives at an address.
-    Datagram { to: SocketAddr, from: SocketAddr, bytes: Vec<u8> },
-    /// A replica handles the datagrams that have arrived, and checks its timers.
+    /// A message arrives at an address.
+    Message { to: SocketAddr, from: SocketAddr, bytes: Vec<u8> },
+    /// A replica handles the messages that have arrived, and checks its timers.
     Step(ReplicaId),
     /// A replica starts again.
     Start(ReplicaId),
@@ -78,11 +78,11 @@ pub struct Cluster<C: Checker> {
     workloads: Vec<C::Workload>,
     clients: Vec<clients::ClientProcess>,
     vanished: Vec<bool>,
-    /// Clients outside of the plan, by address, and the datagrams that they have not taken yet.
+    /// Clients outside of the plan, by address, and the messages that they have not taken yet.
     pub external_clients: BTreeMap<SocketAddr, VecDeque<(SocketAddr, Vec<u8>)>>,
     /// The number of sockets that [`Cluster::open_socket`] has opened.
     sockets: u16,
-    /// Whether one of these clients has got a datagram, or a replica has stopped for good. The reader resets
+    /// Whether one of these clients has got a message, or a replica has stopped for good. The reader resets
     /// it.
     pub(crate) has_external_event: bool,
     /// Whether the owner has exchanged a disk itself. It then also checks which replicas stop.
@@ -93,7 +93,7 @@ pub struct Cluster<C: Checker> {
     pub digest: u64,
     /// The numbers of events, by kind.
     pub counts: Counts,
-    /// The latest time at which a datagram arrives, of those sent so far.
+    /// The latest time at which a message arrives, of those sent so far.
     pub last_arrival: u64,
     /// The end of the run, if it has been reached.
     pub end: Option<End>,
@@ -209,7 +209,7 @@ impl<C: Checker> Cluster<C> {
 
     fn at(&mut self, moment: u64, event: Scheduled) {
         self.next += 1;
-        if matches!(event, Scheduled::Datagram { .. }) {
+        if matches!(event, Scheduled::Message { .. }) {
             self.last_arrival = self.last_arrival.max(moment);
         }
         self.queue.insert((moment.max(self.now), self.next), event);
@@ -231,7 +231,7 @@ impl<C: Checker> Cluster<C> {
         self.counts.events += 1;
         self.mix(&at.to_le_bytes());
         match event {
-            Scheduled::Datagram { to, from, bytes } => self.arrive(to, from, bytes),
+            Scheduled::Message { to, from, bytes } => self.arrive(to, from, bytes),
             Scheduled::Step(id) => self.step(id),
             Scheduled::Start(id) => self.restart(id),
             Scheduled::Fault(number) => self.fault(self.plan.faults[number]),
@@ -309,7 +309,7 @@ impl<C: Checker> Cluster<C> {
         (ClientId(Random::of(&[self.plan.seed, self.sockets.into()]).below(1 << 62)), address)
     }
 
-    /// Takes the next datagram from the socket of an external client.
+    /// Takes the next message from the socket of an external client.
     pub(crate) fn receive(&mut self, address: SocketAddr) -> Option<Vec<u8>> {
         let (_, bytes) = self.external_clients.get_mut(&address)?.pop_front()?;
         Some(bytes)
@@ -325,7 +325,7 @@ impl<C: Checker> Cluster<C> {
         self.codecs[usize::from(after)]
     }
 
-    /// Returns the codec that can read this datagram: with a replacement, there is one from before it and one
+    /// Returns the codec that can read this message: with a replacement, there is one from before it and one
     /// from after it.
     fn codec_of(&self, bytes: &[u8]) -> Codec {
         let after = self.codec(true);
@@ -333,7 +333,7 @@ impl<C: Checker> Cluster<C> {
         if is_after { after } else { self.codec(false) }
     }
 
-    /// Hands a datagram to the network.
+    /// Hands a message to the network.
     pub fn send(&mut self, from: SocketAddr, to: SocketAddr, mut bytes: Vec<u8>) {
         let codec = self.codec_of(&bytes);
         if let Some(Mutation::Wire(mutation)) = self.config.mutation {
@@ -346,7 +346,7 @@ impl<C: Checker> Cluster<C> {
         let (Some(source), Some(target)) = (self.endpoint(from), self.endpoint(to)) else { return };
         let link = (source, target);
         for (at, bytes) in self.network.send::<C::Service>(self.now, link, &codec, bytes) {
-            self.at(at, Scheduled::Datagram { to, from, bytes });
+            self.at(at, Scheduled::Message { to, from, bytes });
         }
     }
 
@@ -386,7 +386,7 @@ impl<C: Checker> Cluster<C> {
         }
     }
 
-    /// Does one round of `server::serve`: handles the waiting datagrams, checks the timers, and commits once.
+    /// Does one round of `server::serve`: handles the waiting messages, checks the timers, and commits once.
     fn step(&mut self, id: ReplicaId) {
         let now = self.now;
         let node = &mut self.nodes[id.index()];
@@ -406,7 +406,7 @@ impl<C: Checker> Cluster<C> {
         let suspect = node.suspect.is_some();
         let Some(host) = node.host.as_mut() else { return };
         let mut inputs = Vec::new();
-        // The datagram that completes a copy gets a step of its own, because the checker must see the copied
+        // The message that completes a copy gets a step of its own, because the checker must see the copied
         // state.
         let most = if node.awaits_copy { 1 } else { BATCH_INPUTS_MAX };
         while inputs.len() < most
@@ -438,7 +438,7 @@ impl<C: Checker> Cluster<C> {
         self.counts.unreadable += unreadable;
         match done {
             Ok(mut output) => {
-                if matches!(mutation, Some(Mutation::Host(HostMutation::FirstDatagramOnly))) {
+                if matches!(mutation, Some(Mutation::Host(HostMutation::FirstMessageOnly))) {
                     output.messages.truncate(1);
                 }
                 for (to, bytes) in output.messages {
@@ -460,7 +460,7 @@ impl<C: Checker> Cluster<C> {
         }
     }
 
-    /// Returns whether a replica that has lost state may send this datagram. Its peers must not receive the
+    /// Returns whether a replica that has lost state may send this message. Its peers must not receive the
     /// updates that it accepts before it detects the loss, because its right disk will not contain them.
     fn is_harmless(&self, id: ReplicaId, bytes: &[u8]) -> bool {
         let read = self.codec(self.nodes[id.index()].is_reconfigured).decode::<C::Service>(bytes);
@@ -488,7 +488,7 @@ pub fn node_address(id: ReplicaId) -> SocketAddr {
     ([10, 0, 0, 1], 4_000 + id.0).into()
 }
 
-/// Returns whether a seeded bug makes the host ignore this datagram.
+/// Returns whether a seeded bug makes the host ignore this message.
 fn is_ignored<S: chinwag::Service>(
     mutation: Option<Mutation>,
     codec: &Codec,
@@ -498,7 +498,7 @@ fn is_ignored<S: chinwag::Service>(
     match (mutation, codec.decode::<S>(bytes)) {
         (HostMutation::IgnoresPeerReports, Ok((_, Packet::HeartbeatReply { .. }))) => Ok(true),
         (HostMutation::StopsAtGarbage, Err(_)) => {
-            Err(StateError::Unreadable { what: "datagram", why: "it is garbage".into() }.into())
+            Err(StateError::Unreadable { what: "message", why: "it is garbage".into() }.into())
         }
         _ => Ok(false),
     }

@@ -103,7 +103,7 @@ impl<S: Service> Driver<S> {
         self.submit_waiting(now);
     }
 
-    /// Handles an arriving datagram.
+    /// Handles an arriving message.
     pub fn handle_message(&mut self, now: Duration, bytes: &[u8]) {
         let mut awaited_reply = None;
         match self.codec.decode::<S>(bytes) {
@@ -167,8 +167,8 @@ impl<S: Service> Driver<S> {
         std::mem::take(&mut self.events)
     }
 
-    /// Returns the datagrams to replicas.
-    pub fn take_datagrams(&mut self) -> Vec<(SocketAddr, Vec<u8>)> {
+    /// Returns the messages to replicas.
+    pub fn take_transmits(&mut self) -> Vec<(SocketAddr, Vec<u8>)> {
         let transmits = std::iter::from_fn(|| self.session.poll_transmit());
         transmits.map(|transmit| (transmit.to, transmit.bytes)).collect()
     }
@@ -262,7 +262,7 @@ impl<S: Service> Driver<S> {
             self.session.cancel(now, id);
             let completion = self.session.poll_completion().expect("a cancelled operation ends");
             if let Err(ClientError::OutcomeUnknown { id, .. }) = completion.result {
-                self.take_datagrams();
+                self.take_transmits();
                 self.session.retract(now, id);
             }
             unsent.insert(id, request);

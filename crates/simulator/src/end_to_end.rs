@@ -75,7 +75,7 @@ impl EndToEnd {
         }
     }
 
-    /// Lets every process outside the cluster handle its datagrams and timers.
+    /// Lets every process outside the cluster handle its messages and timers.
     fn poll(&mut self) {
         let now = self.cluster.now;
         while let Some(fault) = self.faults.pop_front_if(|fault| fault.at_ms * 1_000 <= now) {

@@ -45,7 +45,7 @@ pub fn all() -> Vec<(&'static str, Mutation, Option<&'static str>)> {
     from_catalogue.chain(simulated().map(|(name, mutation)| (name, mutation, None))).collect()
 }
 
-/// Returns the datagram as changed by the bug, or `None` if it can no longer be encoded.
+/// Returns the message as changed by the bug, or `None` if it can no longer be encoded.
 pub fn change<S: Service>(
     mutation: WireMutation,
     codec: &Codec,

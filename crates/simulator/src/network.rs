@@ -1,5 +1,5 @@
-//! The fate of a datagram in flight. Each link has its own random numbers, which depend on the number of its
-//! datagrams.
+//! The fate of a message in flight. Each link has its own random numbers, which depend on the number of its
+//! messages.
 
 use crate::{plan::Settings, random::Random};
 use chinwag::{
@@ -12,16 +12,16 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A sender or receiver: replicas first, then clients.
 pub type Endpoint = u16;
 
-/// The longest transit of a datagram after the end of all faults, in milliseconds.
+/// The longest transit of a message after the end of all faults, in milliseconds.
 const HEALED_DELAY_MS: u64 = 10;
 
-/// An outlier takes at most this long, in microseconds, unless ordinary datagrams take longer.
+/// An outlier takes at most this long, in microseconds, unless ordinary messages take longer.
 const OUTLIER_MAX: u64 = 10_000_000;
 
-/// The number of datagrams, by their fate.
+/// The number of messages, by their fate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NetworkStats {
-    /// Sent datagrams.
+    /// Sent messages.
     pub sent: u64,
     /// Lost by chance.
     pub lost: u64,
@@ -35,7 +35,7 @@ pub struct NetworkStats {
     pub late: u64,
     /// Changed in transit.
     pub corrupt: u64,
-    /// Changed datagrams that could still be decoded. They were dropped, as the checksum of UDP would do.
+    /// Changed messages that could still be decoded. They were dropped, as the checksum of UDP would do.
     pub checksum: u64,
     /// Took up to a hundred times as long as others.
     pub outlier: u64,
@@ -55,7 +55,7 @@ pub struct Network {
     severed: BTreeSet<(Endpoint, Endpoint)>,
     /// The exact delay of some links, in microseconds. Other links have random delays.
     pub fixed: BTreeMap<(Endpoint, Endpoint), u64>,
-    /// Replicas and clients whose datagrams are not subject to faults.
+    /// Replicas and clients whose messages are not subject to faults.
     pub fault_free: Vec<Endpoint>,
     /// Whether the faults have ended.
     pub is_healed: bool,
@@ -64,7 +64,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates a network without datagrams.
+    /// Creates a network without messages.
     pub fn new(seed: u64, settings: Settings) -> Self {
         Self {
             seed,
@@ -80,19 +80,19 @@ impl Network {
         }
     }
 
-    /// Drops all datagrams on this link until the given time.
+    /// Drops all messages on this link until the given time.
     pub fn cut(&mut self, link: (Endpoint, Endpoint), until: u64) {
         let known = self.cut.entry(link).or_default();
         *known = until.max(*known);
     }
 
-    /// Delays all datagrams on this link until the given time.
+    /// Delays all messages on this link until the given time.
     pub fn clog(&mut self, link: (Endpoint, Endpoint), until: u64) {
         let known = self.clogged.entry(link).or_default();
         *known = until.max(*known);
     }
 
-    /// Drops all datagrams in both directions until [`Network::join`].
+    /// Drops all messages in both directions until [`Network::join`].
     pub fn sever(&mut self, (a, b): (Endpoint, Endpoint)) {
         self.severed.extend([(a, b), (b, a)]);
     }
@@ -161,7 +161,7 @@ impl Network {
         if random.chance(self.settings.corrupt) {
             self.stats.corrupt += 1;
             let changed = corrupt(&mut random, bytes);
-            // The protocol relies on the checksum of UDP, so changed datagrams that can still be decoded
+            // The protocol relies on the checksum of UDP, so changed messages that can still be decoded
             // are dropped here.
             match codec.decode::<S>(&changed) {
                 Ok(_) => self.stats.checksum += 1,
@@ -187,7 +187,7 @@ impl Network {
     }
 }
 
-/// Returns whether a datagram can arrive twice.
+/// Returns whether a message can arrive twice.
 ///
 /// A client counts the refusals of an update to know that it has no effect. For this it relies on the secure
 /// channel, which the simulator lacks, to deliver each update and each refusal at most once. Replicas still

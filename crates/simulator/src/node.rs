@@ -1,4 +1,4 @@
-//! A replica of a run: the deployed host, its disk, its clock, and its waiting datagrams.
+//! A replica of a run: the deployed host, its disk, its clock, and its waiting messages.
 
 use crate::{
     cluster::node_address,
@@ -27,7 +27,7 @@ use std::{
 /// the reserved space.
 pub const EXTENT: usize = 2_048;
 
-/// Datagrams that can wait for a replica. The others are lost, as in the buffer of a socket.
+/// Messages that can wait for a replica. The others are lost, as in the buffer of a socket.
 pub const INBOX_MAX: usize = 256;
 
 /// The name of heartbeats in the metrics.
@@ -40,7 +40,7 @@ pub struct Messages<S: Service> {
     pub received: Vec<(Sender, Message<S>)>,
     /// Messages that the replica sent.
     pub sent: Vec<(Destination, Message<S>)>,
-    /// The number of datagrams that it dropped because they were unreadable.
+    /// The number of messages that it dropped because they were unreadable.
     pub unreadable: u64,
     /// The features that it used.
     pub features: Vec<Feature>,
@@ -88,7 +88,7 @@ impl<S: Service> Observer<S> for MessageObserver<S> {
         }
     }
 
-    fn sent(&mut self, to: Destination, message: &Message<S>, _datagrams: usize) {
+    fn sent(&mut self, to: Destination, message: &Message<S>, _messages: usize) {
         self.0.borrow_mut().sent.push((to, message.clone()));
     }
 }
@@ -109,7 +109,7 @@ pub struct ClusterConfig {
     pub ack_replicas: u16,
     /// Gossip is also sent after this many updates.
     pub batch: u32,
-    /// The largest number of records in a datagram of gossip. If zero, as many as fit.
+    /// The largest number of records in a fragment of gossip. If zero, as many as fit.
     pub fragment: usize,
     /// How to handle updates with missing dependencies.
     pub missing_dependencies: MissingDependencies,
@@ -229,7 +229,7 @@ pub struct Node<S: Service> {
     pub record: Option<PathBuf>,
     /// The changes that the host has written.
     pub written: Written<S>,
-    /// Datagrams that wait for the next step.
+    /// Messages that wait for the next step.
     pub inbox: VecDeque<(SocketAddr, Vec<u8>)>,
     /// The reason why it must refuse to serve when it hears from its peers, if there is one.
     pub suspect: Option<Suspect>,

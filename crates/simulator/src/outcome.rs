@@ -45,7 +45,7 @@ features! {
     SessionRequired: "idempotency keys refused without a token",
     RepeatedKey: "keyed updates acknowledged in a repetition",
     ForgedToken: "forged tokens that were refused",
-    MixedVersions: "datagrams between replicas of different versions",
+    MixedVersions: "messages between replicas of different versions",
     Migration: "data directories migrated",
     OldCopy: "starts from an old copy during faults",
     RefusedOldCopy: "of these, stopped by their peers",
@@ -62,15 +62,15 @@ pub struct Counts {
     pub events: u64,
     /// Rounds of hosts.
     pub steps: u64,
-    /// Rounds with more than one datagram.
+    /// Rounds with more than one message.
     pub batched: u64,
     /// Operations of clients.
     pub operations: u64,
     /// Checks of the timers of clients.
     pub wakes: u64,
-    /// Datagrams that could not be decoded.
+    /// Messages that could not be decoded.
     pub unreadable: u64,
-    /// Datagrams that were lost because a buffer was full.
+    /// Messages that were lost because a buffer was full.
     pub overflowed: u64,
     /// Faults, by kind.
     pub faults: BTreeMap<Kind, u64>,
@@ -110,7 +110,7 @@ pub struct RunResult {
     pub healed_ms: Option<u64>,
     /// Numbers of events.
     pub counts: Counts,
-    /// Numbers of datagrams, by their fate.
+    /// Numbers of messages, by their fate.
     pub stats: NetworkStats,
     /// The number of checks of all properties.
     pub checks: u64,

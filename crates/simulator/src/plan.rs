@@ -80,21 +80,21 @@ settings! {
     ack_replicas: 1..=9;
     /// The end of all faults, in milliseconds.
     faults_end_ms: 0..=86_400_000;
-    /// Lost datagrams in a thousand.
+    /// Lost messages in a thousand.
     loss: 0..=1000;
-    /// Datagrams in a thousand that arrive twice.
+    /// Messages in a thousand that arrive twice.
     duplicate: 0..=1000;
-    /// Datagrams in a thousand that arrive again much later.
+    /// Messages in a thousand that arrive again much later.
     late: 0..=1000;
     /// The longest delay of these, in milliseconds. The shortest is a quarter of it.
     late_ms: 0..=240_000;
-    /// Datagrams in a thousand that are changed or cut.
+    /// Messages in a thousand that are changed or cut.
     corrupt: 0..=1000;
-    /// Datagrams in a thousand that take up to a hundred times as long as others.
+    /// Messages in a thousand that take up to a hundred times as long as others.
     outlier: 0..=1000;
-    /// The longest transit of other datagrams, in milliseconds.
+    /// The longest transit of other messages, in milliseconds.
     delay_ms: 1..=10_000;
-    /// The largest number of records in a datagram of gossip. If zero, as many as fit.
+    /// The largest number of records in a fragment of gossip. If zero, as many as fit.
     fragment: 0..=64;
     /// 1: thousands of updates, checked incrementally; 0: a few, checked by every property.
     large: 0..=1;

@@ -19,7 +19,7 @@ pub const CONVERGE_WITHIN_MS: u64 = 60_000;
 /// The interval between two checks for convergence, in milliseconds.
 const CHECK_INTERVAL_MS: u64 = 100;
 
-/// The time after convergence in which late and misdirected datagrams can still arrive, in milliseconds.
+/// The time after convergence in which late and misdirected messages can still arrive, in milliseconds.
 const LATEST_MS: u64 = 260_000;
 
 /// The limits of events for runs of few updates and of many. More events mean a loop in which the time does
@@ -121,7 +121,7 @@ fn run_phases(simulation: &mut impl Simulation) -> Option<u64> {
     if simulation.cluster().join() {
         healed = healed.max(heal(simulation)?);
     }
-    // Late and misdirected datagrams must not change the result.
+    // Late and misdirected messages must not change the result.
     let cluster = simulation.cluster();
     let latest = cluster.last_arrival.min(cluster.now + LATEST_MS * 1_000);
     run_until(simulation, latest + 1)?;

@@ -1,7 +1,7 @@
 //! Runs a scenario of `models/scenarios` on simulated hosts, beside the model. Hosts, journal and wire format
 //! are the deployed ones, and the disk is simulated. `chinwag_models::scenario` defines the language.
 //!
-//! The scenario decides when each message arrives. A message is passed on as the bytes of its datagram. A
+//! The scenario decides when each message arrives. A message is passed on in its encoded form. A
 //! crash is a power loss after which no unsynced data remains.
 
 use crate::{
@@ -37,8 +37,8 @@ pub struct Followers {
     hosts: Vec<Member>,
     now: Duration,
     mutation: Option<StorageMutation>,
-    /// The number of datagrams that the hosts have sent.
-    pub datagrams: usize,
+    /// The number of messages that the hosts have sent.
+    pub messages: usize,
     /// The number of power losses.
     pub power_losses: usize,
 }
@@ -171,7 +171,7 @@ impl HostCluster for Followers {
         to: SocketAddr,
         bytes: &[u8],
     ) -> Result<(usize, Vec<u8>), String> {
-        self.datagrams += 1;
+        self.messages += 1;
         Ok(((to.port() - FIRST_PORT).into(), bytes.into()))
     }
 }

@@ -76,7 +76,7 @@ fn client_notices_a_replica_that_becomes_fast_or_returns() {
 }
 
 #[test]
-fn waiting_datagrams_do_not_change_measured_delays() {
+fn waiting_messages_do_not_change_measured_delays() {
     let cluster = cluster(2);
     cluster.delays([2, 4]);
     let mut client = cluster.client(0, TIMEOUT, PLAIN);

@@ -1,4 +1,4 @@
-//! Operations, queries and answers that are longer than a datagram.
+//! Operations, queries and answers that are longer than a message.
 
 use crate::support::blocking::{Shared, TestClient};
 use chinwag::{
@@ -55,7 +55,7 @@ fn largest_value_crosses_each_link_once() {
     client(&cluster, 0).update(text.clone()).unwrap();
 
     assert_settled(&cluster, &[text]);
-    assert!(cluster.datagrams() < 3 * 1_200, "{} for 3 times 1,049 pieces", cluster.datagrams());
+    assert!(cluster.messages() < 3 * 1_200, "{} for 3 times 1,049 pieces", cluster.messages());
 }
 
 #[test]

@@ -48,7 +48,7 @@ fn every_scenario_runs_alike_on_simulated_hosts() {
     for (name, script) in &scenarios {
         let mut hosts = Followers::default();
         let why = difference(script, &mut hosts);
-        let silent = (hosts.datagrams == 0).then(|| "no datagram".to_owned());
+        let silent = (hosts.messages == 0).then(|| "no message".to_owned());
         complaints.extend(why.or(silent).map(|why| format!("{name}: {why}")));
         power_losses += hosts.power_losses;
     }

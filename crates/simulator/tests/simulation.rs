@@ -62,7 +62,7 @@ const FINDS: &[(&str, u64, &str)] = &[
     ("wire: leaves out the dependencies", 1, "read your writes"),
     ("wire: swaps timestamp entries", 0, "timestamps refer only to existing updates"),
     ("disk: does not sync directories", 6, "written data can be read back"),
-    ("host: stops at an invalid datagram", 3, "a replica runs as long as its disk works"),
+    ("host: stops at an invalid message", 3, "a replica runs as long as its disk works"),
     ("sends only its own records", 0, "idle replicas are equal"),
     ("accepts updates although read-only", 3, "a read-only replica records no updates"),
     (
@@ -72,7 +72,7 @@ const FINDS: &[(&str, u64, &str)] = &[
     ),
     ("applies in key order", 668, "updates are applied in causal order"),
     ("host: starts without a grace period", 106, "every replica restarts"),
-    ("host: sends only the first datagram", 192, "every request is eventually answered"),
+    ("host: sends only the first message", 192, "every request is eventually answered"),
     ("wire: every fragment is complete", 12, "a late duplicate is never recorded again"),
     (
         "assumes that the replacement has all records",

@@ -52,9 +52,9 @@ pub enum HostMutation {
     IgnoresPeerReports,
     /// The host never checks its timers.
     NoTimers,
-    /// The host sends only the first of several datagrams.
-    FirstDatagramOnly,
-    /// The host stops at an unreadable datagram.
+    /// The host sends only the first of several messages.
+    FirstMessageOnly,
+    /// The host stops at an unreadable message.
     StopsAtGarbage,
 }
 

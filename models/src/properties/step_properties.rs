@@ -47,7 +47,7 @@ holds_in_steps! {
     /// Gossip carries the records that its receiver may lack, and no others.
     /// See `docs/properties.md#gossip-carries-exactly-the-records-that-a-peer-may-lack`.
     gossip_is_exact => GOSSIP;
-    /// A message that is too long for a datagram loses nothing when it is cut.
+    /// Gossip that is too long for one message loses nothing when it is cut.
     /// See `docs/properties.md#fragments-have-the-same-content-as-their-message`.
     fragments_match_their_message => FRAGMENTS;
     /// A replica accepts gossip up to the first gap.

@@ -26,8 +26,8 @@ pub(super) const TERMINATION: &str = crate::properties::TERMINATION.name;
 /// Maximum number of messages in flight.
 const IN_FLIGHT_MAX: usize = 1_000;
 
-/// Characters of the key of an update that fills a message: two do not fit one datagram.
-const LARGE_KEY_CHARACTERS: usize = 700;
+/// Characters of the key of an update that fills a fragment of gossip: two do not fit into one.
+const LARGE_KEY_CHARACTERS: usize = 33_000;
 
 /// A message in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -160,7 +160,7 @@ impl<F: SystemUnderTest> Cluster<F> {
                 "the cluster has another number of replicas".into(),
             ));
         }
-        let fills = self.fragments && self.system_under_test.has_datagrams();
+        let fills = self.fragments && self.system_under_test.encodes_messages();
         let op = if fills { Operations::Of(large_update) } else { operation(self.model.service) };
         let script = Vec::new();
         let route = None;
@@ -390,7 +390,7 @@ impl<F: SystemUnderTest> Cluster<F> {
     }
 }
 
-/// An update whose log record fills a datagram.
+/// An update whose log record fills a fragment of gossip.
 fn large_update(tag: Tag) -> Op {
     let key = "-".repeat(LARGE_KEY_CHARACTERS);
     let value = name(tag);

@@ -74,7 +74,7 @@ impl<F: SystemUnderTest> Cluster<F> {
 
     /// The first replica may be replaced. Hosts of a scenario are not: their configurations stay.
     pub fn allow_replacement(&mut self) -> Result<(), StopReason> {
-        if self.system_under_test.has_datagrams() {
+        if self.system_under_test.encodes_messages() {
             return Err(StopReason::InvalidCommand(
                 "scenarios on real hosts do not support replacement".into(),
             ));

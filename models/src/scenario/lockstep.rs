@@ -26,7 +26,7 @@ pub trait HostCluster {
     /// The storage of the hosts.
     type Storage: Storage;
 
-    /// Returns the encoding of datagrams.
+    /// Returns the encoding of messages.
     fn codec(&self) -> Codec;
 
     /// Advances the clock by [`STEP`]. Returns the time since the start.
@@ -35,7 +35,7 @@ pub trait HostCluster {
     /// Returns the host of this replica.
     fn host(&mut self, id: ReplicaId) -> &mut Host<Application, Self::Storage>;
 
-    /// Carries a datagram from a node to a host. Returns the received bytes and their source address.
+    /// Carries a message from a node to a host. Returns the received bytes and their source address.
     fn deliver_to_host(
         &mut self,
         to: ReplicaId,
@@ -43,7 +43,7 @@ pub trait HostCluster {
         bytes: Vec<u8>,
     ) -> Result<(Vec<u8>, SocketAddr), String>;
 
-    /// Delivers the output of a host. Returns the position of the receiver and the received datagram.
+    /// Delivers the output of a host. Returns the position of the receiver and the received message.
     fn deliver_from_host(
         &mut self,
         from: ReplicaId,
@@ -156,7 +156,7 @@ fn arrive<B: HostCluster>(
     let (bytes, from) = encode_for_host(hosts, id, from, message)?;
     let host = hosts.host(id);
     host.handle_input(now, HostInput::Message { from: from.into(), bytes: &bytes })
-        .map_err(context("a datagram"))?;
+        .map_err(context("a message"))?;
     host.commit(now).map_err(context("the journal"))
 }
 
@@ -186,7 +186,7 @@ fn sent<B: HostCluster>(
     let mut sent = Vec::new();
     for (to, bytes) in output.messages {
         let (place, bytes) = hosts.deliver_from_host(id, to.socket, &bytes)?;
-        let decoded = codec.decode(&bytes).map_err(context("a datagram"))?;
+        let decoded = codec.decode(&bytes).map_err(context("a message"))?;
         let (from, message) = match decoded {
             (from, Packet::Message(message)) => (from, message),
             // The questions after a start are lost, because gossip contains the same information here.

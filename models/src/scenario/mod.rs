@@ -70,7 +70,7 @@ pub trait SystemUnderTest {
     fn lost(&mut self, id: ReplicaId, input: &Input<Application>) -> Result<(), String>;
 
     /// Do its messages travel as bytes, so that a record must be large to fill one?
-    fn has_datagrams(&self) -> bool {
+    fn encodes_messages(&self) -> bool {
         true
     }
 }
@@ -107,7 +107,7 @@ impl SystemUnderTest for () {
         Ok(())
     }
 
-    fn has_datagrams(&self) -> bool {
+    fn encodes_messages(&self) -> bool {
         false
     }
 }

@@ -34,7 +34,7 @@ struct Interleaving<'a, S: Service> {
     gave_up: Vec<bool>,
     /// The messages between replicas.
     sent: SentMessages<S>,
-    /// Received datagrams: the receiver and the content.
+    /// Received messages: the receiver and the content.
     arrived: HashSet<(ReplicaId, Vec<u8>)>,
     asked: HashMap<RequestId, RequestContent>,
     updates: HashSet<RequestId>,

@@ -1,7 +1,7 @@
 //! The messages that replicas sent, to check received messages.
 //!
 //! After a step, the driver removes records from gossip that are already in flight, and splits it into
-//! datagrams (`src/host/peers/replication.rs`). So a received message contains some of the records. The
+//! fragments (`src/host/peers/replication.rs`). So a received message contains some of the records. The
 //! driver also requests missing updates when it notices a gap, which is not a step.
 
 use super::Instrumented;

@@ -6,7 +6,7 @@ use chinwag::{
     wire::{Codec, Packet},
 };
 
-/// Returns the encoded message, or the reason why it cannot be the content of a datagram.
+/// Returns the encoded message, or the reason why a replica cannot send it.
 pub fn bytes_of<S: Service>(
     codec: &Codec,
     from: Sender,
@@ -17,11 +17,11 @@ pub fn bytes_of<S: Service>(
     }
     let packet = Packet::Message(message.clone());
     let bytes =
-        codec.encode(from, &packet).map_err(|error| format!("not a valid datagram: {error}"))?;
+        codec.encode(from, &packet).map_err(|error| format!("not a valid message: {error}"))?;
     match codec.decode::<S>(&bytes) {
         Ok((sender, same)) if sender == from && same == packet => Ok(bytes),
         Ok(_) => Err("encoding and decoding change the message".into()),
-        Err(error) => Err(format!("not a valid datagram: {error}")),
+        Err(error) => Err(format!("not a valid message: {error}")),
     }
 }
 

@@ -4,7 +4,7 @@ use super::*;
 use chinwag::encoding::ValueDigest;
 
 impl<C: Checker> Cluster<C> {
-    /// Shows the steps of a host to the checker. Returns how many datagrams could not be read.
+    /// Shows the steps of a host to the checker. Returns how many messages could not be read.
     pub(super) fn on_step(&mut self, id: ReplicaId, stopped: bool) -> u64 {
         let node = &mut self.nodes[id.index()];
         let messages = node.messages.take();

@@ -157,12 +157,12 @@ impl<C: Checker> Cluster<C> {
         }
     }
 
-    /// Sends the datagrams of a client's session, and schedules its next check of the timers.
+    /// Sends the messages of a client's session, and schedules its next check of the timers.
     pub(super) fn send_from_client(&mut self, client: usize) {
         let me = Sender::FrontEnd(ClientId(client as u64));
         let ClientProcess { address: from, is_reconfigured, .. } = self.clients[client];
         let driver = self.workloads[client].driver();
-        let mut datagrams = driver.take_datagrams();
+        let mut messages = driver.take_transmits();
         let told = driver.take_told();
         let wake_at = driver.wake_at().map(|at| at.as_micros() as u64);
         for (ClientId(other), message) in told {
@@ -170,9 +170,9 @@ impl<C: Checker> Cluster<C> {
                 return self.fail("every message to a client can be sent");
             };
             let to = self.clients[other as usize].address;
-            datagrams.push((to, encoded));
+            messages.push((to, encoded));
         }
-        for (to, bytes) in datagrams {
+        for (to, bytes) in messages {
             self.log_message(client, "sends", &bytes);
             self.send(from, to, bytes);
         }

@@ -172,7 +172,7 @@ impl<C: Checker> Cluster<C> {
         let Ok(bytes) = codec.encode(Sender::FrontEnd(front_end), &packet) else { return };
         let to = node_address(id);
         let from = ([10, 2, 0, 1], 6_000).into();
-        self.at(self.now, Scheduled::Datagram { to, from, bytes });
+        self.at(self.now, Scheduled::Message { to, from, bytes });
     }
 
     fn part(&mut self, fault: Fault, until: u64) {

@@ -56,7 +56,7 @@ impl Connection {
         }
     }
 
-    /// Handles the datagrams and timers, and returns the result of the operation if it has ended.
+    /// Handles the messages and timers, and returns the result of the operation if it has ended.
     pub fn poll(&mut self, cluster: &mut Replicas) -> Option<Completed> {
         if let Some(error) = self.rejected.take() {
             return Some(Err(error));
@@ -75,7 +75,7 @@ impl Connection {
         Some(completion.result)
     }
 
-    /// Handles the datagrams that wait in the socket.
+    /// Handles the messages that wait in the socket.
     fn receive(&mut self, cluster: &mut Replicas) {
         self.now = Duration::from_micros(cluster.now);
         while let Some(bytes) = cluster.receive(self.address) {

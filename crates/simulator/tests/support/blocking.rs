@@ -122,7 +122,7 @@ impl<S: Service> Shared<S> {
         self.0.borrow_mut().cluster.network.cut((from, to), u64::MAX);
     }
 
-    /// Repairs all links. From now on, datagrams between clients and each replica take this long.
+    /// Repairs all links. From now on, messages between clients and each replica take this long.
     pub fn delays<const N: usize>(&self, ms: [u64; N]) {
         let network = &mut self.0.borrow_mut().cluster.network;
         network.join();
@@ -132,7 +132,7 @@ impl<S: Service> Shared<S> {
         }
     }
 
-    /// From now on, datagrams between these replicas take this long.
+    /// From now on, messages between these replicas take this long.
     pub fn distance(&self, replicas: u16, ms: u64) {
         let links = (0..replicas).flat_map(|from| (0..replicas).map(move |to| (from, to)));
         self.0.borrow_mut().cluster.network.fixed.extend(links.map(|link| (link, ms * 1_000)));
@@ -184,8 +184,8 @@ impl<S: Service> Shared<S> {
         change(&mut self.0.borrow_mut().cluster.network.settings);
     }
 
-    /// Returns the number of all datagrams so far.
-    pub fn datagrams(&self) -> u64 {
+    /// Returns the number of all messages so far.
+    pub fn messages(&self) -> u64 {
         self.0.borrow().cluster.network.stats.sent
     }
 

@@ -27,7 +27,7 @@ pub struct FullClient {
     /// must not depend on those of others.
     tags: Vec<Tag>,
     pub(super) is_new: Cell<bool>,
-    /// Messages of other clients that arrived while it waited for an answer: sender, content and datagram. It
+    /// Messages of other clients that arrived while it waited for an answer: sender, content and bytes. It
     /// takes them after the answer, because it did not know of them when it asked.
     held: VecDeque<(ClientId, Vec<u8>, Vec<u8>)>,
     /// Updates without a reply when the client's process ended. Each may or may not take effect.
@@ -45,9 +45,9 @@ impl Workload<Application> for FullClient {
     fn poll(&mut self, now: Duration) {
         self.process_results(now, None);
         while self.local.required.is_none()
-            && let Some((from, body, datagram)) = self.held.pop_front()
+            && let Some((from, body, bytes)) = self.held.pop_front()
         {
-            self.driver.handle_message(now, &datagram);
+            self.driver.handle_message(now, &bytes);
             self.process_results(now, Some((from, &body)));
         }
     }
@@ -64,8 +64,8 @@ impl Workload<Application> for FullClient {
         self.poll(now);
     }
 
-    fn hear(&mut self, now: Duration, from: ClientId, body: &[u8], datagram: &[u8]) {
-        self.held.push_back((from, body.into(), datagram.into()));
+    fn hear(&mut self, now: Duration, from: ClientId, body: &[u8], bytes: &[u8]) {
+        self.held.push_back((from, body.into(), bytes.into()));
         self.poll(now);
     }
 
