@@ -7,7 +7,7 @@ pub use chinwag_models::mutants::runtime::{
 
 use chinwag::{
     RequestId, Service, Timestamp,
-    protocol::{Message, Serial},
+    protocol::{Message, Sender, Serial},
     wire::{Codec, Packet},
 };
 use chinwag_models::{
@@ -45,7 +45,7 @@ pub fn all() -> Vec<(&'static str, Mutation, Option<&'static str>)> {
     from_catalogue.chain(simulated().map(|(name, mutation)| (name, mutation, None))).collect()
 }
 
-/// Returns the datagram as changed by the bug, or `None` if it can no longer be encoded.
+/// Returns the message as changed by the bug, or `None` if it can no longer be encoded.
 pub fn change<S: Service>(
     mutation: WireMutation,
     codec: &Codec,
@@ -54,8 +54,13 @@ pub fn change<S: Service>(
     let Ok((sender, packet)) = codec.decode::<S>(&bytes) else { return Some(bytes) };
     let Packet::Message(message) = packet else { return Some(bytes) };
     let zero = codec.membership.zero();
-    let changed = change_message(mutation, message, &zero);
-    codec.encode(sender, &Packet::Message(changed)).ok()
+    let changed = Packet::Message(change_message(mutation, message, &zero));
+    match (sender, codec.flow_in(&bytes)) {
+        (Sender::Replica(id), Some(flow)) => {
+            codec.encode_for_peer(id, &changed, || flow, Vec::new()).ok()
+        }
+        _ => codec.encode(sender, &changed).ok(),
+    }
 }
 
 fn change_message<S: Service>(
