@@ -3,6 +3,7 @@
 //! The test runs in rounds. In each round, the clients work on new keys while every kind of fault occurs.
 //! Then the faults end, every client must succeed again, and the checks run. Old keys are deleted, so a round
 //! takes the same memory and time however long the test runs. Data directories and sessions continue.
+//! In the first round and every second one after it, the processes are at three distant sites.
 //!
 //! [`deployment`] has the processes, [`faults`] disturbs them, [`workload`] chooses requests, [`clients`]
 //! sends them, [`checks`] judges the results, and [`report`] counts them. The settings are in
@@ -45,11 +46,13 @@ fn all_clients_keep_their_guarantees_under_faults() {
     for number in 0.. {
         let round = Round::new(number, TIMEOUT * (1 + extra_rounds));
         let mut rng = rng_of([seed, 1, number]);
+        deployment.network().set_distant(number % 2 == 0);
         workload.run_during(&round, || {
             faults::inject_all(&mut deployment, &round, &mut rng, &mut report)
         });
         report.count_requests(&round.events());
         workload.run_until_all_succeed(&round);
+        deployment.network().set_distant(false);
 
         let events = round.events();
         let replicas = deployment.read_replicas();

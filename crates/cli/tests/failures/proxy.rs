@@ -55,6 +55,33 @@ pub struct LinkFaults {
     pub latency_ms: u64,
 }
 
+/// The round-trip times between three distant sites in milliseconds: 0 to 1, 0 to 2, and 1 to 2.
+const ROUND_TRIPS_MS: [u64; 3] = [40, 150, 80];
+
+/// The time that a byte occupies a link between two sites. This is 10 Mbit/s.
+const BYTE_TIME: Duration = Duration::from_nanos(800);
+
+/// A link between two sites drops a datagram that would have to wait longer than this.
+const QUEUE_MAX: Duration = Duration::from_millis(100);
+
+/// One direction of a link between two sites.
+struct LongLink {
+    latency: Duration,
+    /// When the link will have sent all waiting datagrams.
+    free_at: Instant,
+}
+
+impl LongLink {
+    /// Returns how long a datagram takes, or `None` if the queue is full.
+    fn carry(&mut self, now: Instant, bytes: usize) -> Option<Duration> {
+        let queue = self.free_at.saturating_duration_since(now);
+        (queue <= QUEUE_MAX).then(|| {
+            self.free_at = now + queue + BYTE_TIME * bytes as u32;
+            self.free_at - now + self.latency
+        })
+    }
+}
+
 /// The shortest and the longest delay of a late copy, in milliseconds. This is longer than any timeout of
 /// these tests.
 pub const LATE: (u64, u64) = (1_000, 2_500);
@@ -74,6 +101,8 @@ pub struct Counts {
 /// One direction of a link.
 struct Way {
     faults: Mutex<LinkFaults>,
+    /// `None` if both ends are at one site.
+    long_link: Mutex<Option<LongLink>>,
     rng: Mutex<TestRng>,
     counts: [AtomicU64; 6],
     /// The number of the latest datagram that arrived, and the highest number that left.
@@ -147,6 +176,7 @@ impl Network {
         };
         let way = Arc::new(Way {
             faults: Mutex::default(),
+            long_link: Mutex::default(),
             rng: Mutex::new(rng_of([self.seed, name(from), name(to)])),
             counts: Default::default(),
             last_in: AtomicU64::new(0),
@@ -194,6 +224,22 @@ impl Network {
     pub fn set(&self, faults: impl Fn(End, End) -> LinkFaults) {
         for ((from, to), way) in &self.ways {
             *way.faults.lock().unwrap() = faults(*from, *to);
+        }
+    }
+
+    /// Spreads the ends over three distant sites, or brings them together again. The replica and the client
+    /// with the same number share a site. Faults come on top of the distance.
+    pub fn set_distant(&self, is_distant: bool) {
+        let site = |end| match end {
+            End::Replica(id) => usize::from(id) % 3,
+            End::Client(number) => number % 3,
+        };
+        for ((from, to), way) in &self.ways {
+            let (from, to) = (site(*from), site(*to));
+            *way.long_link.lock().unwrap() = (is_distant && from != to).then(|| LongLink {
+                latency: Duration::from_millis(ROUND_TRIPS_MS[from + to - 1] / 2),
+                free_at: Instant::now(),
+            });
         }
     }
 
@@ -263,10 +309,14 @@ impl Path {
             return;
         }
         let mut rng = self.way.rng.lock().unwrap();
-        if rng.random_ratio(faults.lost, 1_000) {
+        let now = Instant::now();
+        let mut long_link = self.way.long_link.lock().unwrap();
+        let travel =
+            long_link.as_mut().map_or(Some(Duration::ZERO), |link| link.carry(now, bytes.len()));
+        let Some(travel) = travel.filter(|_| !rng.random_ratio(faults.lost, 1_000)) else {
             lost.fetch_add(1, Relaxed);
             return;
-        }
+        };
         passed.fetch_add(1, Relaxed);
         let mut delays = vec![rng.random_range(0..=faults.delay_ms)];
         if rng.random_ratio(faults.twice, 1_000) {
@@ -277,12 +327,11 @@ impl Path {
             late.fetch_add(1, Relaxed);
             delays.push(rng.random_range(LATE.0..=LATE.1));
         }
-        let now = Instant::now();
         for delay in delays {
-            match faults.latency_ms + delay {
-                0 => self.leave(number, bytes),
-                ms => {
-                    let leaves_at = now + Duration::from_millis(ms);
+            match travel + Duration::from_millis(faults.latency_ms + delay) {
+                Duration::ZERO => self.leave(number, bytes),
+                delay => {
+                    let leaves_at = now + delay;
                     let flight =
                         Flight { leaves_at, path: self.clone(), number, bytes: bytes.to_vec() };
                     // This fails only while the network is being dropped.
