@@ -1,7 +1,7 @@
 //! Drives one connection from any number of futures.
 //!
 //! No future has a special role, because its owner may stop polling it at any time. Each one takes the lock,
-//! handles the datagrams and timers of all, and waits without the lock. So dropping a future between two
+//! handles the messages and timers of all, and waits without the lock. So dropping a future between two
 //! steps loses nothing.
 
 use super::{

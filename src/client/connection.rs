@@ -14,7 +14,7 @@ use crate::{
 };
 use std::{collections::BTreeMap, time::Duration};
 
-/// Maximum number of datagrams to handle in a row, so that a flood cannot delay a request.
+/// Maximum number of messages to handle in a row, so that a flood cannot delay a request.
 const DRAINED_MAX: usize = 64;
 
 /// A caller waits at least this long, because a client with a timeout of zero would not read its socket.
@@ -290,7 +290,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         self.lookups.wake_at(now, self.session.needs_lookup(), of_session)
     }
 
-    /// Waits at most `wait` for a datagram, and handles it. Returns whether one has arrived.
+    /// Waits at most `wait` for a message, and handles it. Returns whether one has arrived.
     pub(super) fn receive(&mut self, wait: Duration) -> bool {
         let Ok(Some((_, bytes))) = self.transport.receive(wait) else { return false };
         self.session.handle_message(self.clock.now(), &bytes);
@@ -298,7 +298,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         true
     }
 
-    /// Handles the datagrams that have arrived.
+    /// Handles the messages that have arrived.
     fn drain_inbox(&mut self) {
         for _ in 0..DRAINED_MAX {
             if !self.receive(Duration::ZERO) {
@@ -307,11 +307,11 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         }
     }
 
-    /// Sends the datagrams of the session, and stores its results.
+    /// Sends the messages of the session, and stores its results.
     pub(super) fn take_output(&mut self) {
         loop {
             while let Some(Transmit { to, bytes }) = self.session.poll_transmit() {
-                // A datagram that cannot be sent counts as lost, because timers repeat it.
+                // A message that cannot be sent counts as lost, because timers repeat it.
                 let _ = self.transport.send(to.into(), bytes);
             }
             let _ = self.transport.flush();

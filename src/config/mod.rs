@@ -251,7 +251,7 @@ impl Config {
         Membership { writable, replicas, ..Membership::replaced(&self.replaced) }
     }
 
-    /// Returns the encoding of the cluster's datagrams.
+    /// Returns the encoding of the cluster's messages.
     #[doc(hidden)]
     pub fn codec(&self) -> Codec {
         let membership = self.membership();

@@ -1,7 +1,7 @@
 //! Turns the values, operations, queries and answers of a service into bytes, and back.
 //!
 //! All functions use the [`Service::ENCODING`] of their parameter `S`. The runtime puts the bytes into
-//! datagrams and files.
+//! messages and files.
 
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 

@@ -34,7 +34,7 @@ pub struct Gossip<S: Service> {
     /// The timestamp table of the sender, if it forwards gossip for others. Otherwise empty.
     pub table: Vec<Timestamp>,
     /// The number of replacements that the sender has recorded. It is not encoded, because clusters with
-    /// different numbers ignore each other's datagrams.
+    /// different numbers ignore each other's messages.
     pub epoch: u16,
 }
 

@@ -85,7 +85,7 @@ impl Digests {
         self.0.iter().filter_map(shared).collect()
     }
 
-    /// Returns the digests that accompany one datagram of this replica's gossip.
+    /// Returns the digests that accompany one fragment of this replica's gossip.
     pub fn of_gossip<S: Service>(&self, gossip: &Gossip<S>) -> Vec<u64> {
         claims(gossip).map_while(|key| self.get(key)).collect()
     }

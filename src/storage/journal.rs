@@ -5,7 +5,7 @@ use crate::{
     wire::{DecodeError, EncodeError, Reader, StateError, Writer, sequencing},
 };
 
-/// Maximum number of bytes by which journal changes exceed the datagram that caused them: the numbers of a
+/// Maximum number of bytes by which journal changes exceed the message that caused them: the numbers of a
 /// record, and two timestamps of [`WRITABLE_MAX`](crate::wire::WRITABLE_MAX) entries.
 pub const CHANGE_BYTES_EXTRA: usize = 512;
 

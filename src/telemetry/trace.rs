@@ -42,7 +42,7 @@ pub enum TraceLine<S: Service> {
 pub struct TraceHeader {
     /// The format of the file: [`TRACE_FORMAT`].
     pub format: String,
-    /// The cluster's number, as in its datagrams.
+    /// The cluster's number, as in its messages.
     pub cluster: u64,
     /// The service's name.
     pub service: String,
@@ -118,7 +118,7 @@ pub struct TraceStep<S: Service> {
     pub input: TraceInput<S>,
     /// Changes of the durable replica, in order.
     pub journal: Vec<Change<S>>,
-    /// The messages of the step, before they are split into datagrams. Each of them can be lost.
+    /// The messages of the step, before gossip is cut into fragments. Each of them can be lost.
     pub sends: Vec<(Destination, Message<S>)>,
     /// Timers that the step starts.
     pub start_timers: Vec<Timer>,

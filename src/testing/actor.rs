@@ -36,8 +36,8 @@
 //!   not: a replica repeats its gossip until an acknowledgement arrives, and each copy counts.
 //! - `max_crashes` bounds how many parties are down *at one time*, not how often they crash. Clients crash
 //!   too, and such a client is gone. Keep the model finite with `within_boundary` where that is too much.
-//! - Spawned actors keep their state in memory only, and their messages are neither encrypted nor split into
-//!   datagrams. So start and stop all of them together, and use `chinwag serve` or `Server` for real data.
+//! - Spawned actors keep their state in memory only, and send each message as one unencrypted datagram. So
+//!   start and stop all of them together, and use `chinwag serve` or `Server` for real data.
 //! - A run that met a bound passes `assert_properties`. It is not a proof.
 //!
 //! [`Network::new_unordered_duplicating`]: stateright::actor::Network::new_unordered_duplicating

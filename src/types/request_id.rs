@@ -120,7 +120,7 @@ impl RequestId {
         let head = u128::from_be_bytes(*digest.first_chunk().expect("16 of 32 bytes"));
         let tail = u64::from_be_bytes(*digest.last_chunk().expect("8 of 32 bytes"));
         let number = u128::from(number.min(Self::KEY_NUMBER_MAX)) << DIGEST.count_ones();
-        // Datagrams carry only request numbers up to 2^62.
+        // Messages carry only request numbers up to 2^62.
         let serial = Serial { incarnation: KEYED | number | (head & DIGEST), number: tail >> 3 };
         Self { front_end, serial }
     }

@@ -4,14 +4,13 @@ use crate::protocol::Membership;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Maximum number of replicas that accept updates, so that a timestamp leaves most of a datagram to the
-/// records.
+/// Maximum number of replicas that accept updates, because each has an entry in every timestamp.
 pub const WRITABLE_MAX: usize = 16;
 
 /// Identifies a cluster on the wire and on disk.
 ///
 /// The identifier is derived from the settings on which replicas must agree. Replicas with different settings
-/// therefore ignore each other's datagrams instead of misreading them.
+/// therefore ignore each other's messages instead of misreading them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub u64);
 

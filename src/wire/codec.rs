@@ -1,6 +1,6 @@
-//! The settings with which a party encodes datagrams. `encoding.rs` has the encoding itself.
+//! The settings with which a party encodes messages. `encoding.rs` has the encoding itself.
 //!
-//! The header of a datagram has two versions: that of the wire format, and that of the service's types.
+//! The header of a message has two versions: that of the wire format, and that of the service's types.
 //! Both share a byte. Its lower half is the wire version. Its upper half is the last hexadecimal digit of the
 //! service's version, from which a program of a near version infers the whole number.
 
@@ -9,7 +9,7 @@ use crate::{
     wire::{ClusterId, InstanceId, VALUE_BYTES_DEFAULT},
 };
 
-/// Writes and reads the datagrams of one cluster.
+/// Writes and reads the messages of one cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Codec {
     /// The identifier of the cluster.
@@ -24,7 +24,7 @@ pub struct Codec {
     pub(crate) records_max: usize,
     /// The size of the largest value, from which the limits of requests and answers follow.
     pub(crate) value_bytes_max: usize,
-    /// The sender's data directory and process, at the end of datagrams between replicas.
+    /// The sender's data directory and process, at the end of messages between replicas.
     pub(crate) instance: InstanceId,
     /// The secret that a replica adds to its replies, and with which it signs positions.
     pub(crate) secret: Option<ClusterSecret>,
@@ -34,7 +34,7 @@ pub struct Codec {
     pub(crate) identity: Option<[u8; 8]>,
 }
 
-/// The version of the wire format. Datagrams of other versions are dropped and counted.
+/// The version of the wire format. Messages of other versions are dropped and counted.
 pub const WIRE_VERSION: u8 = 3;
 
 /// How many bits of the byte the wire version has.
@@ -44,7 +44,7 @@ const WIRE_BITS: u8 = 4;
 pub const SERVICE_VERSIONS_APART_MAX: u32 = 7;
 
 impl Codec {
-    /// Reads and writes the datagrams of a cluster.
+    /// Reads and writes the messages of a cluster.
     pub const fn new(cluster: ClusterId, membership: Membership) -> Self {
         let records_max = usize::MAX;
         let instance = InstanceId { directory: 0, process: 0 };
@@ -63,7 +63,7 @@ impl Codec {
         }
     }
 
-    /// Marks datagrams with the types of this service, so that replicas with other types refuse them.
+    /// Marks messages with the types of this service, so that replicas with other types refuse them.
     pub fn of_service<S: Service>(self) -> Self {
         Self { types: ServiceTypes::of::<S>().fingerprint, ..self }
     }

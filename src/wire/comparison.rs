@@ -34,8 +34,7 @@ pub enum NoDigest {
     Failed(String),
 }
 
-/// These packets share their kinds with those of the status, because the seal has room for only 30 kinds.
-/// This bit above the round tells them apart.
+/// These packets share their kinds with those of the status. This bit above the round tells them apart.
 const IS_COMPARISON: u64 = 1 << 32;
 
 /// Reads the round of a packet with a kind of the status, and whether the packet is one of this file.

@@ -1,7 +1,7 @@
-//! Encoding of datagrams. [`Codec::decode`] accepts only content that the protocol code can rely on.
+//! Encoding of messages. [`Codec::decode`] accepts only content that the protocol code can rely on.
 //!
 //! `"CW" | version u8 | kind u8 | cluster u64 little-endian | sender | evidence | payload`.
-//! `evidence.rs` has the optional fields before the payload. Each piece of the payload
+//! `evidence.rs` has the optional fields before the payload. Each field of the payload
 //! is `postcard`; see `fields.rs`. Kinds are never renumbered. `codec.rs` explains the version. Messages to
 //! replicas end with the fingerprint of the sender's types, and those between replicas also with an
 //! [`InstanceId`](crate::wire::InstanceId).

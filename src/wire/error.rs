@@ -13,13 +13,13 @@ pub enum DecodeError {
     TooLong,
     /// Shorter than a header.
     TooShort,
-    /// The bytes are not a chinwag datagram.
+    /// The bytes are not a chinwag message.
     Magic,
     /// The protocol version is not supported.
     Version,
-    /// The datagram belongs to a cluster with another name, service or size.
+    /// The message belongs to a cluster with another name, service or size.
     Cluster,
-    /// The datagram has data of another version of the service, which this version cannot read.
+    /// The message has data of another version of the service, which this version cannot read.
     ServiceVersion,
     /// The sender has the same version of the service, but other types.
     Types {
@@ -28,9 +28,9 @@ pub enum DecodeError {
         /// The types of this program.
         ours: ServiceTypes,
     },
-    /// The kind of datagram is unknown.
+    /// The kind of message is unknown.
     Kind,
-    /// The sender is not a member of the cluster, or may not send this kind of datagram.
+    /// The sender is not a member of the cluster, or may not send this kind of message.
     Sender,
     /// The data is truncated or has an invalid encoding.
     Malformed,

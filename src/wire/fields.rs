@@ -1,4 +1,4 @@
-//! Encoding of the protocol's data types. `datagram.rs` and `journal.rs` combine them into datagrams and
+//! Encoding of the protocol's data types. `encoding.rs` and `journal.rs` combine them into messages and
 //! files.
 //!
 //! `postcard` encodes each value, except for the data of the service: see [`encoding`].
@@ -22,7 +22,7 @@ use std::sync::Arc;
 /// counts.
 pub const COUNT_MAX: u64 = 1 << 62;
 
-/// The initial capacity of a writer. Most datagrams are shorter, and so need no reallocation.
+/// The initial capacity of a writer. Most messages are shorter, and so need no reallocation.
 const WRITER_BYTES: usize = 128;
 
 /// Encodes a sequence of values.

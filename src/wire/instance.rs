@@ -1,9 +1,9 @@
-//! The identifier at the end of each datagram between replicas, which tells copies of a replica apart.
+//! The identifier at the end of each message between replicas, which tells copies of a replica apart.
 
-/// Bytes of an [`InstanceId`] at the end of a datagram.
+/// Bytes of an [`InstanceId`] at the end of a message.
 pub const INSTANCE_ID_BYTES: usize = 6;
 
-/// The sender of a datagram between replicas. Zeros: the replica has no data directory, as in simulations.
+/// The sender of a message between replicas. Zeros: the replica has no data directory, as in simulations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct InstanceId {
     /// A random number of the data directory, drawn when it was made. A copy has the same.
@@ -19,7 +19,7 @@ impl InstanceId {
         [a, b, c, d, e, f]
     }
 
-    /// Reads the end of a datagram between replicas.
+    /// Reads the end of a message between replicas.
     pub(crate) fn of(datagram: &[u8]) -> Self {
         Self::from_bytes(datagram.last_chunk().copied().unwrap_or_default())
     }

@@ -20,9 +20,9 @@ pub enum LinkError {
     NoAddress,
     /// The system cannot send to the address of the peer.
     Unreachable,
-    /// The datagrams of the peer come from this address, and the configured address does not answer.
+    /// The messages of the peer come from this address, and the configured address does not answer.
     OtherAddress(SocketAddr),
-    /// The datagrams of the peer arrive, but it does not answer.
+    /// The messages of the peer arrive, but it does not answer.
     OneWay,
     /// The peer uses a key that this replica does not have.
     UnknownKey,
@@ -52,7 +52,7 @@ pub enum LinkError {
 }
 
 impl LinkError {
-    /// Returns the reason for lost contact that follows from a datagram with invalid content.
+    /// Returns the reason for lost contact that follows from a message with invalid content.
     pub(crate) fn of_decoding(error: DecodeError) -> Option<Self> {
         match error {
             DecodeError::Cluster => Some(Self::OtherCluster),
@@ -79,7 +79,7 @@ impl fmt::Display for LinkError {
             Self::OtherAddress(address) => {
                 return write!(
                     f,
-                    "its datagrams come from {address}, but it does not answer at the address in `replicas`. \
+                    "its messages come from {address}, but it does not answer at the address in `replicas`. \
                      Correct `replicas`"
                 );
             }
@@ -91,7 +91,7 @@ impl fmt::Display for LinkError {
                 );
             }
             Self::OneWay => {
-                "its datagrams arrive, but it does not answer. Check its log, its key ring and its \
+                "its messages arrive, but it does not answer. Check its log, its key ring and its \
                  `replicas`, and that no firewall drops UDP towards it"
             }
             Self::UnknownKey => {

@@ -22,7 +22,7 @@ pub(crate) const HEADER_BYTES: usize = 12;
 pub(crate) const KIND_AT: usize = 3;
 pub(crate) const VERSION_AT: usize = 2;
 
-/// The sender and the receiver of a datagram. They decide which key may send it.
+/// The sender and the receiver of a message. They decide which key may send it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Direction {
     /// From a replica to a peer.
@@ -33,7 +33,7 @@ pub enum Direction {
     ToClient,
 }
 
-/// The content of a datagram: a message of the protocol or of the runtime.
+/// The content of a message, for the protocol or for the runtime.
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
 pub enum Packet<S: Service> {

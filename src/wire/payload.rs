@@ -1,4 +1,4 @@
-//! The content of a datagram after its header, for each kind.
+//! The content of a message after its header, for each kind.
 
 use crate::{
     protocol::{Gossip, LogRecord, Message, RequestId, Restore, Sender, Service},

@@ -2,7 +2,7 @@
 //! `session/subscription.rs` exchange them.
 //!
 //! A *poll* asks for the next notification after a position. Only the subscriber stores its position, so lost
-//! datagrams, repeated datagrams and crashes of replicas cannot lose or repeat an update.
+//! messages, repeated messages and crashes of replicas cannot lose or repeat an update.
 
 use crate::{
     protocol::{ClientId, ClusterSecret, Refusal, RequestId, ServiceTypes, Timestamp},
@@ -15,7 +15,7 @@ use std::time::Duration;
 /// that it still runs.
 pub const POLL_HELD_FOR: Duration = Duration::from_secs(1);
 
-/// Maximum size of the encoded query in a poll, in bytes, so that a poll fits into one datagram.
+/// Maximum size of the encoded query in a poll, in bytes, because a replica holds thousands of polls.
 pub const POLL_QUERY_BYTES_MAX: usize = 900;
 
 /// Where a subscriber is.

@@ -54,7 +54,7 @@ impl Schema {
         Self { types: ServiceTypes { version, fingerprint }, text: text.into() }
     }
 
-    /// Returns the version and the fingerprint, which stand for the schema in datagrams.
+    /// Returns the version and the fingerprint, which stand for the schema in messages.
     #[doc(hidden)]
     pub fn types(&self) -> ServiceTypes {
         self.types

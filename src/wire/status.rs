@@ -27,9 +27,9 @@ pub struct Status {
     pub waiting: u64,
     /// Identifiers in the deduplication table.
     pub dedup_entries: u64,
-    /// Number of dropped datagrams, for any reason.
+    /// Number of dropped messages, datagrams and connections, for any reason.
     pub dropped: u64,
-    /// The number of dropped datagrams with another version of the protocol or the service.
+    /// The number of dropped messages with another version of the protocol or the service.
     pub other_versions: u64,
     /// The durability of acknowledged updates.
     pub durability: DurabilityLevel,

@@ -1,4 +1,4 @@
-//! The status of a replica as a datagram carries it.
+//! The status of a replica as a message carries it.
 
 use crate::{
     protocol::ReplicaId,

@@ -44,14 +44,14 @@ enum KeysCommand {
         /// The key ring.
         ring: PathBuf,
     },
-    /// Add a random key. It is accepted, but not used for sending yet.
+    /// Add a random key. It is accepted, but not used for new connections yet.
     Add {
         /// The key ring.
         ring: PathBuf,
         /// The users of the key.
         used_by: KeyRole,
     },
-    /// Use this key for sending.
+    /// Use this key for new connections.
     Activate {
         /// The key ring.
         ring: PathBuf,

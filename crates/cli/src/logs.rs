@@ -31,7 +31,7 @@ pub enum LogFormat {
 /// The log, which goes to standard error.
 #[derive(Args)]
 pub struct LogArgs {
-    /// Log level: error, warn, info, debug (kind and size of each datagram) or off; or `target=level,..`.
+    /// Log level: error, warn, info, debug (kind and size of each message) or off; or `target=level,..`.
     #[arg(long, env = "RUST_LOG", value_name = "LEVEL", default_value = "info")]
     log: String,
     /// The format of the log.

@@ -1,4 +1,4 @@
-//! Translates the recording of a host over UDP into events for the proved checker.
+//! Translates the recording of a host over QUIC into events for the proved checker.
 
 use crate::trace::{TraceEvent, TraceEventKind};
 use chinwag::{

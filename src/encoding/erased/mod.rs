@@ -13,7 +13,7 @@
 //!
 //! # Transparency
 //!
-//! Datagrams, files, fingerprints and digests are those of the service itself, because the functions of
+//! Messages, files, fingerprints and digests are those of the service itself, because the functions of
 //! `encoding` recognise erased data and call their typed versions in the table. These are also the frequent
 //! calls. Data inside other types, and JSON, take the slower way through `erased-serde`, which gives the same
 //! output. It cannot replace the table, because fingerprints and digests depend on the names of Rust types.

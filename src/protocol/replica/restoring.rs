@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// Maximum number of restores that a replica remembers. When there are more, the oldest two are merged, and
-/// sessions that began between these two are refused. This number fits into one datagram.
+/// sessions that began between these two are refused.
 pub const RESTORES_MAX: usize = 6;
 
 /// A restore from a backup. It skipped the update numbers after `kept` and before `start`.

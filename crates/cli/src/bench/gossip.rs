@@ -57,7 +57,7 @@ pub struct GossipReport {
     pub formula: Option<f64>,
     /// Bytes between replicas, per update and receiving replica.
     pub bytes_per_update_and_receiver: f64,
-    /// Datagrams between replicas in a round of gossip with nothing new.
+    /// Messages between replicas in a round of gossip with nothing new.
     pub idle_messages_per_round: f64,
 }
 

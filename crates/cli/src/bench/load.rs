@@ -18,7 +18,7 @@ pub trait Target {
     /// The next request of this client, and where it goes.
     fn request(&mut self, client: usize) -> (SocketAddr, Vec<u8>);
 
-    /// Returns the client whose request this datagram answers, if any.
+    /// Returns the client whose request this message answers, if any.
     fn reply(&mut self, bytes: &[u8]) -> Option<usize>;
 }
 
@@ -42,7 +42,7 @@ pub struct Measurement {
     pub latency: Histogram<u64>,
     /// Requests answered.
     pub answered: u64,
-    /// Datagrams sent once more, since no reply came in time.
+    /// Messages sent once more, since no reply came in time.
     pub repeated: u64,
     /// Requests that were due and had no reply at the end.
     pub open: u64,

@@ -18,7 +18,7 @@ pub struct Row {
     pub per_second: f64,
     /// Requests answered.
     pub answered: u64,
-    /// Datagrams sent once more.
+    /// Messages sent once more.
     pub repeated: u64,
     /// Requests without a reply at the end; they are in the latencies with the time until then.
     pub open: u64,
