@@ -60,6 +60,8 @@ pub(super) struct Replication {
     /// The records of the peer at the last loss, and whether it had the same ones at the loss before.
     held_at_loss: Option<Timestamp>,
     is_probing: bool,
+    /// No records are sent before this time, because the peer has dropped a probe too.
+    paused_until: Duration,
     /// The first and the last position of the latest proposal that the peer got.
     proposed: Option<(u64, u64)>,
     /// The time and the timestamp of the last gossip.
@@ -99,6 +101,7 @@ impl Replication {
             wants_table: false,
             held_at_loss: None,
             is_probing: false,
+            paused_until: Duration::ZERO,
             proposed: None,
             told: None,
             owes_report: false,
@@ -140,7 +143,7 @@ impl Replication {
 
     /// Removes all from gossip that the peer does not need now.
     pub fn select<S: Service>(&mut self, now: Duration, gossip: &mut Gossip<S>, link: &Link) {
-        let mut room = self.window_bytes(link).saturating_sub(self.in_flight_bytes);
+        let mut room = self.window_bytes(now, link).saturating_sub(self.in_flight_bytes);
         gossip.log.retain(|record| {
             let key = record.key();
             let is_due =
@@ -199,7 +202,10 @@ impl Replication {
         }
     }
 
-    fn window_bytes(&self, link: &Link) -> u64 {
+    fn window_bytes(&self, now: Duration, link: &Link) -> u64 {
+        if now < self.paused_until {
+            return 0;
+        }
         if self.is_probing {
             return PROBE_WINDOW_BYTES;
         }
@@ -233,8 +239,13 @@ impl Replication {
         if self.held_at_loss.as_ref().is_some_and(|before| !before.covers(&held)) {
             self.held_at_loss = None;
             self.is_probing = false;
+            self.paused_until = Duration::ZERO;
         }
         if let Some(expected) = expected.filter(|expected| !held.covers(expected)) {
+            if self.is_probing {
+                // A probe has at least one record, which can be long enough to fill the link.
+                self.paused_until = now + QUIET_GOSSIP_INTERVAL;
+            }
             self.rewind(&expected, &held);
         }
         self.sent.merge(&held);
