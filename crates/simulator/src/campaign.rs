@@ -78,7 +78,7 @@ fn named_counts(outcome: &RunResult) -> Vec<(String, u64)> {
         ("messages duplicated", stats.duplicate),
         ("messages repeated much later", stats.late),
         ("messages changed or cut", stats.corrupt),
-        ("of these, left to UDP's checksum", stats.checksum),
+        ("of these, detected by the transport", stats.checksum),
         ("messages misdelivered", stats.outlier),
         ("messages dropped by a full buffer", counts.overflowed),
         ("messages that could not be read", counts.unreadable),

@@ -7,7 +7,7 @@ use crate::{
     driver::Driver,
     fault::{Fault, Kind},
     mutations::{self, DiskMutation, HostMutation, Mutation},
-    network::{Endpoint, Network},
+    network::{Endpoint, Network, Parcel},
     node::{ClusterConfig, INBOX_MAX, Node, Suspect},
     outcome::{Counts, End, Feature},
     plan::{GATEWAYS_MAX, Plan, Settings},
@@ -32,6 +32,7 @@ use std::{
 
 pub mod checks;
 pub mod clients;
+pub mod connections;
 pub mod faults;
 pub mod replacement;
 pub mod restarts;
@@ -43,6 +44,8 @@ const MACHINES: [u8; 3] = [10, 3, 0];
 enum Scheduled {
     /// A message arrives at an address.
     Message { to: SocketAddr, from: SocketAddr, bytes: Vec<u8> },
+    /// A connection transmits and delivers messages in this direction.
+    Transmit((Endpoint, Endpoint)),
     /// A replica handles the messages that have arrived, and checks its timers.
     Step(ReplicaId),
     /// A replica starts again.
@@ -75,6 +78,8 @@ pub struct Cluster<C: Checker> {
     pub nodes: Vec<Node<C::Service>>,
     /// The links between replicas and clients.
     pub network: Network,
+    /// The next event of each connection, by direction.
+    transmit_at: BTreeMap<(Endpoint, Endpoint), u64>,
     workloads: Vec<C::Workload>,
     clients: Vec<clients::ClientProcess>,
     vanished: Vec<bool>,
@@ -152,6 +157,7 @@ impl<C: Checker> Cluster<C> {
             next: 0,
             nodes: nodes.collect(),
             network: Network::new(plan.seed, plan.settings),
+            transmit_at: BTreeMap::new(),
             workloads: (0..).zip(&clients).map(workload).collect(),
             vanished: vec![false; clients.len()],
             clients,
@@ -179,7 +185,14 @@ impl<C: Checker> Cluster<C> {
         }
         let blocked_clients =
             |c: &&C::Workload| !c.is_idle() && self.checker.waits_for_lost_update(c);
-        self.counts.features.insert(Feature::LongDelay, self.network.stats.long);
+        let stats = self.network.stats;
+        self.counts.features.extend([
+            (Feature::LongDelay, stats.long),
+            (Feature::Connection, stats.connected),
+            (Feature::LongRoundTrip, stats.distant),
+            (Feature::Detour, stats.detour),
+            (Feature::BrokenConnection, stats.broken),
+        ]);
         self.counts.blocked_clients = self.workloads.iter().filter(blocked_clients).count() as u64;
     }
 
@@ -232,6 +245,7 @@ impl<C: Checker> Cluster<C> {
         self.mix(&at.to_le_bytes());
         match event {
             Scheduled::Message { to, from, bytes } => self.arrive(to, from, bytes),
+            Scheduled::Transmit(link) => self.on_transmit(link),
             Scheduled::Step(id) => self.step(id),
             Scheduled::Start(id) => self.restart(id),
             Scheduled::Fault(number) => self.fault(self.plan.faults[number]),
@@ -345,6 +359,10 @@ impl<C: Checker> Cluster<C> {
         self.mix(&bytes);
         let (Some(source), Some(target)) = (self.endpoint(from), self.endpoint(to)) else { return };
         let link = (source, target);
+        if self.network.uses_connection(link) {
+            self.network.enqueue(link, &codec, Parcel { from, to, bytes });
+            return self.transmit_by(link, self.now);
+        }
         for (at, bytes) in self.network.send::<C::Service>(self.now, link, &codec, bytes) {
             self.at(at, Scheduled::Message { to, from, bytes });
         }
@@ -389,10 +407,12 @@ impl<C: Checker> Cluster<C> {
     /// Does one round of `server::serve`: handles the waiting messages, checks the timers, and commits once.
     fn step(&mut self, id: ReplicaId) {
         let now = self.now;
-        let node = &mut self.nodes[id.index()];
+        let node = &self.nodes[id.index()];
         if node.due != Some(now) || node.host.is_none() {
             return;
         }
+        let links = self.links_of(node_address(id));
+        let node = &mut self.nodes[id.index()];
         node.due = None;
         if now < node.idle_until {
             return self.due(id, now);
@@ -423,6 +443,7 @@ impl<C: Checker> Cluster<C> {
                     host.handle_input(time, Input::Message { from: (*from).into(), bytes })?;
                 }
             }
+            host.measure_links(time, &links);
             if !matches!(mutation, Some(Mutation::Host(HostMutation::NoTimers))) {
                 host.handle_input(time, Input::Tick)?;
             }

@@ -9,6 +9,7 @@
 use crate::{mutations::Mutation, node::ClusterConfig, random::Random};
 use chinwag::{
     ClientError, Route, Service, Timestamp,
+    net::Link,
     protocol::{ClientId, Event, FrontEndState, Limits, Message, Request},
     session::{ClientSetup, Completion, Operation, OperationId, Output, Session},
     wire::{Codec, Packet},
@@ -127,6 +128,11 @@ impl<S: Service> Driver<S> {
             self.events.push(Event::Acknowledged { id, ts, decided });
         }
         self.submit_waiting(now);
+    }
+
+    /// Passes the measurements of the connections to the session.
+    pub fn measure_links(&mut self, link: impl Fn(SocketAddr) -> Option<Link>) {
+        self.session.measure_links(link);
     }
 
     /// Checks the timers of the session and of the program.

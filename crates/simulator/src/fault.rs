@@ -31,6 +31,8 @@ pub enum Kind {
     OneWay,
     /// Messages from `target` to node `amount` are delayed, and arrive together after `duration_ms`.
     Clog,
+    /// All connections of `target` break, and lose their messages.
+    Disconnect,
     /// `target` takes a checkpoint.
     Checkpoint,
     /// A copy of `target`'s disk is saved.
@@ -97,6 +99,7 @@ pub const KINDS: &[(Kind, &str)] = &[
     (Kind::Partition, "partition"),
     (Kind::OneWay, "one-way"),
     (Kind::Clog, "clog"),
+    (Kind::Disconnect, "disconnect"),
     (Kind::Checkpoint, "checkpoint"),
     (Kind::CopyDisk, "copy-disk"),
     (Kind::SwapDisk, "swap-disk"),

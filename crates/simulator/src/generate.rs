@@ -52,7 +52,7 @@ impl Plan {
 pub fn plan(seed: u64, large: bool) -> Plan {
     // End-to-end runs have a service of their own, which cannot stand for that of a user.
     if !large && seed.is_multiple_of(3) && user_services::operations(seed).is_none() {
-        return end_to_end::plan(seed);
+        return with_connections(end_to_end::plan(seed));
     }
     let is_bank = Random::of(&[seed, u64::from(large), 0xba4c]).chance(150);
     of_service(seed, large, is_bank)
@@ -144,6 +144,41 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
     let mut plan = Plan { seed, settings, serves, level, operations, faults };
     if !large && settings.writable >= 3 && settings.clients >= 2 && random.chance(300) {
         add_burst(&mut random, &mut plan);
+    }
+    plan.faults.sort_by_key(|fault| fault.at_ms);
+    with_connections(plan)
+}
+
+/// In a third of the runs, messages travel on connections, with round trips of up to 600 ms. These choices
+/// have their own random numbers, so that the rest of a seed's plan does not change.
+fn with_connections(mut plan: Plan) -> Plan {
+    let mut random = Random::of(&[plan.seed, plan.settings.large, 0xc0cc]);
+    // Runs with few records in a fragment exist to reorder the fragments.
+    if !random.chance(370) || plan.settings.fragment > 0 {
+        return plan;
+    }
+    plan.settings = Settings {
+        rate: random.pick(&[30, 125, 1_250, 12_500]),
+        delay_ms: random.pick(&[1, 20, 100, 300, 300]),
+        loss: random.pick(&[0, 0, 10, 100]),
+        duplicate: 0,
+        late: 0,
+        corrupt: 0,
+        outlier: 0,
+        ..plan.settings
+    };
+    for _ in 0..random.pick(&[0, 2, 10]) {
+        // Soon after an operation, its request, its reply or its record is on its way.
+        let after_ms = random.below(100 + 2 * plan.settings.delay_ms);
+        let at_ms = random.pick(&plan.operations).at_ms + after_ms;
+        let target = random.below(plan.settings.replicas) as u16;
+        plan.faults.push(Fault {
+            at_ms,
+            kind: Kind::Disconnect,
+            target,
+            amount: 0,
+            duration_ms: 0,
+        });
     }
     plan.faults.sort_by_key(|fault| fault.at_ms);
     plan

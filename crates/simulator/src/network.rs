@@ -1,13 +1,25 @@
 //! The fate of a message in flight. Each link has its own random numbers, which depend on the number of its
 //! messages.
+//!
+//! With the setting `rate`, messages travel on connections, as in a deployed cluster. Without it, each one is
+//! lost, repeated and delayed on its own, which is the harsher test of the protocol.
+
+mod connection;
+
+pub use connection::Parcel;
 
 use crate::{plan::Settings, random::Random};
 use chinwag::{
     Service,
+    net::Link,
     protocol::Message,
     wire::{Codec, Packet},
 };
-use std::collections::{BTreeMap, BTreeSet};
+use connection::{Connection, Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
 
 /// A sender or receiver: replicas first, then clients.
 pub type Endpoint = u16;
@@ -17,6 +29,9 @@ const HEALED_DELAY_MS: u64 = 10;
 
 /// An outlier takes at most this long, in microseconds, unless ordinary messages take longer.
 const OUTLIER_MAX: u64 = 10_000_000;
+
+/// A round trip of at least this number of microseconds counts as long.
+const LONG_ROUND_TRIP: u64 = 500_000;
 
 /// The number of messages, by their fate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,12 +50,20 @@ pub struct NetworkStats {
     pub late: u64,
     /// Changed in transit.
     pub corrupt: u64,
-    /// Changed messages that could still be decoded. They were dropped, as the checksum of UDP would do.
+    /// Changed messages that could still be decoded. They were dropped, as the transport would do.
     pub checksum: u64,
     /// Took up to a hundred times as long as others.
     pub outlier: u64,
     /// Took more than half a second without being an outlier.
     pub long: u64,
+    /// Sent on a connection.
+    pub connected: u64,
+    /// Sent on a connection with a long round trip.
+    pub distant: u64,
+    /// Sent on a connection between two replicas, although the way through a third one is faster.
+    pub detour: u64,
+    /// Lost with an open connection that broke.
+    pub broken: u64,
 }
 
 /// The links between all replicas and clients.
@@ -55,6 +78,12 @@ pub struct Network {
     severed: BTreeSet<(Endpoint, Endpoint)>,
     /// The exact delay of some links, in microseconds. Other links have random delays.
     pub fixed: BTreeMap<(Endpoint, Endpoint), u64>,
+    /// The connections, each under its lower endpoint first.
+    connections: BTreeMap<(Endpoint, Endpoint), Connection>,
+    /// Links whose connections lose all gossip, and carry all other messages.
+    pub loses_gossip: BTreeSet<(Endpoint, Endpoint)>,
+    /// The bytes that were sent on the connections, by link.
+    pub sent_bytes: BTreeMap<(Endpoint, Endpoint), u64>,
     /// Replicas and clients whose messages are not subject to faults.
     pub fault_free: Vec<Endpoint>,
     /// Whether the faults have ended.
@@ -74,13 +103,16 @@ impl Network {
             clogged: BTreeMap::new(),
             severed: BTreeSet::new(),
             fixed: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            loses_gossip: BTreeSet::new(),
+            sent_bytes: BTreeMap::new(),
             fault_free: Vec::new(),
             is_healed: false,
             stats: NetworkStats::default(),
         }
     }
 
-    /// Drops all messages on this link until the given time.
+    /// Blocks this link until the given time.
     pub fn cut(&mut self, link: (Endpoint, Endpoint), until: u64) {
         let known = self.cut.entry(link).or_default();
         *known = until.max(*known);
@@ -92,7 +124,7 @@ impl Network {
         *known = until.max(*known);
     }
 
-    /// Drops all messages in both directions until [`Network::join`].
+    /// Blocks both directions until [`Network::join`].
     pub fn sever(&mut self, (a, b): (Endpoint, Endpoint)) {
         self.severed.extend([(a, b), (b, a)]);
     }
@@ -114,6 +146,111 @@ impl Network {
         !self.severed.is_empty()
     }
 
+    // ---- with connections ----
+
+    /// Returns whether messages travel on connections.
+    pub fn has_connections(&self) -> bool {
+        self.settings.rate > 0
+    }
+
+    /// Returns whether the next message on this link goes to [`Network::enqueue`] instead of
+    /// [`Network::send`].
+    pub fn uses_connection(&self, link: (Endpoint, Endpoint)) -> bool {
+        self.has_connections() && !self.is_fault_free(link)
+    }
+
+    /// Queues a message on its connection. [`Network::advance`] transmits it.
+    pub fn enqueue(&mut self, link: (Endpoint, Endpoint), codec: &Codec, parcel: Parcel) {
+        let is_gossip = codec.flow_in(&parcel.bytes).is_some_and(|flow| flow.number > 0);
+        self.stats.sent += 1;
+        self.stats.connected += 1;
+        self.stats.distant += u64::from(self.path(link).round_trip >= LONG_ROUND_TRIP);
+        self.stats.detour += u64::from(self.has_detour(link));
+        *self.sent_bytes.entry(link).or_default() += parcel.bytes.len() as u64;
+        if !(is_gossip && self.loses_gossip.contains(&link)) {
+            let (ends, side) = ends_of(link);
+            self.connections.entry(ends).or_default().send(side, parcel, is_gossip);
+        }
+    }
+
+    /// Returns the messages that have crossed this link, and when to call again. Times are in microseconds.
+    pub fn advance(&mut self, now: u64, link: (Endpoint, Endpoint)) -> (Vec<Parcel>, Option<u64>) {
+        let path = self.path(link);
+        let [is_blocked, is_blocked_back] =
+            [link, (link.1, link.0)].map(|link| self.is_blocked(now, link));
+        let mut random = self.next_random(link);
+        let (ends, side) = ends_of(link);
+        let connection = self.connections.entry(ends).or_default();
+        if connection.deadline(side).is_none() {
+            return (Vec::new(), None);
+        }
+        // A handshake needs both directions.
+        if is_blocked || is_blocked_back && !connection.is_open(now) {
+            let retry_at = connection.on_blocked(now, side, path);
+            if retry_at.is_none() {
+                self.disconnect(now, link);
+            }
+            return (Vec::new(), retry_at);
+        }
+        (connection.advance(now, side, path, &mut random), connection.deadline(side))
+    }
+
+    /// Breaks the connection of this link. The messages in both directions are lost.
+    pub fn disconnect(&mut self, now: u64, link: (Endpoint, Endpoint)) {
+        let Some(connection) = self.connections.get_mut(&ends_of(link).0) else { return };
+        let Self { stats, .. } = self;
+        let lost = if connection.is_open(now) { &mut stats.broken } else { &mut stats.cut };
+        *lost += connection.close(now);
+    }
+
+    /// Breaks all connections of a process that has ended.
+    pub fn disconnect_all(&mut self, now: u64, end: Endpoint) {
+        let own = self.connections.keys().filter(|(a, b)| *a == end || *b == end);
+        for link in own.copied().collect::<Vec<_>>() {
+            self.disconnect(now, link);
+        }
+    }
+
+    /// Returns the measurements of a connection at the beginning of this link, for the address `own`.
+    pub fn measure(&self, now: u64, link: (Endpoint, Endpoint), own: SocketAddr) -> Option<Link> {
+        let (ends, side) = ends_of(link);
+        self.connections.get(&ends)?.link(now, (side, own), self.path(link))
+    }
+
+    fn is_blocked(&self, now: u64, link: (Endpoint, Endpoint)) -> bool {
+        let ends = [self.cut.get(&link), self.clogged.get(&link)];
+        self.severed.contains(&link) || ends.into_iter().flatten().any(|until| now < *until)
+    }
+
+    /// The delays and the rate stay after the end of the faults, because distance is no fault.
+    fn path(&self, link: (Endpoint, Endpoint)) -> Path {
+        let delay = self.distance(link);
+        Path {
+            delay,
+            round_trip: delay + self.distance((link.1, link.0)),
+            rate: self.settings.rate,
+            loss: if self.is_healed { 0 } else { self.settings.loss },
+        }
+    }
+
+    /// Returns the delay of a connection. Each has its own, so a detour can be faster than the direct way.
+    fn distance(&self, link: (Endpoint, Endpoint)) -> u64 {
+        self.fixed.get(&link).copied().unwrap_or_else(|| {
+            let ((a, b), _) = ends_of(link);
+            let mut random = Random::of(&[self.seed ^ u64::from(a) << 48 ^ u64::from(b) << 32]);
+            self.settings.delay_ms * random.pick(&[100, 300, 1_000, 1_000])
+        })
+    }
+
+    fn has_detour(&self, (from, to): (Endpoint, Endpoint)) -> bool {
+        let replicas = self.settings.replicas as Endpoint;
+        let direct = self.distance((from, to));
+        let is_faster = |third| self.distance((from, third)) + self.distance((third, to)) < direct;
+        from.max(to) < replicas && (0..replicas).any(is_faster)
+    }
+
+    // ---- without connections ----
+
     /// Returns the arrival times and contents of the copies, if any arrive. Times are in microseconds.
     pub fn send<S: Service>(
         &mut self,
@@ -122,11 +259,9 @@ impl Network {
         codec: &Codec,
         bytes: Vec<u8>,
     ) -> Vec<(u64, Vec<u8>)> {
-        let count = self.counts.entry(link).or_default();
-        *count += 1;
-        let mut random = Random::of(&[self.seed, link.0.into(), link.1.into(), *count]);
+        let mut random = self.next_random(link);
         self.stats.sent += 1;
-        let fault_free = [link.0, link.1].iter().any(|place| self.fault_free.contains(place));
+        let fault_free = self.is_fault_free(link);
         if self.severed.contains(&link) && !fault_free {
             self.stats.cut += 1;
             return Vec::new();
@@ -161,8 +296,8 @@ impl Network {
         if random.chance(self.settings.corrupt) {
             self.stats.corrupt += 1;
             let changed = corrupt(&mut random, bytes);
-            // The protocol relies on the checksum of UDP, so changed messages that can still be decoded
-            // are dropped here.
+            // The protocol relies on the transport to detect changes, so changed messages that can still be
+            // decoded are dropped here.
             match codec.decode::<S>(&changed) {
                 Ok(_) => self.stats.checksum += 1,
                 Err(_) => arrivals.push((at, changed)),
@@ -185,13 +320,30 @@ impl Network {
         self.stats.outlier += 1;
         (usual * random.between(2, 100)).min(OUTLIER_MAX.max(usual))
     }
+
+    // ---- in both modes ----
+
+    fn next_random(&mut self, link: (Endpoint, Endpoint)) -> Random {
+        let count = self.counts.entry(link).or_default();
+        *count += 1;
+        Random::of(&[self.seed, link.0.into(), link.1.into(), *count])
+    }
+
+    fn is_fault_free(&self, (from, to): (Endpoint, Endpoint)) -> bool {
+        self.fault_free.contains(&from) || self.fault_free.contains(&to)
+    }
+}
+
+/// Returns the endpoints of a link with the lower one first, and the position of the sender among them.
+fn ends_of((from, to): (Endpoint, Endpoint)) -> ((Endpoint, Endpoint), usize) {
+    ((from.min(to), from.max(to)), usize::from(from > to))
 }
 
 /// Returns whether a message can arrive twice.
 ///
-/// A client counts the refusals of an update to know that it has no effect. For this it relies on the secure
-/// channel, which the simulator lacks, to deliver each update and each refusal at most once. Replicas still
-/// get duplicates of updates, because clients repeat them.
+/// A client counts the refusals of an update to know that it has no effect. For this it relies on its
+/// connections to deliver each update and each refusal at most once. Replicas still get duplicates of
+/// updates, because clients repeat them.
 fn may_duplicate<S: Service>(codec: &Codec, bytes: &[u8]) -> bool {
     codec.decode::<S>(bytes).is_ok_and(|(_, packet)| {
         !matches!(

@@ -27,7 +27,7 @@ use std::{
 /// the reserved space.
 pub const EXTENT: usize = 2_048;
 
-/// Messages that can wait for a replica. The others are lost, as in the buffer of a socket.
+/// Messages that can wait for a replica. The others are lost, as in the queue of the transport.
 pub const INBOX_MAX: usize = 256;
 
 /// The name of heartbeats in the metrics.

@@ -80,7 +80,10 @@ settings! {
     ack_replicas: 1..=9;
     /// The end of all faults, in milliseconds.
     faults_end_ms: 0..=86_400_000;
-    /// Lost messages in a thousand.
+    /// The rate of each connection, in kB/s. If zero, there are no connections, and each message has a fate
+    /// of its own.
+    rate: 0..=1_000_000;
+    /// Lost messages in a thousand. A connection repeats them.
     loss: 0..=1000;
     /// Messages in a thousand that arrive twice.
     duplicate: 0..=1000;
@@ -92,7 +95,7 @@ settings! {
     corrupt: 0..=1000;
     /// Messages in a thousand that take up to a hundred times as long as others.
     outlier: 0..=1000;
-    /// The longest transit of other messages, in milliseconds.
+    /// The longest transit of other messages, or the longest delay of a connection, in milliseconds.
     delay_ms: 1..=10_000;
     /// The largest number of records in a fragment of gossip. If zero, as many as fit.
     fragment: 0..=64;
@@ -205,6 +208,13 @@ impl Plan {
                 fault.kind.name(),
                 fault.at_ms
             ));
+        }
+        let Settings { rate, duplicate, late, corrupt, outlier, .. } = self.settings;
+        if rate > 0 && duplicate + late + corrupt + outlier > 0 {
+            return Err(
+                "a connection has no `duplicate`, `late`, `corrupt` or `outlier`: set rate to 0"
+                    .into(),
+            );
         }
         self.fits_its_checks()?;
         self.can_be_replaced()?;

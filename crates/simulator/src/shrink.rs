@@ -86,7 +86,8 @@ impl Shrinker {
     }
 
     fn settings(&mut self) {
-        const SIMPLER: [(&str, u64); 15] = [
+        const SIMPLER: [(&str, u64); 16] = [
+            ("rate", 0),
             ("loss", 0),
             ("duplicate", 0),
             ("late", 0),

@@ -1,4 +1,4 @@
-//! Operations, queries and answers that are longer than a message.
+//! Operations, queries and answers that are long.
 
 use crate::support::blocking::{Shared, TestClient};
 use chinwag::{
@@ -12,7 +12,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// A set of texts. Those that begin with `!` are ordered updates. A query selects texts by a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Texts(BTreeSet<String>);
+pub struct Texts(pub BTreeSet<String>);
 
 impl Service for Texts {
     type Op = String;
@@ -48,14 +48,14 @@ fn assert_settled(cluster: &Shared<Texts>, texts: &[String]) {
 
 #[test]
 fn largest_value_crosses_each_link_once() {
-    let cluster = Shared::new(3);
+    let cluster = Shared::connected(1_000, 40);
     let text = "a".repeat(VALUE_BYTES_DEFAULT);
-    cluster.set_network(|set| set.delay_ms = 20);
 
     client(&cluster, 0).update(text.clone()).unwrap();
 
     assert_settled(&cluster, &[text]);
-    assert!(cluster.messages() < 3 * 1_200, "{} for 3 times 1,049 pieces", cluster.messages());
+    let bytes: u64 = cluster.network().sent_bytes.values().sum();
+    assert!(bytes < 3 * 1_100_000, "{bytes} bytes on three links");
 }
 
 #[test]
@@ -116,9 +116,8 @@ fn new_leader_receives_a_long_accepted_proposal() {
 
 #[test]
 fn slow_transfer_does_not_replace_the_leader() {
-    let cluster = Shared::new(3);
+    let cluster = Shared::connected(100, 80);
     client(&cluster, 0).update("!".into()).unwrap();
-    cluster.set_network(|set| set.delay_ms = 80);
 
     client(&cluster, 1).update("!".repeat(200_000)).unwrap();
 
@@ -127,7 +126,7 @@ fn slow_transfer_does_not_replace_the_leader() {
 
 #[test]
 fn slow_update_goes_to_one_replica() {
-    let cluster = Shared::<Texts>::new(3);
+    let cluster = Shared::<Texts>::connected(100, 2);
     cluster.delays([40, 40, 40]);
     let mut client = cluster.client(0, 30 * SECOND, RequestPolicy::default());
 

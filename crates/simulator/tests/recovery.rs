@@ -1,11 +1,7 @@
 //! Replicas that restart with their own disk, with an old copy of it, or with an empty one.
 
 use crate::support::blocking::Shared;
-use chinwag::{
-    ReplicaId, Timestamp,
-    services::Counter,
-    wire::{Conflict, GOSSIP_RECORDS_MAX},
-};
+use chinwag::{ReplicaId, Timestamp, protocol::Limits, services::Counter, wire::Conflict};
 use chinwag_simulator::{disk::SimDisk, random::Random};
 use std::time::Duration;
 
@@ -280,7 +276,7 @@ fn long_absent_peer_catches_up_in_steps() {
     let cluster = cluster();
     cluster.isolate(&[0]);
     let mut client = cluster.client_of(0, ROUND);
-    for _ in 0..=2 * GOSSIP_RECORDS_MAX {
+    for _ in 0..=2 * Limits::STANDARD.gossip_records {
         client.update(1).unwrap();
     }
     let all = held(&cluster, 0);

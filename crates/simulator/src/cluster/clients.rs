@@ -126,7 +126,9 @@ impl<C: Checker> Cluster<C> {
         if self.vanished[index] {
             return;
         }
+        let links = self.links_of(self.clients[index].address);
         let driver = self.workloads[index].driver();
+        driver.measure_links(links);
         // The request may go to another replica, because the chosen one may not answer.
         driver.set_route(Route::Fastest);
         driver.handle_time(now);
@@ -137,6 +139,7 @@ impl<C: Checker> Cluster<C> {
 
     /// Ends the process of a client. Another process continues the session from another port.
     pub(super) fn renew(&mut self, client: u16, is_reconfigured: bool) {
+        self.network.disconnect_all(self.now, self.nodes.len() as Endpoint + client);
         let process = &mut self.clients[usize::from(client)];
         process.roam();
         process.is_reconfigured |= is_reconfigured;

@@ -89,6 +89,7 @@ impl<C: Checker> Cluster<C> {
                 self.due(id, now);
             }
             Kind::Partition | Kind::OneWay | Kind::Clog => self.part(fault, until),
+            Kind::Disconnect => self.network.disconnect_all(now, target),
             Kind::Checkpoint => self.checkpoint(id),
             Kind::CopyDisk => {
                 node.backup = node.disk().map(|disk| disk.lose_power(64, || true));
@@ -236,6 +237,7 @@ impl<C: Checker> Cluster<C> {
             return self.start(id, own, None);
         }
         self.counts.swapped += 1;
+        self.network.disconnect_all(self.now, id.0);
         node.own_disk = Some(own);
         self.suspect(id, Suspect::Swapped);
         self.due(id, self.now);

@@ -99,6 +99,7 @@ impl<C: Checker> Cluster<C> {
     /// Starts a host on this disk.
     pub(super) fn start(&mut self, id: ReplicaId, mut disk: SimDisk, first: Option<u64>) {
         let now = self.now;
+        self.network.disconnect_all(now, id.0);
         let left = Rc::default();
         let fails = self.nodes[id.index()].start_fails.take();
         disk.disk.fails_at = fails.map(|step| disk.disk.steps() + step);

@@ -64,6 +64,7 @@ impl Connection {
         let running = self.running?;
         self.receive(cluster);
         if self.session.next_deadline().is_some_and(|deadline| deadline <= self.now) {
+            self.session.measure_links(cluster.links_of(self.address));
             self.session.handle_timeout(self.now);
         }
         while let Some(transmit) = self.session.poll_transmit() {

@@ -4,7 +4,7 @@ use chinwag::{
     ReplicaId, Route, Service,
     client::Connection,
     config::{MissingDependencies, RequestPolicy},
-    net::{Address, Clock, Transport},
+    net::{Address, Clock, Link, Transport},
     protocol::{Message, Sender, Update},
     session::ClientSetup,
     wire::{DurabilityLevel, Packet},
@@ -15,6 +15,7 @@ use chinwag_simulator::{
     checker::Unchecked,
     cluster::{Cluster, clients::ClientProcess, node_address},
     disk::SimDisk,
+    network::Network,
     node::SimHost,
     plan::Settings,
 };
@@ -51,6 +52,19 @@ impl<S: Service> Shared<S> {
     pub fn new(replicas: u16) -> Self {
         let shared = Self::starting(replicas, replicas);
         shared.pass(Duration::from_secs(1));
+        shared
+    }
+
+    /// Three replicas that know each other, on connections with this rate in kB/s and this round trip. The
+    /// clients are near to all of them.
+    pub fn connected(rate: u64, round_trip_ms: u64) -> Self {
+        let shared = Self::starting(3, 3);
+        shared.network().settings.rate = rate;
+        for replica in 0..3 {
+            shared.set_round_trip((replica, (replica + 1) % 3), round_trip_ms);
+            shared.set_round_trip((replica, 3), 1);
+        }
+        shared.pass(Duration::from_millis(1_000 + 4 * round_trip_ms));
         shared
     }
 
@@ -159,13 +173,17 @@ impl<S: Service> Shared<S> {
         give_up_after: Duration,
         sending: RequestPolicy,
     ) -> TestClient<S> {
+        let (setup, socket) = self.socket(first);
+        Connection::new(ClientSetup { give_up_after, sending, ..setup }, socket, self.clone())
+    }
+
+    /// The settings and the socket of a new client whose number selects the replica `first`.
+    pub fn socket(&self, first: u16) -> (ClientSetup, Socket<S>) {
         let cluster = &mut self.0.borrow_mut().cluster;
         let number = (cluster.external_clients.len() * cluster.nodes.len()) as u16 + first;
         let process = ClientProcess::new(number);
         cluster.external_clients.insert(process.address, Default::default());
-        let setup = process.setup(&cluster.plan, &cluster.config);
-        let setup = ClientSetup { give_up_after, sending, ..setup };
-        Connection::new(setup, Socket(self.clone(), process.address), self.clone())
+        (process.setup(&cluster.plan, &cluster.config), Socket(self.clone(), process.address))
     }
 
     /// Sends an update to a replica once, without the checks of a client. Each client has its own address.
@@ -184,9 +202,19 @@ impl<S: Service> Shared<S> {
         change(&mut self.0.borrow_mut().cluster.network.settings);
     }
 
-    /// Returns the number of all messages so far.
-    pub fn messages(&self) -> u64 {
-        self.0.borrow().cluster.network.stats.sent
+    /// Returns the network.
+    pub fn network(&self) -> RefMut<'_, Network> {
+        RefMut::map(self.0.borrow_mut(), |world| &mut world.cluster.network)
+    }
+
+    /// Returns the bytes that one replica has sent to another on their connections.
+    pub fn sent_bytes(&self, from: u16, to: u16) -> u64 {
+        self.network().sent_bytes.get(&(from, to)).copied().unwrap_or_default()
+    }
+
+    /// Sets the round trip of a connection. The number after the last replica stands for all clients.
+    pub fn set_round_trip(&self, (a, b): (u16, u16), ms: u64) {
+        self.network().fixed.extend([(a, b), (b, a)].map(|link| (link, ms * 500)));
     }
 
     /// Time passes.
@@ -250,5 +278,9 @@ impl<S: Service> Transport for Socket<S> {
                 return Ok(None);
             }
         }
+    }
+
+    fn link(&self, to: SocketAddr) -> Option<Link> {
+        self.0.0.borrow().cluster.link(self.1, to)
     }
 }

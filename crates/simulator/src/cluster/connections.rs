@@ -1,0 +1,59 @@
+//! Moves the messages of a run with connections, and tells hosts and sessions the measurements of their
+//! links. `network/connection.rs` decides when each message arrives.
+
+use super::*;
+use crate::network::Parcel;
+use chinwag::net::Link;
+
+impl<C: Checker> Cluster<C> {
+    /// Returns the measurements of the connection from a replica or client to a replica, if there ever was
+    /// one.
+    pub fn link(&self, from: SocketAddr, to: SocketAddr) -> Option<Link> {
+        if !self.network.has_connections() {
+            return None;
+        }
+        self.network.measure(self.now, (self.endpoint(from)?, self.endpoint(to)?), from)
+    }
+
+    /// Returns the argument for `measure_links` of the host or session at this address.
+    pub(crate) fn links_of(
+        &self,
+        from: SocketAddr,
+    ) -> impl Fn(SocketAddr) -> Option<Link> + use<C> {
+        let replicas = self.nodes.iter().map(|node| node_address(node.id));
+        let links: Vec<_> = replicas.filter_map(|to| Some((to, self.link(from, to)?))).collect();
+        move |address| links.iter().find(|(to, _)| *to == address).map(|(_, link)| *link)
+    }
+
+    /// Advances one direction of a connection, unless another event has taken the place of this one.
+    pub(super) fn on_transmit(&mut self, link: (Endpoint, Endpoint)) {
+        if self.transmit_at.get(&link) == Some(&self.now) {
+            self.transmit_at.remove(&link);
+            self.transmit(link);
+        }
+    }
+
+    /// Delivers the messages that have crossed this link, and schedules its next event.
+    fn transmit(&mut self, link: (Endpoint, Endpoint)) {
+        let is_down =
+            |end| self.nodes.get(usize::from(end)).is_some_and(|node| node.host.is_none());
+        if is_down(link.0) || is_down(link.1) {
+            return self.network.disconnect(self.now, link);
+        }
+        let (arrived, next) = self.network.advance(self.now, link);
+        if let Some(at) = next {
+            self.transmit_by(link, at);
+        }
+        for Parcel { from, to, bytes } in arrived {
+            self.arrive(to, from, bytes);
+        }
+    }
+
+    /// Schedules an event of this link for this time, unless an earlier one is scheduled.
+    pub(super) fn transmit_by(&mut self, link: (Endpoint, Endpoint), at: u64) {
+        if self.transmit_at.get(&link).is_none_or(|due| at < *due) {
+            self.transmit_at.insert(link, at);
+            self.at(at, Scheduled::Transmit(link));
+        }
+    }
+}
