@@ -15,3 +15,4 @@ mod scenarios;
 mod simulation;
 mod tokens;
 mod votes;
+mod wide_area;

@@ -1,0 +1,257 @@
+//! Replicas and clients on connections that are slow, long or broken.
+
+use crate::{large::Texts, support::blocking::Shared};
+use chinwag::{
+    ReplicaId, RequestId, Service, Timestamp,
+    config::RequestPolicy,
+    net::{Clock, Transport},
+    protocol::{ClientId, Serial, Update},
+    services::{BankAccount, BankOp, Counter},
+    session::{Operation, Session},
+    wire::LinkError,
+};
+use std::time::Duration;
+
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Rates in kB/s: 2 and 100 Mbit/s.
+const SLOW: u64 = 250;
+const FAST: u64 = 12_500;
+
+/// The endpoint of all clients.
+const CLIENTS: u16 = 3;
+
+/// The size of each text that [`write`] adds, in bytes.
+const TEXT_BYTES: u64 = 4_000;
+
+#[test]
+fn backlog_crosses_a_slow_link_once() {
+    let cluster = Shared::connected(SLOW, 100);
+    cluster.isolate(&[2]);
+    let backlog = write(&cluster, 0, 0..250);
+    cluster.pass(8 * SECOND);
+    cluster.network().sent_bytes.clear();
+
+    cluster.isolate(&[]);
+    let took = wait_until(&cluster, || texts(&cluster, 2) == 250);
+    cluster.pass(3 * SECOND);
+
+    let sent = [0, 1].map(|peer| cluster.sent_bytes(peer, 2));
+    assert!(sent[0] + sent[1] <= backlog * 3 / 2, "{sent:?} for {backlog} bytes");
+    assert!(sent[0].min(sent[1]) < backlog / 50, "both peers have sent records: {sent:?}");
+    assert!(took <= Duration::from_millis(backlog / SLOW) * 3 / 2, "{took:?}");
+}
+
+#[test]
+fn records_of_a_broken_connection_are_sent_again() {
+    let cluster = Shared::connected(SLOW, 200);
+    cluster.network().sever((1, 2));
+    let written = write(&cluster, 0, 0..10);
+    wait_until(&cluster, || cluster.sent_bytes(0, 2) > written);
+
+    let now = cluster.now().as_micros() as u64;
+    cluster.network().disconnect(now, (0, 2));
+    assert_eq!(texts(&cluster, 2), 0);
+    cluster.pass(2 * SECOND);
+
+    assert_eq!(texts(&cluster, 2), 10);
+}
+
+#[test]
+fn logs_drain_through_a_hub() {
+    let cluster = Shared::connected(FAST, 100);
+    cluster.sever(0, 2);
+
+    for replica in 0..3 {
+        write(&cluster, replica, 10 * u64::from(replica)..10 * u64::from(replica + 1));
+    }
+    cluster.pass(8 * SECOND);
+
+    assert_eq!([0, 1, 2].map(|replica| texts(&cluster, replica)), [30; 3]);
+    assert_eq!(logs(&cluster), [0; 3]);
+}
+
+#[test]
+fn origin_takes_over_from_the_hub() {
+    let cluster = Shared::connected(FAST, 100);
+    cluster.sever(0, 2);
+    write(&cluster, 0, 0..10);
+    wait_until(&cluster, || texts(&cluster, 2) == 10);
+    cluster.pass(8 * SECOND);
+
+    cluster.isolate(&[]);
+    cluster.pass(5 * SECOND);
+    cluster.network().sent_bytes.clear();
+    let mut written = 0;
+    for first in (10..110).step_by(5) {
+        written += write(&cluster, 0, first..first + 5);
+        cluster.pass(100 * MS);
+    }
+    cluster.pass(SECOND);
+
+    assert_eq!(texts(&cluster, 2), 110);
+    let forwarded = cluster.sent_bytes(1, 2);
+    assert!(forwarded < written / 5, "the hub has sent {forwarded} of {written} bytes");
+}
+
+/// All gossip from rm1 names records of rm0 that are still on their way to rm2, and the other way round.
+#[test]
+fn logs_drain_under_load_beside_a_faster_detour() {
+    let cluster = Shared::<Counter>::connected(FAST, 20);
+    cluster.set_round_trip((0, 2), 600);
+
+    for number in 0..150 {
+        for replica in 0..3 {
+            cluster.send_update(replica, update(replica.into(), number, 1));
+        }
+        cluster.pass(50 * MS);
+    }
+
+    let logs = logs(&cluster);
+    assert!(logs.iter().all(|log| *log <= 120), "{logs:?}, and two seconds have 120 records");
+}
+
+#[test]
+fn distant_replicas_keep_their_leader() {
+    let cluster = Shared::<BankAccount>::connected(FAST, 600);
+    let mut clients = [0, 1, 2].map(|replica| cluster.client_of(replica, TIMEOUT));
+    clients[0].update(BankOp::Withdraw(0)).unwrap();
+    let views = || [0, 1, 2].map(|replica| cluster.host(replica).state().replica.votes().view);
+    let first = views()[0];
+
+    let durations = [1, 2, 0, 2, 1, 0].map(|client| {
+        let start = cluster.now();
+        clients[client].update(BankOp::Withdraw(0)).unwrap();
+        cluster.now() - start
+    });
+
+    assert_eq!(views(), [first; 3]);
+    assert!(durations.iter().all(|took| *took < 1_300 * MS), "two round trips: {durations:?}");
+}
+
+#[test]
+fn immediate_update_succeeds_over_a_satellite_link() {
+    let cluster = Shared::<BankAccount>::connected(FAST, 1_100);
+    let mut client = cluster.client_of(1, TIMEOUT);
+    client.update(BankOp::Deposit(100)).unwrap();
+
+    client.update(BankOp::Interest(10)).unwrap();
+
+    let balance = |replica| cluster.host(replica).state().replica.value().answer(&());
+    assert_eq!([0, 1, 2].map(balance), [110; 3]);
+}
+
+#[test]
+fn peer_with_a_full_disk_is_only_probed() {
+    let cluster = Shared::connected(FAST, 20);
+    cluster.host(2).storage_mut().file.disk().fill(0);
+    let backlog = write(&cluster, 0, 0..100);
+    cluster.pass(3 * SECOND);
+    cluster.network().sent_bytes.clear();
+
+    cluster.pass(5 * SECOND);
+    let probes = cluster.sent_bytes(0, 2) + cluster.sent_bytes(1, 2);
+    assert_eq!(texts(&cluster, 2), 0);
+    cluster.host(2).storage_mut().file.disk().disk.space = None;
+    cluster.pass(3 * SECOND);
+
+    assert!(probes < backlog, "{probes} bytes in five seconds");
+    assert_eq!(texts(&cluster, 2), 100);
+}
+
+#[test]
+fn peer_without_gossip_is_reported_as_stalled() {
+    let cluster = Shared::connected(FAST, 100);
+    cluster.network().loses_gossip.insert((0, 2));
+    let errors = || {
+        let lost = cluster.host(0).status().lost;
+        lost.iter().map(|lost| (lost.peer, lost.link_error)).collect::<Vec<_>>()
+    };
+
+    write(&cluster, 0, 0..1);
+    cluster.pass(12 * SECOND);
+    let while_stalled = errors();
+    cluster.network().loses_gossip.clear();
+    cluster.pass(5 * SECOND);
+
+    assert_eq!([while_stalled, errors()], [vec![(ReplicaId(2), LinkError::Stalled)], vec![]]);
+}
+
+#[test]
+fn new_session_uses_the_nearest_replica() {
+    let cluster = Shared::<Counter>::connected(FAST, 250);
+    cluster.set_round_trip((0, CLIENTS), 250);
+    cluster.set_round_trip((1, CLIENTS), 100);
+    let (setup, mut socket) = cluster.socket(0);
+    let mut session = Session::<Counter>::new(setup, Timestamp::zero(3));
+    session.begin_at_nearest();
+    let start = cluster.now();
+
+    session.submit(start, Operation::Update(1)).unwrap();
+    while session.poll_completion().is_none() {
+        while let Some(transmit) = session.poll_transmit() {
+            socket.send(transmit.to.into(), transmit.bytes).unwrap();
+        }
+        let (_, reply) = socket.receive(SECOND).unwrap().expect("no message is lost");
+        session.handle_message(cluster.now(), &reply);
+    }
+
+    assert_eq!(cluster.sent()[0], [0, 0, 1]);
+    assert!(cluster.now() - start < 10 * MS, "{:?}", cluster.now() - start);
+}
+
+/// The distant replica answers after the client's usual wait of 200 ms.
+#[test]
+fn catch_up_sees_a_distant_write() {
+    let cluster = Shared::<Counter>::connected(FAST, 250);
+    for distant in [1, 2] {
+        cluster.set_round_trip((distant, CLIENTS), 250);
+        cluster.network().loses_gossip.insert((distant, 0));
+    }
+    cluster.client_of(2, TIMEOUT).update(7).unwrap();
+    let mut reader = cluster.client(0, TIMEOUT, RequestPolicy::default());
+
+    reader.catch_up().unwrap();
+
+    assert_eq!(reader.query(()).unwrap(), 7);
+}
+
+/// Returns an update without dependencies that acknowledges all earlier ones of its client.
+fn update<S: Service>(client: u64, number: u64, op: S::Op) -> Update<S> {
+    let serial = Serial { incarnation: 0, number };
+    let id = RequestId { front_end: ClientId(1_000 + client), serial };
+    Update { id, acknowledged: serial, prev: Timestamp::zero(3), op }
+}
+
+/// Adds a text for each number at one replica, and returns their total size in bytes.
+fn write(cluster: &Shared<Texts>, replica: u16, numbers: std::ops::Range<u64>) -> u64 {
+    let count = numbers.end - numbers.start;
+    let expected = cluster.host(replica).status().updates + count;
+    for number in numbers {
+        let text = format!("{number:0width$}", width = TEXT_BYTES as usize);
+        cluster.send_update(replica, update(replica.into(), number, text));
+    }
+    wait_until(cluster, || cluster.host(replica).status().updates == expected);
+    count * TEXT_BYTES
+}
+
+fn texts(cluster: &Shared<Texts>, replica: u16) -> usize {
+    cluster.host(replica).state().replica.value().0.len()
+}
+
+fn logs<S: Service>(cluster: &Shared<S>) -> [u64; 3] {
+    [0, 1, 2].map(|replica| cluster.host(replica).status().log)
+}
+
+/// Returns how long the condition took to become true.
+#[track_caller]
+fn wait_until<S: Service>(cluster: &Shared<S>, condition: impl Fn() -> bool) -> Duration {
+    let start = cluster.now();
+    while !condition() {
+        assert!(cluster.now() < start + TIMEOUT, "the condition stays false");
+        cluster.pass(10 * MS);
+    }
+    cluster.now() - start
+}
