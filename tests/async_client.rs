@@ -143,6 +143,7 @@ fn dropped_futures_leave_the_session_consistent() {
     run(async |site| {
         let client = site.client_of(0, 1).await;
         client.with_session(|session| session.build_on_latest(false)); // So the first update is sent at once.
+        client.query(()).await.unwrap(); // Without a connection, a dropped update would never leave.
         let mut total = 0;
         for _ in 0..20 {
             site.open[0].set(false);

@@ -68,7 +68,7 @@ fn every_fault_has_existing_evidence_or_is_open() {
 
 /// The evidence for one fault, and its open part.
 const ONLY_NAME: &str =
-    "`tests/wire.rs: invalid_datagram_is_rejected_with_its_reason`. **Open**: lists";
+    "`tests/wire.rs: invalid_message_is_rejected_with_its_reason`. **Open**: lists";
 
 #[test]
 fn renamed_test_and_missing_fault_are_reported() {

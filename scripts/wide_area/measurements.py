@@ -109,8 +109,8 @@ def catch_up(rtts, loss, control):
         net.set_site(2, loss=1)
         net.set(0, 1, loss=0, rtt_ms=1, mbit=1000)
         cluster.load(0, 500, 8, size=1000).wait()
+        assert until(10, lambda: cluster.held(1) == cluster.held(0)), "the machine is too busy"
         goal = cluster.held(0)
-        assert until(10, lambda: cluster.held(1) == goal), "the machine is too busy"
         size, sent = (goal - cluster.held(2)) * 1000, net.total()
         net.set_site(2, loss=loss)
         took = until(90, lambda: cluster.held(2) >= goal, 0.1) or math.inf

@@ -38,8 +38,8 @@ use std::{
 /// includes the wait for earlier ones. For parallel requests, connect several clients. While 10,000 calls are
 /// in progress, further ones fail with [`ClientError::QueueFull`].
 ///
-/// The client needs no task of the runtime. Each future that is polled drives the requests of all clones. So a
-/// future that nobody polls delays no other one, and neither does the wait for a notification.
+/// The client needs no task of the runtime. Each future that is polled drives the requests of all clones. So
+/// a future that nobody polls delays no other one, and neither does the wait for a notification.
 ///
 /// # Dropped futures
 ///

@@ -36,8 +36,8 @@ impl Snapshots {
         None
     }
 
-    /// Answers a client with a chunk. The snapshot is made at its first request, so it has all that the client
-    /// saw before.
+    /// Answers a client with a chunk. The snapshot is made at its first request, so it has all that the
+    /// client saw before.
     ///
     /// The replica keeps only one backup. Another client waits until this one has all chunks, or is silent
     /// for [`SNAPSHOT_IDLE_TIMEOUT`](crate::wire::SNAPSHOT_IDLE_TIMEOUT).

@@ -1,10 +1,11 @@
 //! A resource of the server that clients borrow, such as memory. [`Shares`] decides how much each one gets.
 
 use crate::net::Shares;
+use crate::net::machine;
 use axum::body::Bytes;
 use std::{
     collections::BTreeMap,
-    net::{IpAddr, Ipv6Addr},
+    net::IpAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 use tokio::sync::Notify;
@@ -16,13 +17,9 @@ const TOKEN_FACTOR: usize = 3;
 /// server has not accepted a request of it.
 pub type Client = (Option<Arc<str>>, IpAddr);
 
-/// Returns the anonymous client here. IPv6 addresses count by their network, because one machine can use
-/// all addresses of its network.
+/// Returns the anonymous client at this address.
 pub fn anonymous(address: IpAddr) -> Client {
-    match address.to_canonical() {
-        IpAddr::V6(address) => (None, Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into()),
-        address => (None, address),
-    }
+    (None, machine(address))
 }
 
 /// A resource with a share for each client.

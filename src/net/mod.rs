@@ -23,6 +23,7 @@ pub use quic::{
 pub(crate) use resolve::{Found, LOOKUP_POLL, Lookups};
 pub use resolve::{lookup, resolve};
 pub use shares::Shares;
+pub(crate) use shares::machine;
 pub(crate) use socket::canonical;
 #[cfg(feature = "http")]
 pub(crate) use socket::listen;

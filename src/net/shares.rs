@@ -1,7 +1,19 @@
 //! Divides a limited resource among clients, so that none of them can take all of it. The owner of the
 //! resource decides whether a client beyond its share waits or is refused.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv6Addr},
+};
+
+/// Returns the address that stands for a machine when shares are counted. IPv6 addresses count by their
+/// network of 64 bits, because one machine can use all addresses of its network.
+pub fn machine(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address => address,
+    }
+}
 
 /// The amounts of one resource that clients hold. A client is a member `M` of a group `G`, for example a port
 /// of an IP address.

@@ -2,7 +2,11 @@
 //! virtual time.
 
 use crate::wire::LinkError;
-use std::{fmt, io, net::SocketAddr, time::Duration};
+use std::{
+    fmt, io,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 /// How long a loop waits at most before it checks whether it should stop.
 pub const STOP_POLL: Duration = Duration::from_millis(50);
@@ -55,6 +59,13 @@ pub struct Address {
     pub socket: SocketAddr,
     /// Tells the sessions at one UDP address apart. Zero for a replica.
     pub channel: u64,
+}
+
+impl Address {
+    /// Returns the IP address under which the sender's share of a replica's resources is counted.
+    pub(crate) fn machine(&self) -> IpAddr {
+        super::machine(self.socket.ip())
+    }
 }
 
 /// Returns the address of the replica at this UDP address.

@@ -56,7 +56,7 @@ impl DecodeError {
         match self {
             Self::TooLong => "longer than allowed",
             Self::TooShort => "shorter than a header",
-            Self::Magic => "not a chinwag datagram",
+            Self::Magic => "not a chinwag message",
             Self::Version => "of another version",
             Self::Cluster => "of another cluster",
             Self::ServiceVersion => "of another version of the service",

@@ -103,7 +103,8 @@ pub fn update(args: &CallArgs) -> Result<(), CliError> {
     let words: Vec<_> = words.iter().map(String::as_str).collect();
     let op = (service.parse_update)(&words).map_err(CliError::usage)?;
     let (mut client, session) = session(args, &config)?;
-    if args.nearest {
+    // A session with a history builds on that history, and must not replace values that it has not seen.
+    if args.nearest && client.seen().entries().all(|(_, count)| count == 0) {
         let order = Some(ErasedService::order(&op));
         QuicConnection::catch_up_nearest(&mut client, order)
             .map_err(|error| to_cli_error(&error))?;

@@ -12,7 +12,7 @@ pub mod proxy;
 pub mod seeds;
 mod system;
 
-use crate::common::processes::wait_until;
+use crate::common::processes::{chinwag, toml_of, wait_until};
 use chinwag::net::{ClientOptions, ClientTransport, Transport};
 use chinwag::{
     ClientError, ReplicaId, RequestId, Route,
@@ -229,6 +229,33 @@ fn links_that_flap_around_a_bridge_leave_no_gap() {
         progress.wait(&ALL, 1);
     });
     cluster.stop_and_check_trace();
+}
+
+/// The replicas cannot reach each other, and the client is far from the only one with the element.
+#[test]
+fn only_a_request_for_the_nearest_state_misses_a_distant_update() {
+    let cluster = Cluster::start(seed(), true);
+    cluster.network.set(|from, to| LinkFaults {
+        cut: !is_client(from) && !is_client(to),
+        latency_ms: if is_minority(from) == is_minority(to) { 0 } else { 150 },
+        ..LinkFaults::default()
+    });
+    let mut client = cluster.client();
+    client.set_route(Route::Only(ReplicaId(1)));
+    client.update(OrSetOp::Add("far".into())).unwrap();
+    let config = cluster.path("near.toml");
+    fs::write(&config, toml_of(&cluster.as_seen_by(End::Client(0)))).unwrap();
+    let says = |words: &str| {
+        let output =
+            chinwag().args(words.split(' ')).arg("--config").arg(&config).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    assert!(!says("query --nearest elements").contains("far"));
+    says("update --nearest remove far");
+    assert!(says("query elements").contains("far"));
+    says("update remove far");
+    assert!(!cluster::read_at(&mut client, 1).contains("far"));
 }
 
 /// The disk of one replica is a small separate file system. If the test may not mount one, it prints a

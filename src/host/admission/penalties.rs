@@ -59,7 +59,7 @@ impl ReloadPenalties {
     pub fn refuses(&self, now: Duration, client: Address) -> bool {
         !self.of_sessions.wait(now, &client).is_zero()
             || now < self.burst_refused_until
-                && !self.of_addresses.wait(now, &client.socket.ip()).is_zero()
+                && !self.of_addresses.wait(now, &client.machine()).is_zero()
     }
 
     /// Records that an update from this address has caused a reload, which began at `since`.
@@ -72,7 +72,7 @@ impl ReloadPenalties {
         let Some((client, since)) = self.reloaded_for.take() else { return };
         let penalty = now.saturating_sub(since) * PENALTY_FACTOR;
         self.of_sessions.add(now, client, penalty);
-        self.of_addresses.add(now, client.socket.ip(), penalty);
+        self.of_addresses.add(now, client.machine(), penalty);
         self.burst_refused_until = now + BURST_REFUSED_FOR;
     }
 }

@@ -45,7 +45,7 @@ impl WaitingRequests {
         bytes: usize,
     ) -> bool {
         let Some(id) = must_wait(state, message) else { return true };
-        let client = (from.socket.ip(), from);
+        let client = (from.machine(), from);
         let bytes = bytes.max(REQUEST_BYTES_MIN);
         if self.requests.get(&id).is_some_and(|(_, counted)| *counted >= bytes) {
             return true;

@@ -118,11 +118,11 @@ impl<S: Service> Polls<S> {
         let address = envelope.from;
         let earlier = self.held.get(&client).map(|held| held.address);
         if earlier != Some(address) {
-            if !self.shares.take(&(address.socket.ip(), address), 1) {
+            if !self.shares.take(&(address.machine(), address), 1) {
                 return Err(Refusal::Overloaded);
             }
             if let Some(earlier) = earlier {
-                self.shares.release(&(earlier.socket.ip(), earlier), 1);
+                self.shares.release(&(earlier.machine(), earlier), 1);
             }
         }
         let until = envelope.now + POLL_HELD_FOR;
@@ -166,7 +166,7 @@ impl<S: Service> Polls<S> {
                 Due::Failed => Some(encode_error(PollError::Refused(Refusal::ServiceFailed))),
             };
             self.replies.extend(reply.map(|reply| (held.address, held.id, reply)));
-            self.shares.release(&(held.address.socket.ip(), held.address), 1);
+            self.shares.release(&(held.address.machine(), held.address), 1);
             self.held.remove(&client);
         }
     }

@@ -1,4 +1,4 @@
-//! The current key ring of a process, which all of its connections share. `key_ring.rs` has the file's format.
+//! The current key ring of a process, which all its connections share. `key_ring.rs` has the file's format.
 
 use super::{KeyRing, KeyUse, Role};
 use std::{

@@ -250,7 +250,8 @@ impl KeyRing {
         {
             return Err(format!(
                 "key {} has no `replica_key`, so an earlier version has written this ring of a client. \
-                 Write it again with `chinwag keys for-clients` or `chinwag keys issue`",
+                 Its holder could pose as a replica: rotate the key of the clients, and write their rings \
+                 again with `chinwag keys for-clients` or `chinwag keys issue`",
                 key.id
             ));
         }

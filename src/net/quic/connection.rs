@@ -3,11 +3,12 @@
 
 use super::{
     CongestionControl, TransportDrop,
+    congestion::Factory,
     streams::{Arrival, STREAMS_MAX, Streams},
 };
 use crate::net::{Link, keys::AcceptKey};
 use bytes::Bytes;
-use quinn_proto::{Event, TransportConfig, VarInt, congestion::BbrConfig};
+use quinn_proto::{Event, TransportConfig, VarInt};
 use std::{
     net::SocketAddr,
     sync::Arc,
@@ -107,10 +108,8 @@ pub(super) fn settings(remote: Remote, congestion: CongestionControl) -> Arc<Tra
         .initial_rtt(INITIAL_ROUND_TRIP)
         .stream_receive_window(STREAM_WINDOW_BYTES.into())
         .receive_window(window.into())
-        .send_window(window.into());
-    if congestion == CongestionControl::Bbr {
-        settings.congestion_controller_factory(Arc::new(BbrConfig::default()));
-    }
+        .send_window(window.into())
+        .congestion_controller_factory(Arc::new(Factory(congestion)));
     Arc::new(settings)
 }
 

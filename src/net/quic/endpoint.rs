@@ -15,6 +15,7 @@ use crate::{
     net::{
         Address, KeyFile, KeyRing, KeyUse, Link, Shares, canonical,
         keys::{AcceptKey, DialKey, write_session},
+        machine,
         socket::{ReadBuffer, UdpSocket},
     },
     protocol::ReplicaId,
@@ -504,7 +505,8 @@ impl Endpoint {
         let address = canonical(quic.remote_address());
         let of_client = self.serving.filter(|_| remote == Remote::Client);
         let message_bytes_max = of_client.map_or(MESSAGE_BYTES_MAX, |own| own.request_bytes_max);
-        let share = of_client.map(|_| (Arc::clone(&self.client_memory), (address.ip(), number)));
+        let share =
+            of_client.map(|_| (Arc::clone(&self.client_memory), (machine(address.ip()), number)));
         let limits = Limits { message_bytes_max, has_gossip: remote == Remote::Peer };
         let streams = Streams::new(limits, share);
         let connection = Connection::new(now, (quic, streams), (remote, address, number), key);
@@ -567,7 +569,7 @@ impl Endpoint {
         let mut by_address = BTreeMap::<IpAddr, Vec<_>>::new();
         for handle in candidates {
             let Connection { address, used_at, .. } = self.connections[&handle].connection;
-            by_address.entry(address.ip()).or_default().push((used_at, handle));
+            by_address.entry(machine(address.ip())).or_default().push((used_at, handle));
         }
         let most = by_address.into_values().max_by_key(Vec::len).unwrap_or_default();
         if let Some((_, handle)) = most.into_iter().min() {

@@ -109,7 +109,7 @@ fn account(from: Address, bytes: &[u8]) -> (usize, (IpAddr, u32), usize) {
     let (connection, _) = split_channel(from.channel);
     (
         usize::from(from.channel != 0),
-        (from.socket.ip(), connection),
+        (from.machine(), connection),
         bytes.len().max(MESSAGE_BYTES_MIN),
     )
 }

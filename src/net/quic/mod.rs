@@ -9,10 +9,12 @@
 //! | `driver.rs` | the threads that wait for the socket and the timers |
 //! | `endpoint.rs` | all connections of one socket: which are accepted, and which gets a message |
 //! | `connection.rs`, `streams.rs` | one connection, and the messages in its streams |
+//! | `congestion.rs` | how fast a connection sends |
 //! | `tls.rs` | authentication |
 //! | `inbox.rs` | messages that have arrived |
 
 mod client;
+mod congestion;
 mod connection;
 mod driver;
 mod endpoint;

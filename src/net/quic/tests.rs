@@ -1,6 +1,10 @@
-//! Tests with real sockets on loopback: who is accepted, what arrives, and what a hostile end can use up.
+//! Tests with real sockets on loopback: admission, delivery, and the limits for a hostile end.
 
-use super::{endpoint::split_channel, streams::SHORT_BYTES_MAX, *};
+use super::{
+    endpoint::{Endpoint, split_channel},
+    streams::SHORT_BYTES_MAX,
+    *,
+};
 use crate::{
     net::{
         Address, KeyFile, KeyRing, KeyUse, Role, STOP_POLL, Transport,
@@ -214,16 +218,19 @@ fn peers_name_the_difference_of_their_keys() {
 /// Runs only the handshake of TLS, without the proof in the first packet. Returns whether it succeeds.
 fn shakes_hands(dial: &DialKey, accept: &AcceptKey) -> bool {
     use quinn_proto::{Side, transport_parameters::TransportParameters};
-    let parameters = TransportParameters::read(Side::Server, &mut &[][..]).unwrap();
+    let parameters = TransportParameters::read(Side::Server, &mut &[1, 1, 1][..]).unwrap();
     let mut ends = [
         tls::dialing(dial).start_session(1, "chinwag", &parameters).unwrap(),
         tls::accepting(accept).start_session(1, &parameters),
     ];
     for turn in 0..4 {
-        let mut bytes = Vec::new();
-        while ends[turn % 2].write_handshake(&mut bytes).is_some() {}
-        if ends[1 - turn % 2].read_handshake(&bytes).is_err() {
-            return false;
+        // The messages of each key must arrive separately.
+        for _ in 0..3 {
+            let mut bytes = Vec::new();
+            ends[turn % 2].write_handshake(&mut bytes);
+            if ends[1 - turn % 2].read_handshake(&bytes).is_err() {
+                return false;
+            }
         }
     }
     ends.iter().all(|end| !end.is_handshaking())
@@ -430,16 +437,24 @@ fn behind_relay(
 fn restarted_replica_resets_an_old_connection() {
     let keys = Keys::new();
     let mut first = replica(keys.of_replicas());
-    let (mut client, address, target) = behind_relay(&keys, &mut first);
     let mut second = replica(keys.of_replicas());
+    let target = Arc::new(Mutex::new(Some(first.address())));
+    let address = relay(&target);
+    // No timer of this client ever fires, so only a reset can end its connection.
+    let socket = Arc::new(crate::net::socket::UdpSocket::bind(([127, 0, 0, 1], 0).into()).unwrap());
+    let mut client = Endpoint::new(socket, keys.of_clients(), CongestionControl::Cubic, None);
+    let mut reach = |replica: &mut ReplicaTransport| {
+        *lock(&target) = Some(replica.address());
+        wait_until(|| {
+            client.read_socket(Instant::now()).unwrap();
+            client.send_to_replica(Instant::now(), 1, address, request(100));
+            client.flush(Instant::now());
+            replica.receive(STOP_POLL).unwrap().is_some()
+        });
+    };
 
-    *lock(&target) = Some(second.address());
-    wait_until(|| {
-        send(&mut client, address, request(0));
-        second.receive(STOP_POLL).unwrap().is_some()
-    });
-
-    assert_eq!(second.drops(), [].into(), "it has recognised the datagrams of the old connection");
+    reach(&mut first);
+    reach(&mut second);
 }
 
 #[test]

@@ -513,7 +513,8 @@ impl<S: Service> Dispatcher<S> {
 
     fn is_ordered(&self, number: u64) -> bool {
         let request = self.state.in_flight.get(&number).map(|sent| &sent.request);
-        matches!(request, Some(Request::Update(op) | Request::Independent(op)) if S::order(op) != Order::Causal)
+        let Some(Request::Update(op) | Request::Independent(op)) = request else { return false };
+        S::order(op) != Order::Causal
     }
 }
 

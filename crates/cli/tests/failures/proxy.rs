@@ -235,7 +235,7 @@ impl Network {
             End::Client(number) => number % 3,
         };
         for ((from, to), way) in &self.ways {
-            let (from, to) = (site(*from), site(*to));
+            let [from, to] = [*from, *to].map(site);
             *way.long_link.lock().unwrap() = (is_distant && from != to).then(|| LongLink {
                 latency: Duration::from_millis(ROUND_TRIPS_MS[from + to - 1] / 2),
                 free_at: Instant::now(),
