@@ -857,8 +857,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             (_, Message::UpdateReply { id, ts, .. }) => {
                 !self.clients.hold_reply(now, *id, ts, self.machine.state())
             }
-            // A starting replica sends no gossip, not even to answer a pull: see `handle_timeout`.
-            (_, Message::Gossip(_)) if !self.lifecycle.accepts_updates(now) => false,
+            (_, message) if !self.lifecycle.may_send(now, message) => false,
             // Further gossip would repeat or overtake the records of an unfinished transfer.
             (Destination::Replica(peer), Message::Gossip(gossip)) => {
                 !self.outbox.repeat_gossip_offer(peer) && self.peers.pace(now, peer, gossip)

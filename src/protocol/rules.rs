@@ -6,7 +6,7 @@
 //! `docs/protocol.md` compares the entries with the published description, and `docs/corner-cases.md`
 //! describes the situations for which they exist.
 
-use super::{Ballot, Membership, RecordKey, ReplicaId, Serial, Timestamp, View};
+use super::{Ballot, Membership, Promises, RecordKey, ReplicaId, Serial, Timestamp, View};
 
 /// Knowledge of a replica about the identifier of an arriving update.
 #[derive(Clone, Copy, Debug)]
@@ -299,6 +299,24 @@ rules! {
 
     /// After a start, the updates in the value are not known one by one.
     fn feed_floor_at_start(value_ts: &Timestamp) -> Timestamp { value_ts.clone() }
+
+    // ---- the start ----
+
+    /// A replica with data serves after the grace period even if peers are silent. An empty one does not.
+    fn may_start_alone(was_empty: bool) -> bool { !was_empty }
+
+    /// A replica has lost state if it lacks any record that a peer expects here, also one of another origin.
+    fn first_lost(expected: &Timestamp, held: &Timestamp) -> Option<RecordKey> {
+        first_beyond(expected, held)
+    }
+
+    /// A replica has lost state if a peer has heard of a higher view, ballot or barrier than it has kept.
+    fn has_forgotten(made: Promises, kept: Promises) -> bool {
+        made.view > kept.view || made.ballot > kept.ballot || made.barrier > kept.barrier
+    }
+
+    /// If two replicas have different records of one origin, only this origin stops.
+    fn has_reused(origin: ReplicaId, me: ReplicaId) -> bool { origin == me }
 
     // ---- replacement ----
 

@@ -1,5 +1,5 @@
 //! Running digests of each origin's records, which show that one number was given to two updates.
-//! `host/peers/history.rs` draws the consequences.
+//! `protocol/handshake.rs` draws the consequences.
 //!
 //! Counts cannot show this: an old copy of a data directory has the right count again after it has accepted
 //! as many updates as it forgot. The digest up to a record is the sum of the hashes of this record and all
@@ -19,7 +19,7 @@ use std::{
 
 /// The digest up to each record in the log, and up to the last discarded record of each origin.
 #[derive(Debug, Default)]
-pub(crate) struct Digests(BTreeMap<ReplicaId, Run>);
+pub struct Digests(BTreeMap<ReplicaId, Run>);
 
 /// The digests up to consecutive records of one origin.
 #[derive(Debug)]

@@ -20,6 +20,8 @@ pub(crate) mod recovery;
 pub(crate) mod snapshot;
 
 pub use backup::{Backup, BackupError, restore_start};
+#[cfg(feature = "internals")]
+pub use digests::Digests;
 pub use disk::{DirectoryDisk, Disk, create_private_directory, replace_file};
 pub use durability::{Durability, DurabilityConfig};
 pub use faulty_disk::FaultyDisk;

@@ -49,8 +49,7 @@ pub use notification::{
     Notification, NotificationKind, SUBSCRIBERS_MAX, SeenUpdate, Since, SubscribeError,
 };
 pub use packet::{
-    Direction, GOSSIP_FRAGMENTS_MAX, GOSSIP_RECORDS_MAX, LAGS_MAX, Packet, PeerReport, Promises,
-    RestoreOffer,
+    Direction, GOSSIP_FRAGMENTS_MAX, GOSSIP_RECORDS_MAX, LAGS_MAX, Packet, PeerReport, RestoreOffer,
 };
 pub use poll::{POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, Poll};
 pub use position::Position;

@@ -2,8 +2,8 @@
 
 use crate::{
     protocol::{
-        Ballot, ClusterSecret, GOSSIP_ANSWER_MAX, Hashable, Message, RecordKey, RequestId, Restore,
-        Service, ServiceTypes, Timestamp, View,
+        ClusterSecret, GOSSIP_ANSWER_MAX, Hashable, Message, Promises, RecordKey, RequestId,
+        Restore, Service, ServiceTypes, Timestamp,
     },
     wire::{Chunk, ChunkRequest, InstanceId, Poll, Rejection, Status, Transfer, ValueReport},
 };
@@ -152,19 +152,6 @@ pub struct PeerReport {
     pub promises: Promises,
     /// The secret of the peer's cluster, unless the cluster is just being created.
     pub secret: Option<ClusterSecret>,
-}
-
-/// The highest promises of a replica in the vote on ordered updates.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize,
-)]
-pub struct Promises {
-    /// The view that the replica has joined.
-    pub view: Option<View>,
-    /// The proposal that the replica has accepted.
-    pub ballot: Option<Ballot>,
-    /// The position to which the replica has raised its barrier.
-    pub barrier: u64,
 }
 
 /// After which number a replica of a restored cluster wants to count updates.

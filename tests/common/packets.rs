@@ -10,8 +10,8 @@ use chinwag::{
     wire::{
         CHUNK_BYTES, COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Direction,
         DurabilityLevel, InstanceId, LinkError, LostPeer, NoDigest, Packet, PanicReport,
-        PeerReport, Poll, Promises, Rejection, RestoreOffer, SNAPSHOT_BYTES_MAX, Status,
-        TRANSFER_ID_BYTES, Topic, Transfer, TransferOffer, ValueReport,
+        PeerReport, Poll, Rejection, RestoreOffer, SNAPSHOT_BYTES_MAX, Status, TRANSFER_ID_BYTES,
+        Topic, Transfer, TransferOffer, ValueReport,
     },
 };
 use proptest::{collection::vec, prelude::*};
@@ -219,7 +219,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
             Packet::HeartbeatReply(PeerReport {
                 replica_ts,
                 digests: vec![(RecordKey { origin: ReplicaId(1), seq: number }, number)],
-                promises: Promises { barrier: number, ..Promises::default() },
+                promises: chinwag::protocol::Promises { barrier: number, ..Default::default() },
                 secret: id.map(|_| ClusterSecret::new([7; 24])),
             })
         }),

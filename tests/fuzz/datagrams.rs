@@ -160,7 +160,7 @@ fn status(ts: &Timestamp) -> Status {
 /// Returns a report of a peer in which all fields are set.
 fn report(replica_ts: Timestamp, number: u64) -> chinwag::wire::PeerReport {
     let key = chinwag::protocol::RecordKey { origin: ReplicaId(1), seq: number };
-    let promises = chinwag::wire::Promises { barrier: number, ..Default::default() };
+    let promises = chinwag::protocol::Promises { barrier: number, ..Default::default() };
     let secret = Some(chinwag::protocol::ClusterSecret::new([7; 24]));
     chinwag::wire::PeerReport { replica_ts, digests: vec![(key, number)], promises, secret }
 }

@@ -19,7 +19,8 @@ use super::{
 };
 use crate::{
     protocol::{
-        ClusterSecret, Message, Replica, ReplicaId, ReplicaManager, Sender, Service, Timer, Votes,
+        ClusterSecret, Handshake, Message, Replica, ReplicaId, ReplicaManager, Rules, Sender,
+        Service, Timer, Votes,
     },
     storage::Storage,
     wire::{Chunk, RestoreOffer, StateError},
@@ -27,7 +28,7 @@ use crate::{
 pub(super) use restore::offer_of;
 
 use copy::Copying;
-use handshake::Handshake;
+use handshake::TimedHandshake;
 use restore::Restoring;
 use secret::SecretCandidates;
 use std::{net::SocketAddr, time::Duration};
@@ -38,7 +39,8 @@ pub(super) struct Lifecycle<S: Service> {
     phase: Phase<S>,
     /// The other members.
     peers: Vec<ReplicaId>,
-    handshake: Handshake,
+    rules: &'static Rules,
+    handshake: TimedHandshake,
     /// `Some` while the replica waits for the secret of its cluster.
     secret: Option<SecretCandidates>,
 }
@@ -80,8 +82,8 @@ impl<S: Service> Lifecycle<S> {
         };
         let proposed = config.proposed_secret.filter(|_| machine.secret().is_none());
         let secret = proposed.map(|random| SecretCandidates::new(me, membership, random));
-        let handshake = Handshake::new(now, &peers, config.grace, is_empty);
-        Self { phase, peers, handshake, secret }
+        let handshake = TimedHandshake::new(now, &peers, config.grace, is_empty);
+        Self { phase, peers, rules: machine.node().rules(), handshake, secret }
     }
 
     // ---- what the replica may do ----
@@ -112,7 +114,9 @@ impl<S: Service> Lifecycle<S> {
     pub fn accepts_updates(&self, now: Duration) -> bool {
         match self.phase {
             Phase::Restoring(_) | Phase::Copying(_) => false,
-            Phase::Recovering => !self.awaits_secret() && self.handshake.has_waited_enough(now),
+            Phase::Recovering => {
+                !self.awaits_secret() && self.handshake.has_waited_enough(self.rules, now)
+            }
             Phase::Serving => true,
         }
     }
@@ -135,30 +139,23 @@ impl<S: Service> Lifecycle<S> {
         message: &Message<S>,
         machine: &StateMachine<S>,
     ) -> bool {
-        let is_ready = match message {
-            Message::Update(_) => self.accepts_updates(now),
-            Message::Sequencing(_) => self.accepts_updates(now) && self.may_vote(sender, machine),
-            _ => true,
-        };
-        let must_stay_empty = self.handshake.must_stay_empty() || self.awaits_secret();
-        let is_peer = matches!(sender, Sender::Replica(_));
-        is_ready && self.may_answer(machine.replica()) && !(is_peer && must_stay_empty)
+        let lacks_secret = matches!(sender, Sender::Replica(_)) && self.awaits_secret();
+        let accepts_updates = self.accepts_updates(now);
+        let replica = machine.replica();
+        !lacks_secret
+            && self.may_answer(replica)
+            && self.handshake.answers().may_handle(
+                self.rules,
+                accepts_updates,
+                sender,
+                message,
+                replica,
+            )
     }
 
-    /// Returns whether this replica holds the dependencies of its accepted proposal, and the sender of a vote
-    /// has confirmed that this replica has forgotten no earlier vote.
-    ///
-    /// A replacement replica can take over a vote that is newer than its snapshot. It waits for gossip then,
-    /// because recording this proposal would leave a gap in its log.
-    fn may_vote(&self, sender: Sender, machine: &StateMachine<S>) -> bool {
-        if matches!(sender, Sender::Replica(peer) if !self.handshake.has_answered(peer)) {
-            return false;
-        }
-        let replica = machine.replica();
-        let first = replica.votes().accepted.as_ref().and_then(|proposal| proposal.records.first());
-        first.is_none_or(|record| {
-            machine.node().rules().may_vote(&record.update.prev, replica.replica_ts())
-        })
+    /// Returns whether the start has advanced far enough for this message to leave.
+    pub fn may_send(&self, now: Duration, message: &Message<S>) -> bool {
+        Handshake::may_send(self.accepts_updates(now), message)
     }
 
     /// Begins to serve if the wait is over. Each commit calls this.

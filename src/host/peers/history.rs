@@ -1,5 +1,5 @@
-//! Decides whether the packet of a peer shows that a replica has started from an old copy of its directory.
-//! `storage/digests.rs` compares records, and `lifecycle/handshake.rs` asks the peers after a start.
+//! Collects the evidence in the packets of a peer that a replica has started from an old copy of its
+//! directory. `storage/digests.rs` compares records, and `protocol/handshake.rs` judges the evidence.
 //!
 //! Only the replica that has lost state stops. Other replicas cannot know which of two histories the operator
 //! wants to keep, so they refuse each other's messages and report the conflict.
@@ -7,9 +7,11 @@
 use super::Arrival;
 use crate::{
     host::{HostError, state_machine::StateMachine},
-    protocol::{ManagerState, Message, Replica, ReplicaId, Sequencing, Service, Timestamp},
+    protocol::{
+        Loss, Message, NumberReuse, Promises, RecordKey, Replica, ReplicaId, Service, Timestamp,
+    },
     storage::digests::claims,
-    wire::{Conflict, InstanceId, Packet, PeerReport, Promises},
+    wire::{Conflict, InstanceId, Packet, PeerReport},
 };
 
 /// The evidence about the history of one peer, since the start of this replica.
@@ -40,22 +42,20 @@ impl History {
                 Vec::new()
             }
             Packet::HeartbeatReply(report) => {
-                check_nothing_is_lost(machine.replica(), peer, report)?;
+                check_nothing_is_lost(machine, peer, report)?;
                 machine.digests().differences::<S>(report.digests.iter().copied(), &[])
             }
             Packet::Message(Message::Sequencing(message)) => {
-                add_promises(&mut self.promises, message);
+                self.promises.add(message);
                 Vec::new()
             }
             _ => Vec::new(),
         };
-        if differences.iter().any(|key| key.origin == machine.node().id) {
-            return Err(HostError::NumbersReused { peer });
-        }
-        if differences.iter().any(|key| key.origin == peer) {
-            self.diverged = Some((instance, Conflict::OldCopy));
-        } else if !differences.is_empty() {
-            self.diverged = Some((instance, Conflict::OtherHistory));
+        match NumberReuse::find(machine.node().rules(), machine.node().id, peer, &differences) {
+            Some(NumberReuse::Own) => return Err(HostError::NumbersReused { peer }),
+            Some(NumberReuse::Peer) => self.diverged = Some((instance, Conflict::OldCopy)),
+            Some(NumberReuse::Other) => self.diverged = Some((instance, Conflict::OtherHistory)),
+            None => {}
         }
         Ok(self
             .diverged
@@ -71,22 +71,11 @@ impl History {
         machine: &StateMachine<S>,
     ) -> PeerReport {
         PeerReport {
-            replica_ts: expected_at(machine.state(), peer),
+            replica_ts: machine.state().expected_at(peer),
             digests: machine.digests().shared_with(held),
             promises: self.promises,
             secret: machine.secret(),
         }
-    }
-}
-
-/// Returns the updates that a peer must have, according to this replica.
-pub(super) fn expected_at<S: Service>(state: &ManagerState<S>, peer: ReplicaId) -> Timestamp {
-    let row = state.known_by_peer[peer.index()].clone();
-    if peer.index() < row.len() {
-        // The peer must also have all records that it made itself.
-        row.with(peer, state.replica.replica_ts().get(peer).max(row.get(peer)))
-    } else {
-        row
     }
 }
 
@@ -95,39 +84,17 @@ fn is_foreign<S: Service>(replica: &Replica<S>, report: &PeerReport) -> bool {
 }
 
 fn check_nothing_is_lost<S: Service>(
-    replica: &Replica<S>,
+    machine: &StateMachine<S>,
     peer: ReplicaId,
     report: &PeerReport,
 ) -> Result<(), HostError> {
-    let held = replica.replica_ts();
-    let beyond = report.replica_ts.entries().find(|(origin, count)| *count > held.get(*origin));
-    if let Some((origin, known)) = beyond {
-        return Err(HostError::StateLost { origin, known, remembered: held.get(origin) });
-    }
-    let Promises { view, ballot, barrier } = report.promises;
-    let votes = replica.votes();
-    let accepted = votes.accepted.as_ref().map(|proposal| proposal.ballot);
-    if view > Some(votes.view) || ballot > accepted || barrier > votes.barrier.max(held.ordered()) {
-        return Err(HostError::VotesLost { peer });
-    }
-    Ok(())
-}
-
-/// Adds the promises that the sender of a message has made durable before it sent the message.
-fn add_promises<S: Service>(promises: &mut Promises, message: &Sequencing<S>) {
-    match message {
-        Sequencing::NewView { view } | Sequencing::Joined { view, .. } => {
-            promises.view = promises.view.max(Some(*view));
+    let replica = machine.replica();
+    match Loss::find(machine.node().rules(), replica, &report.replica_ts, report.promises) {
+        Some(Loss::Record(RecordKey { origin, seq: known })) => {
+            let remembered = replica.replica_ts().get(origin);
+            Err(HostError::StateLost { origin, known, remembered })
         }
-        Sequencing::Propose(proposal) => {
-            promises.view = promises.view.max(Some(proposal.ballot.view));
-        }
-        Sequencing::Accepted { ballot } | Sequencing::Chosen { ballot } => {
-            promises.ballot = promises.ballot.max(Some(*ballot));
-        }
-        Sequencing::BarrierRaised { position, .. } => {
-            promises.barrier = promises.barrier.max(*position);
-        }
-        Sequencing::Forward(_) | Sequencing::RaiseBarrier { .. } => {}
+        Some(Loss::Votes) => Err(HostError::VotesLost { peer }),
+        None => Ok(()),
     }
 }

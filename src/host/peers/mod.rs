@@ -30,7 +30,7 @@ use crate::{
     },
     wire::{Conflict, InstanceId, LAGS_MAX, LinkError, Packet, Rejection},
 };
-use history::{History, expected_at};
+use history::History;
 use identity::{IdentityCheck, IdentityClaim, PeerIdentity};
 use liveness::Liveness;
 use pacing::Pacing;
@@ -510,7 +510,7 @@ impl Peer {
         }
         // Each member of a restored cluster holds the backup, also before it has reported anything.
         let holds_nothing =
-            state.replica.restore().is_none() && expected_at(state, self.id).weight() == 0;
+            state.replica.restore().is_none() && state.expected_at(self.id).weight() == 0;
         let claim =
             IdentityClaim { instance, from, configured: self.address, holds_nothing, takes_part };
         let (rejection, why) = match self.identity.check(now, claim) {

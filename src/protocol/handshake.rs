@@ -1,0 +1,193 @@
+//! How a replica that starts finds out whether it has lost state. The runtime measures the grace period,
+//! repeats the questions, and computes the digests of the records.
+//!
+//! A peer's timestamp table contains only updates that this replica has confirmed. If the replica has
+//! fewer, its directory was deleted or replaced by an old copy. It would then use numbers twice, and wait
+//! forever for records that its peers have discarded.
+//!
+//! So a replica asks each peer after a start which updates and votes the peer expects here. Until then it
+//! refuses updates: for a short time if it has data, and until all peers have answered if it has none.
+//! The wait only saves updates that would be lost, because digests reveal an old copy at any later time too.
+
+use super::{
+    Ballot, ManagerState, Message, RecordKey, Replica, ReplicaId, Rules, Sender, Sequencing,
+    Service, Timestamp, View,
+};
+use serde::{Deserialize, Serialize};
+
+/// The questions of a replica since its start.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Handshake {
+    unanswered: Vec<ReplicaId>,
+    /// Whether the replica had no updates at its start.
+    was_empty: bool,
+}
+
+/// The highest promises of a replica in the vote on ordered updates.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Promises {
+    /// The view that the replica has joined.
+    pub view: Option<View>,
+    /// The proposal that the replica has accepted.
+    pub ballot: Option<Ballot>,
+    /// The position to which the replica has raised its barrier.
+    pub barrier: u64,
+}
+
+/// State that a replica once had according to a peer, and has no longer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// The replica lacks this record.
+    Record(RecordKey),
+    /// The replica has forgotten a promise in the vote.
+    Votes,
+}
+
+/// The replica that has given one number to two updates, as a replica concludes from the digests of a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NumberReuse {
+    /// This replica. It must stop.
+    Own,
+    /// The peer.
+    Peer,
+    /// A third replica, or the vote.
+    Other,
+}
+
+impl Handshake {
+    /// Starts to wait for the answers of these peers.
+    pub fn new(peers: Vec<ReplicaId>, was_empty: bool) -> Self {
+        Self { unanswered: peers, was_empty }
+    }
+
+    /// Returns the peers that have not answered.
+    pub fn unanswered(&self) -> &[ReplicaId] {
+        &self.unanswered
+    }
+
+    /// Returns whether the replica had no updates at its start.
+    pub fn was_empty(&self) -> bool {
+        self.was_empty
+    }
+
+    /// Handles an answer that shows no loss of state.
+    pub fn on_answer(&mut self, peer: ReplicaId) {
+        self.unanswered.retain(|unanswered| *unanswered != peer);
+    }
+
+    /// Returns whether the replica need not wait for further answers before it accepts updates.
+    pub fn has_waited_enough(&self, rules: &Rules, is_grace_over: bool) -> bool {
+        self.unanswered.is_empty() || is_grace_over && rules.may_start_alone(self.was_empty)
+    }
+
+    /// Returns whether a handler may get this message.
+    pub fn may_handle<S: Service>(
+        &self,
+        rules: &Rules,
+        accepts_updates: bool,
+        sender: Sender,
+        message: &Message<S>,
+        replica: &Replica<S>,
+    ) -> bool {
+        // An empty directory may have replaced the real one. With records of a peer, it would look valid
+        // after the next start.
+        let must_stay_empty = self.was_empty && !self.unanswered.is_empty();
+        match (sender, message) {
+            (Sender::Replica(_), _) if must_stay_empty => false,
+            (_, Message::Update(_)) => accepts_updates,
+            (_, Message::Sequencing(_)) => accepts_updates && self.may_vote(rules, sender, replica),
+            _ => true,
+        }
+    }
+
+    /// Returns whether a message may leave. A starting replica sends no gossip, not even to answer a pull,
+    /// because an old copy would claim that it still has everything.
+    pub fn may_send<S: Service>(accepts_updates: bool, message: &Message<S>) -> bool {
+        accepts_updates || !matches!(message, Message::Gossip(_))
+    }
+
+    /// Returns whether this replica holds the dependencies of its accepted proposal, and the sender of a vote
+    /// has confirmed that this replica has forgotten no earlier vote.
+    ///
+    /// A replacement replica can take over a vote that is newer than its snapshot. It waits for gossip then,
+    /// because recording this proposal would leave a gap in its log.
+    fn may_vote<S: Service>(&self, rules: &Rules, sender: Sender, replica: &Replica<S>) -> bool {
+        if matches!(sender, Sender::Replica(peer) if self.unanswered.contains(&peer)) {
+            return false;
+        }
+        let prev = replica.votes().accepted.as_ref().and_then(|proposal| proposal.prev());
+        prev.is_none_or(|prev| rules.may_vote(prev, replica.replica_ts()))
+    }
+}
+
+impl Promises {
+    /// Adds the promises that the sender of a message has made durable before it sent the message.
+    pub fn add<S: Service>(&mut self, message: &Sequencing<S>) {
+        match message {
+            Sequencing::NewView { view } | Sequencing::Joined { view, .. } => {
+                self.view = self.view.max(Some(*view));
+            }
+            Sequencing::Propose(proposal) => self.view = self.view.max(Some(proposal.ballot.view)),
+            Sequencing::Accepted { ballot } | Sequencing::Chosen { ballot } => {
+                self.ballot = self.ballot.max(Some(*ballot));
+            }
+            Sequencing::BarrierRaised { position, .. } => {
+                self.barrier = self.barrier.max(*position)
+            }
+            Sequencing::Forward(_) | Sequencing::RaiseBarrier { .. } => {}
+        }
+    }
+}
+
+impl Loss {
+    /// Compares a replica with the answer of a peer: the records and the promises that the peer expects.
+    pub fn find<S: Service>(
+        rules: &Rules,
+        replica: &Replica<S>,
+        expected: &Timestamp,
+        promises: Promises,
+    ) -> Option<Self> {
+        let held = replica.replica_ts();
+        if let Some(key) = rules.first_lost(expected, held) {
+            return Some(Self::Record(key));
+        }
+        let votes = replica.votes();
+        let kept = Promises {
+            view: Some(votes.view),
+            ballot: votes.accepted.as_ref().map(|proposal| proposal.ballot),
+            barrier: votes.barrier.max(held.ordered()),
+        };
+        rules.has_forgotten(promises, kept).then_some(Self::Votes)
+    }
+}
+
+impl NumberReuse {
+    /// Judges the records up to which the digests of this replica and a peer differ.
+    pub fn find(
+        rules: &Rules,
+        me: ReplicaId,
+        peer: ReplicaId,
+        differences: &[RecordKey],
+    ) -> Option<Self> {
+        if differences.iter().any(|key| rules.has_reused(key.origin, me)) {
+            return Some(Self::Own);
+        }
+        if differences.iter().any(|key| key.origin == peer) {
+            return Some(Self::Peer);
+        }
+        differences.first().map(|_| Self::Other)
+    }
+}
+
+impl<S: Service> ManagerState<S> {
+    /// Returns the updates that a peer must have, according to this replica.
+    pub fn expected_at(&self, peer: ReplicaId) -> Timestamp {
+        let row = self.known_by_peer[peer.index()].clone();
+        if peer.index() < row.len() {
+            // The peer must also have all records that it made itself.
+            row.with(peer, self.replica.replica_ts().get(peer).max(row.get(peer)))
+        } else {
+            row
+        }
+    }
+}
