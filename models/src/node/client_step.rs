@@ -8,8 +8,8 @@ use crate::application::Application;
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
     protocol::{
-        Destination, Effects, Event, FrontEnd, FrontEndState, InFlight, Input, Membership, Message,
-        Refusal, Request, Routing, Sender, Serial, Timer,
+        Cancel, Destination, Effects, Event, FrontEnd, FrontEndState, InFlight, Input, Membership,
+        Message, Refusal, Request, Routing, Sender, Serial, Timer,
     },
 };
 
@@ -32,11 +32,28 @@ pub struct ClientStep<'a> {
 impl ClientStep<'_> {
     /// The properties that the step breaks, as bits of [`broken`].
     pub fn check(&self) -> u64 {
+        // No program of a model gives up a request, so each cancellation is tried on a copy. Other mistakes
+        // wait for a real step, which a counterexample can show.
+        let of_cancelling = violation::REPORTED | violation::NEEDLESS_WAIT | violation::TIMERS;
+        let queued = (0..self.after.outbox.len()).map(|index| Cancel::Queued { index });
+        let sent = self.after.in_flight.keys().map(|&number| Cancel::InFlight { number });
+        queued.chain(sent).fold(self.check_alone(), |found, cancel| {
+            let input = &Input::Cancel(cancel);
+            let mut after = self.after.clone();
+            let mut fx = Effects::default();
+            self.node.handle(&mut after, input.clone(), &mut fx);
+            let step =
+                ClientStep { node: self.node, before: self.after, input, after: &after, fx: &fx };
+            found | step.check_alone() & of_cancelling
+        })
+    }
+
+    fn check_alone(&self) -> u64 {
         let invariants = [
             (self.acknowledges_finished_requests(), violation::ACKNOWLEDGED),
             (self.requests_stay_the_same(), violation::SAME_REQUEST),
             (self.sends_due_requests(), violation::RETRIED),
-            (self.reports_each_answer_once(), violation::REPORTED),
+            (self.reports_each_answer_once() && self.reports_the_content(), violation::REPORTED),
             (self.waits_only_for_replies(), violation::NEEDLESS_WAIT),
             (self.has_seen_its_replies(), violation::SESSION_TS),
             (self.after.in_flight.len() <= self.node.limits.in_flight, violation::LIMIT),
@@ -175,7 +192,23 @@ impl ClientStep<'_> {
             Event::Acknowledged { id, .. } | Event::Answered { id, .. } => Some(*id),
             Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => None,
         });
-        told.eq(answered) && ended.copied().eq(answered.map(|id| id.serial.number))
+        let finished = match self.input {
+            Input::Cancel(Cancel::InFlight { number }) => Some(*number),
+            _ => answered.map(|id| id.serial.number),
+        };
+        told.eq(answered) && ended.copied().eq(finished)
+    }
+
+    /// The program gets the content of a reply, and each message of another client, unchanged.
+    fn reports_the_content(&self) -> bool {
+        let Input::Message(_, message) = self.input else { return self.fx.events.is_empty() };
+        let expected = match message.clone() {
+            Message::UpdateReply { id, ts, decided } => Event::Acknowledged { id, ts, decided },
+            Message::QueryReply { id, ts, answer } => Event::Answered { id, answer, ts },
+            Message::Tell { body, .. } => return self.fx.events == [Event::Told { body }],
+            _ => return self.fx.events.is_empty(),
+        };
+        self.fx.events.iter().all(|event| *event == expected)
     }
 
     /// Requests leave in their order, and the first one that is left needs a reply that has not come, or has
@@ -187,8 +220,13 @@ impl ClientStep<'_> {
             Input::Request(request) => Some(request),
             _ => None,
         };
-        let queue: Vec<_> = self.before.outbox.iter().chain(asked).collect();
-        let in_order = queue.ends_with(&outbox.iter().collect::<Vec<_>>());
+        let mut queue: Vec<_> = self.before.outbox.iter().chain(asked).collect();
+        if let Input::Cancel(Cancel::Queued { index }) = self.input {
+            queue.remove(*index);
+        }
+        let told = self.fx.sends.iter().filter(|(_, sent)| matches!(sent, Message::Tell { .. }));
+        let in_order = queue.ends_with(&outbox.iter().collect::<Vec<_>>())
+            && queue.len() == outbox.len() + self.issued().count() + told.count();
         let is_full = in_flight.len() >= self.node.limits.in_flight;
         let must_wait = match outbox.front() {
             None => true,

@@ -40,6 +40,9 @@ impl ReplicaStep<'_> {
         let invariants = [
             (self.replies_correctly() && self.keeps_queries(), violation::REPLIED),
             (self.is_well_formed() && self.computes_its_value(), violation::MALFORMED),
+            (self.journals_only_changes(), violation::JOURNALLED_TWICE),
+            (self.gives_up_requests(), violation::REPLIED),
+            (self.gossips_for_a_reason() && self.remembers_claims(), violation::GOSSIP),
             (self.drops_acknowledged_identifiers(), violation::DEDUPLICATION),
             (self.keeps_limits(), violation::LIMIT),
             (self.gossip_is_exact(), violation::GOSSIP),
@@ -147,6 +150,85 @@ impl ReplicaStep<'_> {
         let replica = &self.after.replica;
         replica.is_sound(self.node.membership.writable.into())
             && replica.pending_count() == replica.pending().count()
+            && replica.log().map(|record| record.update.id.front_end).all(|client| {
+                let blocked = replica.pending().filter(|r| r.update.id.front_end == client);
+                replica.waiting_of(client).count() == blocked.count()
+                    && replica.watermarks().get(&client) == Some(&replica.finished(client))
+            })
+    }
+
+    /// A step without a durable change writes nothing, because each entry of the journal costs a sync.
+    fn journals_only_changes(&self) -> bool {
+        self.fx.journal.is_empty() || self.before.replica != self.after.replica
+    }
+
+    /// The runtime can drop each waiting request alone. No model has deadlines, so this is tried on a copy.
+    fn gives_up_requests(&self) -> bool {
+        let State { waiting, sequencer, .. } = self.after;
+        waiting.keys().chain(sequencer.requests.keys()).all(|id| {
+            let mut expected = self.after.clone();
+            expected.waiting.remove(id);
+            expected.sequencer.requests.remove(id);
+            let mut state = self.after.clone();
+            state.give_up(*id) && !state.give_up(*id) && state == expected
+        })
+    }
+
+    /// Returns whether a peer must get gossip although it has not asked for an acknowledgement.
+    fn has_news(&self, state: &State, to: ReplicaId) -> bool {
+        let drains = !self.is_writable()
+            && self.node.membership.is_writable(to)
+            && state.replica.log().len() > 0;
+        // Without records, silence is harmless too, because a peer that needs the timestamp asks for it.
+        let is_needed = state.replica.log().len() > 0 || self.node.has_reason(state, to);
+        (drains || self.node.partners.contains(&to)) && is_needed && self.is_unconfirmed(state, to)
+    }
+
+    /// Returns whether this peer may lack a record. For a relaying replica, every peer counts.
+    fn is_unconfirmed(&self, state: &State, to: ReplicaId) -> bool {
+        let lacks =
+            |peer: ReplicaId| !state.known_by_peer[peer.index()].covers(state.replica.replica_ts());
+        lacks(to) || self.node.relays && self.peers().any(lacks)
+    }
+
+    /// A timer sends gossip exactly if there is news or a requested acknowledgement. A replica owes an
+    /// acknowledgement only after a request, and until its next gossip.
+    fn gossips_for_a_reason(&self) -> bool {
+        let Self { before, after, .. } = *self;
+        let has_reason = |state: &State, to: ReplicaId| {
+            state.pending_acks[to.index()] || self.has_news(state, to)
+        };
+        let sends_if_due = match self.input {
+            Input::Timer(Timer::Gossip { to }) => {
+                let receivers = self.gossip().map(|(to, _)| to);
+                receivers.eq(has_reason(before, *to).then_some(*to))
+                    && !after.pending_acks[to.index()]
+            }
+            _ => true,
+        };
+        sends_if_due
+            && self.peers().all(|peer| {
+                let asks = self.accepted_gossip().is_some_and(|(from, g)| from == peer && g.asks);
+                let is_answered = self.gossip().any(|(to, _)| to == peer);
+                let is_owed = before.pending_acks[peer.index()];
+                self.node.has_reason(after, peer) == has_reason(after, peer)
+                    && (is_owed || asks || !after.pending_acks[peer.index()])
+                    && (!is_owed || is_answered || has_reason(after, peer))
+            })
+    }
+
+    /// While its log is too long for one message, a replica keeps the timestamp of complete gossip that it
+    /// cannot learn from. Otherwise both sides would send the same first part forever.
+    fn remembers_claims(&self) -> bool {
+        let mut claimed = self.before.claimed.clone();
+        if let Some((from, gossip)) = self.accepted_gossip() {
+            if self.after.replica.replica_ts().covers(&gossip.ts) {
+                claimed.remove(&from);
+            } else if gossip.complete && self.records().count() > self.node.limits.gossip_records {
+                claimed.insert(from, gossip.ts.clone());
+            }
+        }
+        self.after.claimed == claimed
     }
 
     /// The records that were in the log before, or came in this step.
@@ -210,7 +292,9 @@ impl ReplicaStep<'_> {
         let limits = self.node.limits;
         let pending = is.replica.pending_count();
         let from_client = matches!(self.input, Input::Message(Sender::FrontEnd(_), _));
-        is.waiting.len() <= limits.waiting_queries.max(was.waiting.len())
+        let ordered = is.sequencer.requests.len();
+        ordered <= limits.pending_updates.max(was.sequencer.requests.len())
+            && is.waiting.len() <= limits.waiting_queries.max(was.waiting.len())
             && (!from_client || pending <= limits.pending_updates.max(was.replica.pending_count()))
     }
 
@@ -249,16 +333,15 @@ impl ReplicaStep<'_> {
                 key.seq > known.get(key.origin)
                     && (previous.seq <= known.get(key.origin) || keys.contains(&previous))
             });
-            let knows_all = self.before.known_by_peer[to.index()].covers(held);
+            let table = if self.node.relays { self.after.known_by_peer.as_slice() } else { &[] };
             leaves_no_gap
                 && keys.len() == gossip.log.len()
                 && keys.len() == lacking.min(max)
                 && gossip.complete
                 && gossip.ts == *held
                 && gossip.epoch == self.node.membership.epoch
-                && (gossip.asks || knows_all)
-                && (!gossip.asks || !knows_all || self.node.relays)
-                && gossip.table.is_empty() != self.node.relays
+                && gossip.asks == self.is_unconfirmed(self.after, to)
+                && gossip.table == table
         })
     }
 
@@ -323,7 +406,10 @@ impl ReplicaStep<'_> {
             }
             _ => false,
         };
-        let is_reported = self.fx.events.iter().any(|e| matches!(e, Event::StateLost { .. }));
+        let own = self.before.replica.count_of(self.node.id);
+        let is_reported = self.fx.events.iter().any(|event| {
+            matches!(event, Event::StateLost { known, remembered } if *remembered == own && *known > own)
+        });
         shows_loss == is_reported && (!shows_loss || self.before == self.after)
     }
 

@@ -48,15 +48,23 @@ impl<'a> VoteStep<'a> {
         let progress = vote.answers_messages()
             && vote.announces_changes()
             && vote.handles_timeout()
+            && vote.disturbs_no_leader()
+            && vote.takes_turns()
             && vote.is_not_stuck()
             && vote.pulls_dependencies();
         let properties = [
             (vote.keeps_promises() && vote.reports_promises(), violation::PROMISE),
             (vote.counts_votes() && vote.records_chosen_updates(), violation::MAJORITY),
-            (vote.counts_answers() && vote.proposes_correctly(), violation::PROPOSAL),
+            (
+                vote.counts_answers() && vote.proposes_correctly() && vote.fills_bytes(),
+                violation::PROPOSAL,
+            ),
             (vote.counts_barriers() && vote.waits_for_barriers(), violation::BARRIER),
             (vote.replies_when_everywhere(), violation::EVERYWHERE),
-            (vote.accepts_request() && vote.keeps_requests(), violation::REPLIED),
+            (
+                vote.accepts_request() && vote.keeps_requests() && vote.names_stalled_requests(),
+                violation::REPLIED,
+            ),
             (vote.times_the_leader(), violation::VOTE_TIMER),
             (progress, violation::PROGRESS),
         ];
@@ -102,7 +110,9 @@ impl<'a> VoteStep<'a> {
                     is.barrier >= *position && replica_ts == self.held()
                 }
             };
-            is_true && self.is_writable() && self.voters.contains(&to)
+            // A replica follows a replaced leader until its timeout.
+            let is_replaced = to == is.view.leader && !self.step.node.membership.is_member(to);
+            is_true && self.is_writable() && (self.voters.contains(&to) || is_replaced)
         })
     }
 
@@ -235,22 +245,29 @@ impl<'a> VoteStep<'a> {
                 && record.ts == value_ts.with(ReplicaId::SEQUENCER, position)
         };
         let limits = self.step.node.limits;
-        let size = |update| postcard::to_allocvec(update).expect("updates can be encoded").len();
-        let bytes: usize = records.iter().map(|record| size(&record.update) + 2).sum();
         let ids: BTreeSet<_> = records.iter().map(|record| record.update.id).collect();
-        let requests = self.after.sequencer.requests.values().map(|request| &request.update);
-        let ready: Vec<_> = requests.filter(|update| self.is_ready(self.after, update)).collect();
-        // Forced updates share a proposal, because each vote costs a round trip and a sync.
-        let is_full = records.len() >= ready.len().min(limits.ordered_batch)
-            || ready.iter().any(|update| is_immediate(update))
-            || limits.ordered_batch_bytes < Limits::STANDARD.ordered_batch_bytes;
         is_next
-            && is_full
             && value_ts.ordered() == ordered
             && (ordered + 1..).zip(records).all(fits)
             && (1..=limits.ordered_batch).contains(&records.len())
             && ids.len() == records.len()
-            && (records.len() == 1 || bytes <= limits.ordered_batch_bytes)
+            && (records.len() == 1 || bytes_of(records) <= limits.ordered_batch_bytes)
+    }
+
+    /// A proposal with several updates needs exactly their bytes. The limits of the models are far from this
+    /// size, so the step is tried again with this limit and with one byte less.
+    fn fills_bytes(&self) -> bool {
+        let Some(fresh) = self.fresh().filter(|fresh| fresh.records.len() > 1) else { return true };
+        let records_within = |bytes| {
+            let mut node = self.step.node.clone();
+            node.limits.ordered_batch_bytes = bytes;
+            let mut state = self.before.clone();
+            node.handle(&mut state, self.step.input.clone(), &mut Default::default());
+            open(&state).map_or(0, |proposal| proposal.records.len())
+        };
+        let bytes = bytes_of(&fresh.records);
+        records_within(bytes) == fresh.records.len()
+            && records_within(bytes - 1) == fresh.records.len() - 1
     }
 
     // ---- barriers ----
@@ -379,7 +396,75 @@ impl<'a> VoteStep<'a> {
         stays && leaves
     }
 
+    /// The runtime may drop exactly the requests that no vote can finish.
+    fn names_stalled_requests(&self) -> bool {
+        let requests = self.after.sequencer.requests.values().map(|request| &request.update);
+        let stalled = requests.filter(|update| !self.is_ready(self.after, update));
+        self.step.node.stalled_requests(self.after).eq(stalled.map(|update| update.id))
+    }
+
     // ---- progress ----
+
+    /// A replica tries to lead only after a timeout, or if it knows no other leader. It forwards only the
+    /// requests of its own clients, and a leader hears of a newer view only if there is one.
+    fn disturbs_no_leader(&self) -> bool {
+        let was = self.was.view;
+        let starts_view = self.is.view != was && self.is.view.leader == self.me;
+        let has_reason = match self.received() {
+            Some((_, Vote::NewView { view })) => view.leader == self.me,
+            _ => self.has_timed_out() || was == View::NONE || was.leader == self.me,
+        };
+        let is_needed = |(_, vote): (ReplicaId, &Vote)| match (vote, self.received()) {
+            (Vote::Forward(update), received) => {
+                let is_own =
+                    self.after.sequencer.requests.get(&update.id).is_none_or(|kept| kept.replies);
+                is_own
+                    && (matches!(received, None | Some((_, Vote::Forward(_))))
+                        || self.is.view != was)
+            }
+            (Vote::NewView { view }, Some((_, Vote::Propose(old)))) => old.ballot.view < *view,
+            _ => true,
+        };
+        (!starts_view || has_reason) && self.sent().all(is_needed)
+    }
+
+    /// Requests get their positions in a circle, from the last proposed one on, so that none waits forever.
+    /// They share a proposal where they can, because each vote costs a round trip and a sync.
+    fn takes_turns(&self) -> bool {
+        let last = self.is.accepted.as_ref().and_then(|accepted| accepted.records.last());
+        let requests = self.after.sequencer.requests.values().map(|request| &request.update);
+        let mut ready: Vec<_> =
+            requests.filter(|update| self.is_ready(self.after, update)).collect();
+        let key = |barrier: &Barrier| (barrier.id, barrier.position);
+        let prepared = barrier(self.before).map(key);
+        let mut in_turn = ready.clone();
+        in_turn.sort_by_key(|update| Some(update.id) <= last.map(|record| record.update.id));
+        if let Some(new) = barrier(self.after).filter(|new| Some(key(new)) != prepared) {
+            return in_turn.first().is_some_and(|first| first.id == new.id);
+        }
+        let Some(records) = self.fresh().map(|fresh| &fresh.records) else { return true };
+        let Some(first) = records.first() else { return false };
+        let expected: Vec<_> = match self.request(first.update.id) {
+            Some(asked) if !is_immediate(asked) => {
+                in_turn.into_iter().take_while(|next| !is_immediate(next)).collect()
+            }
+            Some(asked) if !is_immediate(&first.update) => {
+                ready.retain(|update| update.id >= asked.id);
+                ready
+                    .into_iter()
+                    .take_while(|next| {
+                        is_immediate(next)
+                            && Application::declined(&next.op).as_ref() == Some(&first.update.op)
+                    })
+                    .collect()
+            }
+            Some(_) | None => return true,
+        };
+        let limits = self.step.node.limits;
+        let is_full = records.len() == expected.len().min(limits.ordered_batch)
+            || limits.ordered_batch_bytes < Limits::STANDARD.ordered_batch_bytes;
+        is_full && records.iter().zip(expected).all(|(record, next)| record.update.id == next.id)
+    }
 
     /// A voter answers each message of a leader, and tells the leader of an old view about the new one.
     fn answers_messages(&self) -> bool {
@@ -554,7 +639,14 @@ impl<'a> VoteStep<'a> {
         let was_follower = self.before.sequencer.phase == Phase::Follower;
         let is_new_view = self.is.view != self.was.view;
         let is_blocked = self.is.barrier > self.held().ordered();
+        let has_position = |id: &RequestId| {
+            self.request(*id).is_none() && self.after.replica.timestamp_of(*id).is_some()
+        };
+        let serves_others = !is_new_view
+            && !self.after.sequencer.requests.is_empty()
+            && self.before.sequencer.requests.keys().any(has_position);
         let is_alive = self.is.accepted != self.was.accepted
+            || serves_others
             || is_new_view && (self.has_work(self.after) || is_blocked || !was_follower)
             || matches!(self.received(), Some((_, Vote::RaiseBarrier { .. })));
         let has_finished = |id| self.request(id).is_none();
@@ -564,7 +656,8 @@ impl<'a> VoteStep<'a> {
             || self.before.sequencer.requests.keys().copied().any(has_finished);
         let postpones = follows && self.has_work(self.before) && restarts && !is_news;
         let is_impatient = follows && waits && is_alive && !restarts;
-        (!waits || self.step.node.awaits_order(self.after)) && !postpones && !is_impatient
+        let may_wait = waits || follows && !self.after.sequencer.requests.is_empty();
+        self.step.node.awaits_order(self.after) == may_wait && !postpones && !is_impatient
     }
 
     // ---- the parts of a step ----
@@ -650,6 +743,11 @@ fn ballot(votes: &Votes<Application>) -> Option<Ballot> {
     votes.accepted.as_ref().map(|accepted| accepted.ballot)
 }
 
+fn bytes_of(records: &[Arc<LogRecord<Application>>]) -> usize {
+    let size = |update| postcard::to_allocvec(update).expect("updates can be encoded").len();
+    records.iter().map(|record| size(&record.update) + 2).sum()
+}
+
 fn last(proposal: &Proposal) -> u64 {
     proposal.records.iter().map(|record| record.key().seq).max().unwrap_or(0)
 }
@@ -661,7 +759,8 @@ pub(crate) fn is_unfinished(state: &State) -> bool {
         > state.replica.replica_ts().ordered()
 }
 
-fn is_known(state: &State, id: RequestId) -> bool {
+/// Returns whether the replica would refuse a second record of an update.
+pub(crate) fn is_known(state: &State, id: RequestId) -> bool {
     let known = state.replica.known(id);
     known.finished || known.executed || known.waiting
 }

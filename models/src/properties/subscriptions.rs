@@ -36,10 +36,12 @@ pub fn wrong_poll(here: &ReplicaNodeState, other: &ReplicaNodeState) -> Option<S
                 Unseen::TooOld => value_ts.covers(position) && position != value_ts && !is_complete,
                 Unseen::Updates(updates) => {
                     let told = updates.iter().map(|(_, op)| op.tag).filter(|tag| *tag != FENCE);
-                    seen.is_subset(here.applied()) && told.eq(unseen(here, *seen))
+                    updates.len() <= kept
+                        && seen.is_subset(here.applied())
+                        && told.eq(unseen(here, *seen))
                 }
             };
-            if !is_right || short.len() != kept {
+            if !is_right || short.len() != kept || short.is_empty() != (kept == 0) {
                 return Some(format!(
                     "has applied {:?} and keeps {kept} of them in its feed. A subscriber at \
                      {position:?} has seen {seen:?}, and gets {result:?}",
