@@ -5,6 +5,7 @@
 //! deliveries, or on the moments of gossip.
 
 mod corner_cases;
+mod handshake;
 mod observed;
 mod ordered;
 mod replacement;
@@ -283,6 +284,12 @@ pub const CATALOGUE: &[Model] = &[
     replacement::LOSS,
     replacement::LATE_DUPLICATE,
     replacement::TWO_PEERS,
+    replacement::VOTES,
+    replacement::BARRIER,
+    handshake::CRASH,
+    handshake::OLD_COPY,
+    handshake::OLD_VOTES,
+    handshake::TWO_PEERS,
     corner_cases::LIMIT_UPDATES,
     corner_cases::LIMIT_QUERIES,
     corner_cases::TWO_BLOCKED_RECORDS,

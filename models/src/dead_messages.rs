@@ -22,7 +22,8 @@ pub(crate) fn is_dead_at_replica(
 ) -> bool {
     let replica = &local.state.replica;
     match (local.member_state, message) {
-        (MemberState::Lost, _) | (MemberState::Restored, Message::Update(_)) => return true,
+        (MemberState::Lost, _) => return true,
+        (MemberState::Restored, Message::Update(_)) => return !node.handshakes,
         (MemberState::Joining { .. }, _) | (_, Message::Tell { .. }) => return false,
         // The replica ignores gossip of an earlier or a later epoch.
         (_, Message::Gossip(gossip)) if !accepts_epoch(node.protocol_node(local), gossip.epoch) => {

@@ -3,7 +3,7 @@
 pub use crate::application::ServiceKind;
 use crate::{
     application::{TAGS_MAX, Tag, Tags, operation},
-    node::{ClientAction, ClientNode, DriverMutation, Node, ReplicaNode, Role},
+    node::{ClientAction, ClientNode, DriverMutation, Node, ReplicaNode, Role, after_replacing},
     view::Constants,
 };
 use chinwag::{
@@ -53,6 +53,18 @@ pub enum NetworkModel {
     DuplicatesAll,
 }
 
+/// The way in which a replica starts again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restart {
+    /// The replica serves at once.
+    AtOnce,
+    /// The replica first asks its peers whether it has lost state.
+    Handshake,
+    /// As `Handshake`, and the first replica can start from an empty disk or an old copy. It may then stop
+    /// forever, so the properties of the end of a run are not judged.
+    OldCopy,
+}
+
 /// The expected result of a model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpectedVerdict {
@@ -71,6 +83,8 @@ pub enum Family {
     Faults,
     /// The replacement of a replica.
     Replacement,
+    /// The questions after a start.
+    Handshake,
     /// Forced updates.
     Forced,
     /// Immediate updates.
@@ -90,6 +104,7 @@ impl Family {
             Self::Causal => "causal updates",
             Self::Faults => "loss, repetition, crashes",
             Self::Replacement => "replacement",
+            Self::Handshake => "restarts and old copies",
             Self::Forced => "forced updates",
             Self::Immediate => "immediate updates",
             Self::Outage => "a minority stays down",
@@ -145,6 +160,8 @@ pub struct Model {
     pub subscribers: bool,
     /// How often each replica may crash. Replicas without an entry never crash.
     pub crashes: &'static [u8],
+    /// The way in which a replica starts again.
+    pub restart: Restart,
     /// The faults of the network.
     pub network: NetworkModel,
     /// The gossip partners.
@@ -205,6 +222,7 @@ pub const DEFAULTS: Model = Model {
     ack_replicas: 1,
     subscribers: false,
     crashes: &[],
+    restart: Restart::AtOnce,
     network: NetworkModel::Reorders,
     links: Links::Mesh,
     batch: 0,
@@ -238,6 +256,7 @@ impl Model {
             _ if self.states_max.is_some() => Family::Pairs,
             _ if is_observed => Family::Observed,
             _ if !self.outage.is_empty() => Family::Outage,
+            _ if self.restart != Restart::AtOnce => Family::Handshake,
             _ if self.replaces => Family::Replacement,
             ServiceKind::Bank(letters) if letters.contains('i') => Family::Immediate,
             ServiceKind::Bank(_) => Family::Forced,
@@ -297,10 +316,9 @@ impl Model {
         let first = Membership::of(
             self.writable - self.replaced_before.len() as u16 - u16::from(self.replaces),
         );
-        let replaced = |membership: Membership, old: &u16| {
-            membership.replacing(ReplicaId(*old)).expect("the catalogue replaces members")
-        };
-        self.replaced_before.iter().fold(first, replaced)
+        self.replaced_before
+            .iter()
+            .fold(first, |members, old| after_replacing(members, ReplicaId(*old)))
     }
 
     /// Returns the replica that is replaced, if any: the first remaining one.
@@ -316,7 +334,9 @@ impl Model {
             _ => None,
         });
         let asked: Tags = updates.collect();
-        let whole = !matches!(self.links, Links::Only(_)) && self.outage.is_empty();
+        let whole = !matches!(self.links, Links::Only(_))
+            && self.outage.is_empty()
+            && self.restart != Restart::OldCopy;
         // The values of the last two may contain more than their answers show.
         let lawful = !matches!(
             self.service,
@@ -366,7 +386,7 @@ impl Model {
         let standing = self.initial_membership();
         let newcomer = self.writable - 1;
         let before = Membership { absent: standing.absent | 1 << newcomer, ..self.membership() };
-        [before, standing.replacing(old).expect("it is a member")]
+        [before, after_replacing(standing, old)]
     }
 
     fn manager(&self, id: ReplicaId, disk: DriverMutation) -> ReplicaNode {
@@ -375,6 +395,9 @@ impl Model {
         }
         if self.outage.contains(&id.0) {
             return self.member(id, self.membership(), disk, Role::Failing);
+        }
+        if self.restart == Restart::OldCopy && id == ReplicaId(0) {
+            return self.member(id, self.membership(), disk, Role::OldCopy);
         }
         let Some(old) = self.old() else {
             return self.member(id, self.membership(), disk, Role::None);
@@ -421,6 +444,7 @@ impl Model {
             role: part,
             ack_replicas: self.ack_replicas,
             subscribers: self.subscribers,
+            handshakes: self.restart != Restart::AtOnce,
             step_properties: self.step_properties,
         }
     }

@@ -265,8 +265,24 @@ pub const BUGS: &[Bug] = bugs! {
         { blocks_discard: |peer, membership| membership.is_member(peer) && !membership.is_newcomer(peer) } => killed("replace", "a log record is discarded only after every replica has it");
     "assumes that the replacement has all records", "it takes its place in the table",
         { knows_at_start: |discarded, held, is_new| if is_new { held.clone() } else { discarded.clone() } } => killed("replace-two-peers", "a log record is discarded only after every replica has it");
+    "replacement ignores the votes of its peers", "the copy has the votes",
+        {} on DriverMutation::Drops(EffectKind::Votes) => killed("replace-votes", "a replacement takes over the promises of all members");
+
+    // ---- the start ----
+    "starts with an empty disk alone", "silent peers know nothing",
+        { may_start_alone: |_| true } => killed("handshake", "a starting replica waits for the answers of its peers");
+    "misses only the first replica's records", "the other origins send their records again",
+        { first_lost: |expected, held| first_beyond(expected, held).filter(|key| key.origin == ReplicaId(0)) } => killed("old-copy-votes", "a replica stops if a peer knows that it has lost state");
+    "compares only the view after a start", "each vote begins with a view",
+        { has_forgotten: |made, kept| made.view > kept.view } => killed("old-copy-votes", "a replica stops if a peer knows that it has lost state");
+    "ignores different digests", "equal counts mean equal records",
+        { has_reused: |_, _| false } => killed("old-copy", "a replica stops if a peer knows that it has lost state");
 
     // ---- ordered updates ----
+    "completes only recorded proposals", "an unrecorded proposal is not chosen",
+        { is_open: |last, ordered| last < ordered } => killed("bank-competing", "higher ballots keep a chosen proposal");
+    "loses its view in a crash", "the view follows from the accepted proposal",
+        {} on DriverMutation::SkipsViews => killed("bank-leader-restart", "a leader and its voters agree on their votes");
     "ignores accepted proposals", "a new leader starts with its own log",
         { is_open: |_, _| false } => killed("bank-leader-change", "ordered updates run in the same order everywhere");
     "completes the oldest proposal", "it came first",
@@ -307,6 +323,8 @@ pub const BUGS: &[Bug] = bugs! {
         {} on DriverMutation::Drops(EffectKind::VoteTimer) => killed("bank-outage", "a majority makes progress while a minority stays down");
 
     // ---- immediate updates ----
+    "counts an update among the earlier decisions", "positions count from one",
+        { earlier_decisions: |count| count + 1 } => killed("interest-retry", "no handler panics");
     "waits for a majority of barriers", "a majority is enough for the vote",
         { is_barrier_complete: |raised, others| 2 * raised >= others } => killed("interest-3-replicas", "an immediate update has one place among all updates");
     "ignores its barrier", "an update is an update",

@@ -3,7 +3,7 @@
 //! A feature is a kind of request, a fault, a setting or a low limit. The models of the catalogue are written
 //! by hand, and are larger.
 
-use crate::model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, ServiceKind};
+use crate::model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, Restart, ServiceKind};
 use std::sync::LazyLock;
 
 /// The search of a pair ends after about this number of states, which are those nearest to the start. Each
@@ -62,6 +62,8 @@ pub const FEATURES: &[Feature] = &[
     setting("loss", &["uq"], |m| m.network = NetworkModel::Lossy),
     setting("duplicates", &["uq"], |m| m.network = NetworkModel::DuplicatesAll),
     setting("crash", &["uq"], |m| m.crashes = &[1, 1]),
+    setting("handshake", &["u"], |m| { m.restart = Restart::Handshake; if m.crashes.is_empty() { m.crashes = &[1] } }),
+    setting("old-copy", &["u"], |m| m.restart = Restart::OldCopy),
     setting("retry", &["uq"], |m| m.retries = 1),
     setting("sent-twice", &["uq"], |m| m.copies = 2),
     setting("client-restart", &["uu"], |m| m.restarts = 1),
@@ -82,12 +84,18 @@ pub const FEATURES: &[Feature] = &[
     setting("limit-barrier", &["m"], |m| m.limits.barrier_tries = 2),
 ];
 
+/// The features that have no effect without gossip.
+const OF_GOSSIP: &[&str] =
+    &["ring", "read-only", "batch", "fragments", "limit-gossip", "settled", "held-replies"];
+
 /// Groups of features that exclude each other, with the reason.
 const EXCLUSIVE: &[(&[&str], &str)] = &[
     (
         &["one-replica", "three-replicas", "ring", "replace", "outage"],
         "both set the number of replicas",
     ),
+    (&["handshake", "old-copy", "replace"], "both set the questions after a start"),
+    (&["old-copy", "outage"], "both stop the first replica"),
     (&["loss", "duplicates"], "both set the network"),
     (&["replace", "read-only"], "a cluster with read-only replicas replaces none"),
     (&["ring", "read-only"], "a ring has no link to a read-only replica"),
@@ -126,7 +134,15 @@ fn combine(a: &Feature, b: &Feature) -> Result<Model, &'static str> {
     };
     a.add_to(&mut model);
     b.add_to(&mut model);
-    complete(model.with_requests(&requests_of(a, b)).expect("the features have valid requests"))
+    let requests = requests_of(a, b);
+    let model = model.with_requests(&requests).expect("the features have valid requests");
+    let competes = requests.iter().filter(|client| client.contains(['f', 'm'])).count() > 1;
+    if competes && !OF_GOSSIP.contains(&a.name) && !OF_GOSSIP.contains(&b.name) {
+        // Gossip and the choice of replicas would use up the states before a second vote ends. Pairs with one
+        // ordered update have both.
+        return complete(Model { replica_choice: homes(&model), late_gossip: true, ..model });
+    }
+    complete(model)
 }
 
 /// Adapts the clients of a model to its features.
@@ -135,16 +151,21 @@ fn combine(a: &Feature, b: &Feature) -> Result<Model, &'static str> {
 ///
 /// Gives the reason if the models cannot combine these features.
 pub fn complete(model: Model) -> Result<Model, &'static str> {
-    if model.replaces && model.service.has_order() {
-        return Err("the model of a replacement does not pass on the promises of the vote");
+    if model.restart != Restart::AtOnce && !model.outage.is_empty() && model.crashes.len() > 1 {
+        return Err("the questions to a replica that stays down would never end");
     }
     // Only a client with a home sends its copies and repetitions to different replicas for certain.
     let needs_homes = model.copies > 1 || !model.outage.is_empty();
     if !needs_homes {
         return Ok(model);
     }
+    Ok(Model { replica_choice: homes(&model), ..model })
+}
+
+/// Lets the clients begin at the first two replicas in turn.
+fn homes(model: &Model) -> ReplicaChoice {
     let homes = (0..model.scripts.len() as u16).map(|client| client % model.writable.min(2));
-    Ok(Model { replica_choice: ReplicaChoice::Home(homes.collect::<Vec<_>>().leak()), ..model })
+    ReplicaChoice::Home(homes.collect::<Vec<_>>().leak())
 }
 
 /// Returns the requests of the kinds of requests in a pair. Two settings get the requests of the one that

@@ -7,7 +7,7 @@ use crate::{
         self, End, Evaluation, Expectation, Options, Progress, PropertyInfo, Receivers, Report,
         Tables, Target, Trace, Transition,
     },
-    model::{ExpectedVerdict, Model, NetworkModel},
+    model::{ExpectedVerdict, Model, NetworkModel, Restart},
     node::{
         ClientNodeState, DriverMutation, MemberState, MembershipEvent, Node, NodeState, Outgoing,
         ReplicaNode, ReplicaNodeState,
@@ -256,7 +256,10 @@ impl engine::System for System {
     }
 
     fn fair(&self, node: usize, local: &NodeState) -> Vec<NodeEvent> {
+        let may_stop_forever = self.model.restart == Restart::OldCopy;
         match local {
+            // Repetitions to a replica that has stopped would never end.
+            _ if may_stop_forever => Vec::new(),
             NodeState::Replica(manager) => {
                 let round = manager.state.replica.votes().view.round;
                 let may_go_on = round < u64::from(self.model.views) + FAIR_VIEWS_MAX;
@@ -353,6 +356,8 @@ impl engine::System for System {
             NodeEvent::Crash => "crash",
             NodeEvent::Membership(MembershipEvent::BackedUp) => "backup",
             NodeEvent::Membership(MembershipEvent::Restored) => "restored",
+            NodeEvent::Membership(MembershipEvent::AskPeers) => "peers asked",
+            NodeEvent::Membership(MembershipEvent::GraceEnds) => "grace over",
             NodeEvent::Membership(MembershipEvent::Lost) => "lost",
             NodeEvent::Membership(MembershipEvent::RecordReplacement) => "replacement recorded",
             NodeEvent::Membership(MembershipEvent::RequestConfirmations) => {

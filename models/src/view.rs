@@ -41,6 +41,8 @@ pub struct View<'a> {
     pub replicas: Vec<(ReplicaId, &'a ReplicaNodeState)>,
     /// Replicas that have lost their state. Only the updates that they had received are relevant.
     pub lost: Vec<(ReplicaId, &'a ReplicaNodeState)>,
+    /// Replacement replicas that have no data yet.
+    pub joining: Vec<(ReplicaId, &'a ReplicaNodeState)>,
     /// Clients.
     pub clients: Vec<&'a ClientNodeState>,
 }
@@ -57,13 +59,15 @@ impl<'a> View<'a> {
         let replicas = Vec::new();
         let lost = Vec::new();
         let clients = Vec::new();
-        let mut view = Self { constants: setting, replicas, lost, clients };
+        let mut view = Self { constants: setting, replicas, lost, joining: Vec::new(), clients };
         for (node, local) in nodes {
             match local {
                 NodeState::Replica(manager) if manager.is_lost() => {
                     view.lost.push((ReplicaId(node as u16), manager));
                 }
-                NodeState::Replica(manager) if manager.is_joining() => {}
+                NodeState::Replica(manager) if manager.is_joining() => {
+                    view.joining.push((ReplicaId(node as u16), manager));
+                }
                 NodeState::Replica(manager) => {
                     view.replicas.push((ReplicaId(node as u16), manager))
                 }
@@ -71,6 +75,11 @@ impl<'a> View<'a> {
             }
         }
         view
+    }
+
+    /// Returns all replicas, including those that are lost or have no data yet.
+    pub fn every_replica(&self) -> impl Iterator<Item = (ReplicaId, &'a ReplicaNodeState)> + '_ {
+        self.replicas.iter().chain(&self.lost).chain(&self.joining).copied()
     }
 
     /// Every ordered pair of different replicas, without those that are parted.

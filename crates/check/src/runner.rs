@@ -178,6 +178,9 @@ static PANIC: Mutex<Option<String>> = Mutex::new(None);
 /// From now on a panic is remembered, not printed.
 pub fn capture_panics() {
     panic::set_hook(Box::new(|info| {
+        if chinwag_models::node::is_panic_judged() {
+            return;
+        }
         let mut first = PANIC.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         first.get_or_insert_with(|| info.to_string().replace('\n', " "));
     }));

@@ -58,9 +58,13 @@ fn compare_all(models: &[&Model]) -> (usize, u64) {
     sum.into_inner().expect("no other thread panicked")
 }
 
-/// The proofs cover no immediate updates, feeds or held replies, and the models of an outage have low limits.
+/// The proofs cover no immediate updates, feeds, held replies, handshakes or votes of a replacement replica.
+/// The models of an outage have low limits.
 fn is_beyond_proofs(model: &Model) -> bool {
-    matches!(model.family(), Family::Immediate | Family::Observed | Family::Outage)
+    matches!(
+        model.family(),
+        Family::Immediate | Family::Observed | Family::Outage | Family::Handshake
+    ) || model.replaces && model.service.has_order()
 }
 
 /// Returns the selected models, the largest first.
@@ -181,5 +185,5 @@ fn every_observable_seeded_bug_of_a_replica_is_found() {
     }
     let equivalent = MUTANTS.iter().filter(|m| matches!(m.expected, Expected::Equivalent(_)));
     assert_eq!(missed, equivalent.map(|m| m.name).collect());
-    assert_eq!(found, 70);
+    assert_eq!(found, 71);
 }

@@ -33,6 +33,7 @@ pub fn all() -> Vec<(&'static str, Mutation, Option<&'static str>)> {
             // Only the replicas of the models can have these.
             DriverMutation::Drops(_)
             | DriverMutation::SkipsBarrier
+            | DriverMutation::SkipsViews
             | DriverMutation::RepliesBeforeVote => return None,
         };
         let why = match mutant.expected {

@@ -1,6 +1,6 @@
 //! The models in which a replica is replaced.
 
-use crate::model::{DEFAULTS, Model, NetworkModel, ReplicaChoice};
+use crate::model::{DEFAULTS, Model, NetworkModel, ReplicaChoice, ServiceKind};
 
 /// The old replica is lost, restored and replaced at any moment.
 pub const ANY_MOMENT: Model = Model {
@@ -44,4 +44,31 @@ pub const TWO_PEERS: Model = Model {
     deep: true,
     expected_size: (4_102_876, 40),
     ..ANY_MOMENT
+};
+
+/// Only one remaining replica may have accepted the proposal, and the copy can come from the other one.
+pub const VOTES: Model = Model {
+    name: "replace-votes",
+    purpose: "a leader that is replaced before, during or after the vote on a withdrawal",
+    writable: 4,
+    scripts: &["u"],
+    service: ServiceKind::Bank("w"),
+    replica_choice: ReplicaChoice::Home(&[0]),
+    broken_links: &[(2, 0)],
+    late_gossip: true,
+    expected_size: (5_228, 20),
+    ..ANY_MOMENT
+};
+
+/// The replacement must take over a raised barrier.
+pub const BARRIER: Model = Model {
+    name: "replace-barrier",
+    purpose: "a replica that is replaced during an immediate update",
+    writable: 3,
+    service: ServiceKind::Bank("i"),
+    replica_choice: ReplicaChoice::Any,
+    broken_links: &[],
+    late_gossip: false,
+    expected_size: (12_069, 27),
+    ..VOTES
 };

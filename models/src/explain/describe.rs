@@ -195,6 +195,10 @@ pub(super) fn describe_violations(bits: u64) -> Vec<&'static str> {
         (violation::EVERYWHERE, "replied to an immediate update that a writable replica may lack"),
         (violation::PROGRESS, "omitted a step of the vote that was due"),
         (violation::REPLICATED, "replied before enough replicas had the update"),
+        (violation::STARTING, "served too early or too late after its start"),
+        (violation::STATE_LOST, "misjudged whether a replica has lost state"),
+        (violation::INHERITED_VOTES, "did not take over the highest promises of the members"),
+        (violation::PANIC, "panicked"),
     ];
     known.iter().filter(|(bit, _)| bits & bit != 0).map(|(_, words)| *words).collect()
 }

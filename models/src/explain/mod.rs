@@ -19,7 +19,7 @@ pub(crate) use violation::explain_violation;
 use crate::{
     application::name,
     engine::{self, Expectation, PropertyInfo, Stage, System as _, TERMINATION, Trace},
-    model::{Links, Model, NetworkModel, ReplicaChoice},
+    model::{Links, Model, NetworkModel, ReplicaChoice, Restart},
     mutants::Mutant,
     node::{ClientAction, NodeState, UNLIMITED},
     properties::{PROPERTIES, Scope},
@@ -274,6 +274,11 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
     let fragments = model.records_per_gossip_max;
     let records = if fragments == 1 { "one record" } else { "few records" };
     also(fragments < usize::MAX, format!("{records} per message"));
+    also(model.restart != Restart::AtOnce, "a restarted replica asks its peers first".to_owned());
+    also(
+        model.restart == Restart::OldCopy,
+        "rm0 can start from an empty disk or an old copy".to_owned(),
+    );
     also(model.eager, "expected replies arrive at once (a reduction)".to_owned());
     let gone: Vec<_> = model.replaced_before.iter().map(|old| format!("rm{old}")).collect();
     also(!gone.is_empty(), format!("{} were replaced before", gone.join(", ")));

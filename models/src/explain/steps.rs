@@ -185,6 +185,12 @@ pub fn describe_event(event: &NodeEvent) -> String {
         NodeEvent::Membership(MembershipEvent::Restored) => {
             "restarts from an old copy of its disk".to_owned()
         }
+        NodeEvent::Membership(MembershipEvent::AskPeers) => {
+            "asks its peers whether it has lost state".to_owned()
+        }
+        NodeEvent::Membership(MembershipEvent::GraceEnds) => {
+            "reaches the end of its grace period".to_owned()
+        }
         NodeEvent::Membership(MembershipEvent::Lost) => "is lost permanently".to_owned(),
         NodeEvent::Membership(MembershipEvent::RecordReplacement) => {
             "restarts and records the replacement".to_owned()

@@ -52,7 +52,13 @@ pub fn explain_violation(
             [ordered::votes(view), well_formedness::step_violations(was, view)].concat()
         }
         "an immediate update has one place among all updates" => ordered::places(view),
-        "a ballot belongs to one proposal" => ordered::ballots(view),
+        "a ballot belongs to one proposal" | "higher ballots keep a chosen proposal" => {
+            ordered::ballots(view)
+        }
+        "a leader and its voters agree on their votes" => {
+            [ordered::views(view), ordered::ballots(view)].concat()
+        }
+        "no handler panics" => well_formedness::panics(view),
         "a majority makes progress while a minority stays down" => {
             [ordered::ballots(view), final_states::not_answered(view)].concat()
         }

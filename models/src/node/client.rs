@@ -1,6 +1,6 @@
 //! A client of a model: the protocol's front end, its script and its ghost state.
 
-use super::{DriverMutation, Outgoing, client_step::ClientStep, violation};
+use super::{DriverMutation, Outgoing, client_step::ClientStep, panics, violation};
 use crate::application::{Answer, Application, Operations, Tag, Tags};
 use chinwag::{
     RequestId, Timestamp,
@@ -127,6 +127,8 @@ pub struct ClientNodeState {
     pub history: Vec<ClientEvent>,
     /// Ghost: properties broken in a step.
     pub violations: u64,
+    /// Ghost: the message of a handler that has panicked.
+    pub panic: Option<Box<str>>,
 }
 
 /// Handles a request of a client, and updates its state.
@@ -152,6 +154,7 @@ impl ClientNode {
             last_answer: None,
             history: Vec::new(),
             violations: 0,
+            panic: None,
         };
         if self.step_properties && local.state.ts != self.seen {
             local.violations |= violation::SESSION_TS;
@@ -210,15 +213,23 @@ impl ClientNode {
         let before = local.state.clone();
         let mut own = Effects::default();
         let node = self.protocol_node(local);
-        node.handle(&mut local.state, input.clone(), &mut own);
-        if let DriverMutation::Drops(asked) = self.driver {
-            asked.drop_from(&input, &mut own);
-        }
-        let node = &node;
-        let before = &before;
-        let after = &local.state;
-        if self.step_properties {
-            local.violations |= ClientStep { node, before, input: &input, after, fx: &own }.check();
+        let checked = panics::catch(self.step_properties, || {
+            node.handle(&mut local.state, input.clone(), &mut own);
+            if let DriverMutation::Drops(asked) = self.driver {
+                asked.drop_from(&input, &mut own);
+            }
+            let after = &local.state;
+            let step = ClientStep { node: &node, before: &before, input: &input, after, fx: &own };
+            if self.step_properties { step.check() } else { 0 }
+        });
+        match checked {
+            Ok(violations) => local.violations |= violations,
+            Err(message) => {
+                local.state = before;
+                local.violations |= violation::PANIC;
+                local.panic = Some(message);
+                return;
+            }
         }
         fx.sends.append(&mut own.sends);
         fx.events.append(&mut own.events);

@@ -7,6 +7,9 @@
 mod client;
 mod client_step;
 mod feed;
+mod handshake;
+mod members;
+mod panics;
 mod replacement;
 mod replica;
 mod replica_step;
@@ -16,6 +19,9 @@ pub use client::{
     ClientAction, ClientEvent, ClientNode, ClientNodeState, Dependencies, ObservedAnswer,
 };
 pub use feed::FeedState;
+pub use handshake::HandshakeState;
+pub(crate) use members::after_replacing;
+pub use panics::is_panic_judged;
 pub use replacement::{MemberState, MembershipEvent, Role, describe_membership_message};
 pub use replica::{ReplicaNode, ReplicaNodeState, UNLIMITED};
 
@@ -166,6 +172,14 @@ pub mod violation {
     pub const PROGRESS: u64 = 1 << 37;
     /// A reply left before enough replicas had its update.
     pub const REPLICATED: u64 = 1 << 38;
+    /// A starting replica served too early or too late.
+    pub const STARTING: u64 = 1 << 39;
+    /// A replica misjudged the answer of a peer after its start.
+    pub const STATE_LOST: u64 = 1 << 40;
+    /// A replacement replica did not take over the promises of a member.
+    pub const INHERITED_VOTES: u64 = 1 << 41;
+    /// A handler panicked.
+    pub const PANIC: u64 = 1 << 42;
 }
 
 /// An effect of a handler, except the journal.
@@ -177,6 +191,8 @@ pub enum EffectKind {
     VoteTimer,
     /// To hold a reply until enough replicas have its update.
     Holds,
+    /// To take over the promises of the members, as a replacement replica.
+    Votes,
     /// To tell the client of a reply.
     Reports,
     /// To send a request again.
@@ -206,6 +222,7 @@ impl EffectKind {
             EffectKind::Retries
             | EffectKind::Batches
             | EffectKind::Fragments
+            | EffectKind::Votes
             | EffectKind::Holds => {}
         }
     }
@@ -225,6 +242,8 @@ pub enum DriverMutation {
     SkipsGossipRecords,
     /// A handler does not write its barrier to the journal.
     SkipsBarrier,
+    /// A handler does not write its view to the journal.
+    SkipsViews,
     /// The leader replies to ordered updates as soon as it proposes them.
     RepliesBeforeVote,
     /// The driver ignores one kind of effect.

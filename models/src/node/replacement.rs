@@ -1,15 +1,20 @@
 //! A replica that loses its state, and the one that takes its place.
 //!
 //! Three messages stand for the runtime's own datagrams (`src/host/lifecycle/handshake.rs`, `copy.rs`): a
-//! member has recorded the replacement, the new replica requests a copy, and the whole copy. The tests of the
-//! runtime cover its transfer in pieces.
+//! member has recorded the replacement and reports its votes, the new replica requests a copy, and the whole
+//! copy. The tests of the runtime cover its transfer in pieces.
 
-use super::{Outgoing, ReplicaNode, ReplicaNodeState, violation};
+use super::{
+    DriverMutation, EffectKind, Outgoing, ReplicaNode, ReplicaNodeState,
+    handshake::{self, HANDSHAKE},
+    members::are_replaceable,
+    violation,
+};
 use crate::application::Application;
 use chinwag::{
     ReplicaId, RequestId, Service,
     protocol::{
-        Destination, Input, LogRecord, Message, RecordKey, Replica, ReplicaManager, Sender,
+        Destination, Input, LogRecord, Message, RecordKey, Replica, ReplicaManager, Sender, Votes,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -34,6 +39,8 @@ pub enum Role {
     Removed,
     /// The replica stops forever at any moment, and nobody replaces it.
     Failing,
+    /// An old copy of its disk comes back at any moment, and nobody replaces the replica.
+    OldCopy,
 }
 
 /// The progress of a replica in a replacement.
@@ -51,8 +58,7 @@ pub enum MemberState {
         /// The replica has asked for a copy.
         asked: bool,
     },
-    /// The replica runs with an old copy of its data. It accepts no updates and sends no gossip until its
-    /// peers have reported the lost updates (`src/host/lifecycle/handshake.rs`).
+    /// The replica runs with an old copy of its data: see `handshake.rs`.
     Restored,
     /// The replica has stopped permanently: it was lost or replaced, or it has noticed that it lost data.
     Lost,
@@ -73,6 +79,10 @@ pub enum MembershipEvent {
     RequestConfirmations,
     /// The new replica asks this member for a copy.
     RequestSnapshot(ReplicaId),
+    /// The replica asks its peers whether it has lost state.
+    AskPeers,
+    /// The grace period after a start is over.
+    GraceEnds,
 }
 
 /// The copy for a new replica: the data, and the ghost state of its source.
@@ -84,6 +94,8 @@ struct StateTransfer {
 }
 
 const CONFIRMATION: &[u8] = b"recorded";
+/// The beginning of a confirmation from a member that has taken part in the vote.
+const VOTES: &[u8] = b"votes";
 const CONFIRMATION_REQUEST: &[u8] = b"recorded?";
 const SNAPSHOT_REQUEST: &[u8] = b"copy, please";
 
@@ -98,6 +110,10 @@ impl ReplicaNode {
 
     /// Returns the possible events.
     pub fn membership_events(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
+        [self.events_of_role(local), self.handshake_events(local)].concat()
+    }
+
+    fn events_of_role(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
         match (&self.role, local.member_state) {
             (Role::Replaced, MemberState::Up) => {
                 let backup = local.backup.is_none().then_some(MembershipEvent::BackedUp);
@@ -109,10 +125,14 @@ impl ReplicaNode {
             (Role::Replaced, MemberState::Restored) | (Role::Failing, MemberState::Up) => {
                 vec![MembershipEvent::Lost]
             }
+            (Role::OldCopy, MemberState::Up) => {
+                let is_new = local.backup.is_none() && self.may_go_back(local);
+                let restored = self.may_go_back(local).then_some(MembershipEvent::Restored);
+                restored.into_iter().chain(is_new.then_some(MembershipEvent::BackedUp)).collect()
+            }
             (Role::Remaining(_), MemberState::Up) => vec![MembershipEvent::RecordReplacement],
             (Role::Replacement, MemberState::Joining { confirmed, asked: false }) => {
-                let peers = self.node.membership.members().filter(|peer| *peer != self.node.id);
-                let peers: Vec<_> = peers.collect();
+                let peers: Vec<_> = self.peers().collect();
                 let confirmed = confirmed.count_ones() as usize;
                 if self.node.rules().may_copy(confirmed, peers.len()) {
                     peers.into_iter().map(MembershipEvent::RequestSnapshot).collect()
@@ -126,7 +146,8 @@ impl ReplicaNode {
 
     /// Returns the events that must happen in the end: the lost replica is stopped and replaced.
     pub fn fair_membership_events(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
-        let mut events = self.membership_events(local);
+        let mut events = self.events_of_role(local);
+        events.extend(self.awaits_answers(local).then_some(MembershipEvent::AskPeers));
         if let MemberState::Joining { confirmed, .. } = local.member_state {
             events = self.membership_events(&ReplicaNodeState {
                 member_state: MemberState::Joining { confirmed, asked: false },
@@ -147,13 +168,26 @@ impl ReplicaNode {
         local: &ReplicaNodeState,
         event: MembershipEvent,
     ) -> (ReplicaNodeState, Vec<Outgoing>) {
+        self.without_panic(local, || self.on_event(local, event))
+    }
+
+    fn on_event(
+        &self,
+        local: &ReplicaNodeState,
+        event: MembershipEvent,
+    ) -> (ReplicaNodeState, Vec<Outgoing>) {
         let mut next = local.clone();
         match event {
+            MembershipEvent::AskPeers => {
+                let sends = self.ask_peers(&mut next);
+                return (next, sends);
+            }
+            MembershipEvent::GraceEnds => self.end_grace(&mut next),
             MembershipEvent::BackedUp => next.backup = Some(Box::new(local.disk.clone())),
             MembershipEvent::Restored => {
-                let empty = || Replica::empty(self.node.membership.writable.into());
-                next.disk = next.backup.take().map_or_else(empty, |backup| *backup);
+                next.disk = next.backup.take().map_or_else(|| self.empty_disk(), |backup| *backup);
                 self.restart_from_disk(&mut next);
+                self.begin_handshake(&mut next);
                 next.member_state = MemberState::Restored;
                 next.gossiped_to = 0;
             }
@@ -164,22 +198,19 @@ impl ReplicaNode {
             MembershipEvent::RecordReplacement => {
                 next.member_state = MemberState::Reconfigured;
                 next.gossiped_to = 0;
-                let starts_epoch =
-                    self.protocol_node(&next).membership.epoch == self.node.membership.epoch + 1;
-                if self.step_properties && !(starts_epoch && widening_adds_only_zeros(&local.disk))
+                let members = self.protocol_node(&next).membership;
+                if self.step_properties
+                    && !(are_replaceable(members) && widening_adds_only_zeros(&local.disk))
                 {
                     next.violations |= violation::MALFORMED;
                 }
                 self.restart_from_disk(&mut next);
                 let newcomers = self.protocol_node(&next).membership;
                 let newcomer = newcomers.members().filter(|peer| newcomers.is_newcomer(*peer));
-                return (
-                    next,
-                    newcomer.map(|to| self.membership_message(to, CONFIRMATION.to_vec())).collect(),
-                );
+                return (next, newcomer.map(|to| self.confirmation(local, to)).collect());
             }
             MembershipEvent::RequestConfirmations => {
-                let peers = self.node.membership.members().filter(|peer| *peer != self.node.id);
+                let peers = self.peers();
                 return (
                     next,
                     peers
@@ -207,19 +238,29 @@ impl ReplicaNode {
     ) -> Option<(ReplicaNodeState, Vec<Outgoing>)> {
         let ignored = || Some((local.clone(), Vec::new()));
         match (local.member_state, input) {
-            (MemberState::Lost, _)
-            | (MemberState::Restored, Input::Message(_, Message::Update(_))) => ignored(),
+            (MemberState::Lost, _) => ignored(),
+            // A host ignores all datagrams of another epoch. The model allows more: late votes of members.
+            (
+                MemberState::Reconfigured,
+                Input::Message(Sender::Replica(from), Message::Sequencing(_)),
+            ) if !self.protocol_node(local).membership.is_member(*from) => ignored(),
             (
                 MemberState::Joining { confirmed, asked },
                 Input::Message(Sender::Replica(from), Message::Tell { body, .. }),
             ) => {
                 let mut next = local.clone();
-                match body.as_slice() {
-                    CONFIRMATION => {
-                        next.member_state =
-                            MemberState::Joining { confirmed: confirmed | 1 << from.0, asked };
-                    }
-                    copy => self.install(&mut next, copy),
+                let votes = body.strip_prefix(VOTES);
+                if let Some(votes) = votes {
+                    self.add_votes(
+                        &mut next,
+                        &postcard::from_bytes(votes).expect("a member encoded them"),
+                    );
+                }
+                if votes.is_some() || body == CONFIRMATION {
+                    next.member_state =
+                        MemberState::Joining { confirmed: confirmed | 1 << from.0, asked };
+                } else {
+                    self.install(&mut next, body);
                 }
                 Some((next, Vec::new()))
             }
@@ -237,7 +278,7 @@ impl ReplicaNode {
                 MemberState::Reconfigured,
                 Input::Message(Sender::Replica(from), Message::Tell { body, .. }),
             ) if body == CONFIRMATION_REQUEST => {
-                Some((local.clone(), vec![self.membership_message(*from, CONFIRMATION.to_vec())]))
+                Some((local.clone(), vec![self.confirmation(local, *from)]))
             }
             _ => None,
         }
@@ -247,14 +288,41 @@ impl ReplicaNode {
     fn install(&self, next: &mut ReplicaNodeState, copy: &[u8]) {
         let StateTransfer { replica, received, forgotten } =
             postcard::from_bytes(copy).expect("only copies and confirmations are sent to it");
-        next.disk = replica;
+        let reported = std::mem::replace(&mut next.disk, replica);
+        self.add_votes(next, reported.votes());
         next.received = received;
         next.forgotten = forgotten;
         next.member_state = MemberState::Reconfigured;
         self.restart_from_disk(next);
     }
 
-    fn membership_message(&self, to: ReplicaId, body: Vec<u8>) -> Outgoing {
+    /// Takes over the promises of other replicas, and checks that the highest ones are the result.
+    fn add_votes(&self, next: &mut ReplicaNodeState, theirs: &Votes<Application>) {
+        let own = next.disk.votes().clone();
+        if self.driver != DriverMutation::Drops(EffectKind::Votes) {
+            next.disk.add_votes([theirs]);
+        }
+        let accepted = [&own, theirs].into_iter().filter_map(|votes| votes.accepted.clone());
+        let highest = Votes {
+            view: own.view.max(theirs.view),
+            accepted: accepted.max_by_key(|proposal| proposal.ballot),
+            barrier: own.barrier.max(theirs.barrier),
+        };
+        if self.step_properties && *next.disk.votes() != highest {
+            next.violations |= violation::INHERITED_VOTES;
+        }
+    }
+
+    fn confirmation(&self, local: &ReplicaNodeState, to: ReplicaId) -> Outgoing {
+        let votes = local.disk.votes();
+        if *votes == Votes::default() {
+            return self.membership_message(to, CONFIRMATION.to_vec());
+        }
+        let body = postcard::to_extend(votes, VOTES.to_vec()).expect("votes can be encoded");
+        self.membership_message(to, body)
+    }
+
+    pub(super) fn membership_message(&self, to: ReplicaId, body: Vec<u8>) -> Outgoing {
         let ts = self.node.membership.zero();
         (Destination::Replica(to), Message::Tell { ts, body })
     }
@@ -291,7 +359,13 @@ fn widening_adds_only_zeros(replica: &Replica<Application>) -> bool {
     });
     let executed = replica.executed().iter().map(|(id, ts)| (*id, ts.widened(entries)));
     let waiting = |replica: &Replica<_>| replica.pending().map(|r| r.key()).collect::<Vec<_>>();
+    let accepted = |replica: &Replica<_>| replica.votes().accepted.clone();
+    let votes = accepted(replica).zip(accepted(&wide)).is_none_or(|(was, is)| {
+        let records = was.records.iter().map(|record| record.widened(entries));
+        was.ballot == is.ballot && records.eq(is.records.iter().map(|record| (**record).clone()))
+    });
     records
+        && votes
         && replica.log().len() == wide.log().len()
         && executed.eq(wide.executed().iter().map(|(id, ts)| (*id, ts.clone())))
         && waiting(replica) == waiting(&wide)
@@ -305,6 +379,8 @@ fn widening_adds_only_zeros(replica: &Replica<Application>) -> bool {
 /// Returns the printed name of a message of the replacement.
 pub fn describe_membership_message(body: &[u8]) -> &'static str {
     match body {
+        _ if body.starts_with(HANDSHAKE) => handshake::describe(&body[HANDSHAKE.len()..]),
+        _ if body.starts_with(VOTES) => "the replacement that it has recorded, with its votes",
         CONFIRMATION => "the replacement that it has recorded",
         CONFIRMATION_REQUEST => "its question whether it is recorded",
         SNAPSHOT_REQUEST => "its want of a copy",

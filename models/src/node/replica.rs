@@ -1,7 +1,9 @@
 //! A replica of a model: the protocol's node, its disk and its ghost state.
 
 use super::{
-    DriverMutation, EffectKind, FeedState, MemberState, Outgoing, Role,
+    DriverMutation, EffectKind, FeedState, HandshakeState, MemberState, Outgoing, Role,
+    handshake::add_digests,
+    panics,
     replica_step::{ReplicaStep, check_start_timers},
     violation,
 };
@@ -39,7 +41,13 @@ pub struct ReplicaNode {
     pub ack_replicas: u16,
     /// Whether the replica keeps a feed for subscribers.
     pub subscribers: bool,
+    /// Whether the replica asks its peers after a restart whether it has lost state.
+    pub handshakes: bool,
 }
+
+/// A replica that has violated a step property stops at this number of records. Otherwise a mistake that
+/// makes records without end would exhaust the memory before the search reports the violation.
+const FAULTY_RECORDS_MAX: usize = 32;
 
 /// A budget that is never used up.
 pub const UNLIMITED: u8 = u8::MAX;
@@ -66,6 +74,8 @@ pub struct ReplicaNodeState {
     pub held_replies: Option<HeldReplies<()>>,
     /// The feed, if the model has subscribers.
     pub feed: Option<Box<FeedState>>,
+    /// The state for handshakes, if the model has them.
+    pub handshake: Option<Box<HandshakeState>>,
     /// Ghost state: the peers that have already got the current gossip. Another copy adds nothing in a
     /// model where messages stay in the network.
     pub gossiped_to: u16,
@@ -77,6 +87,8 @@ pub struct ReplicaNodeState {
     pub late: bool,
     /// Ghost: properties broken in a step.
     pub violations: u64,
+    /// Ghost: the message of a handler that has panicked.
+    pub panic: Option<Box<str>>,
 }
 
 impl ReplicaNodeState {
@@ -128,7 +140,7 @@ impl ReplicaNodeState {
 impl ReplicaNode {
     /// The first state.
     pub fn start(&self) -> ReplicaNodeState {
-        let empty = Replica::empty(self.node.membership.writable.into());
+        let empty = self.empty_disk();
         let new_feed = || Box::new(FeedState::new(self.node.rules(), self.node.membership.zero()));
         let mut local = ReplicaNodeState {
             state: self.node.start(empty.clone(), &mut Effects::default()),
@@ -138,17 +150,23 @@ impl ReplicaNode {
             member_state: match self.role {
                 Role::Replacement => MemberState::Joining { confirmed: 0, asked: false },
                 Role::Removed => MemberState::Lost,
-                Role::None | Role::Failing | Role::Replaced | Role::Remaining(_) => MemberState::Up,
+                Role::None
+                | Role::Failing
+                | Role::OldCopy
+                | Role::Replaced
+                | Role::Remaining(_) => MemberState::Up,
             },
             backup: None,
             stopped_timers: Vec::new(),
             held_replies: None,
             feed: self.subscribers.then(new_feed),
+            handshake: self.handshakes.then(Box::default),
             gossiped_to: 0,
             received: BTreeMap::new(),
             forgotten: BTreeSet::new(),
             late: false,
             violations: 0,
+            panic: None,
         };
         self.restart_from_disk(&mut local);
         local
@@ -160,11 +178,51 @@ impl ReplicaNode {
         local: &ReplicaNodeState,
         input: Input<Application>,
     ) -> (ReplicaNodeState, Vec<Outgoing>) {
+        self.without_panic(local, || self.handle(local, input))
+    }
+
+    /// Runs a step. After a panic, the replica has its earlier state and remembers the violation.
+    pub(super) fn without_panic(
+        &self,
+        local: &ReplicaNodeState,
+        step: impl FnOnce() -> (ReplicaNodeState, Vec<Outgoing>),
+    ) -> (ReplicaNodeState, Vec<Outgoing>) {
+        panics::catch(self.step_properties, step).unwrap_or_else(|message| {
+            let violations = local.violations | violation::PANIC;
+            (ReplicaNodeState { violations, panic: Some(message), ..local.clone() }, Vec::new())
+        })
+    }
+
+    pub(super) fn empty_disk(&self) -> Replica<Application> {
+        Replica::empty(self.node.membership.writable.into())
+    }
+
+    /// Returns the other members at the start of the model.
+    pub(super) fn peers(&self) -> impl Iterator<Item = ReplicaId> {
+        self.node.membership.members().filter(|peer| *peer != self.node.id)
+    }
+
+    fn handle(
+        &self,
+        local: &ReplicaNodeState,
+        input: Input<Application>,
+    ) -> (ReplicaNodeState, Vec<Outgoing>) {
+        if self.step_properties
+            && local.violations != 0
+            && local.received.len() > FAULTY_RECORDS_MAX
+        {
+            return (local.clone(), Vec::new());
+        }
         if let Some(done) = self.handle_membership_message(local, &input) {
             return done;
         }
         let mut next = local.clone();
         let mut fx = Effects::default();
+        if let Input::Message(sender, message) = &input
+            && !self.admit(&mut next, *sender, message, &mut fx.sends)
+        {
+            return (next, fx.sends);
+        }
         next.late |= self.tracks_late_duplicates && is_late_duplicate(local, &input);
         let node = self.protocol_node(local);
         node.handle(&mut next.state, input.clone(), &mut fx);
@@ -188,12 +246,14 @@ impl ReplicaNode {
             feed.note(&fx.processed, &next.state.replica);
         }
         let found_out = fx.events.iter().any(|event| matches!(event, Event::StateLost { .. }));
+        self.journal(&mut next, &fx.journal);
+        add_digests(local, &mut next, &fx.journal);
+        self.withhold(&mut next, &mut fx.sends);
         if local.member_state == MemberState::Restored && found_out {
             next.member_state = MemberState::Lost;
         }
-        self.journal(&mut next, &fx.journal);
-        if local.member_state == MemberState::Restored {
-            fx.sends.retain(|(_, message)| !matches!(message, Message::Gossip(_)));
+        if self.serves_old_copy(local) {
+            return (next, Vec::new());
         }
         let mut sends = self.fragment(fx.sends, &mut next.violations);
         next.observe(local, &fx.journal);
@@ -211,8 +271,8 @@ impl ReplicaNode {
             Timer::Order | Timer::Retry { .. } => node.awaits_order(&local.state),
         };
         let all = gossip_timers(node).chain([Timer::Order]);
-        let running =
-            all.filter(|timer| local.is_active() && !local.stopped_timers.contains(timer));
+        let acts = local.is_active() && self.accepts_updates(local);
+        let running = all.filter(|timer| acts && !local.stopped_timers.contains(timer));
         running.map(|timer| (timer, is_due(timer))).collect()
     }
 
@@ -244,6 +304,9 @@ impl ReplicaNode {
     fn hold_replies(&self, next: &mut ReplicaNodeState, sends: &mut Vec<Outgoing>) {
         let Some(held) = &mut next.held_replies else { return };
         let state = &next.state;
+        if held.ack_replicas() != self.ack_replicas {
+            next.violations |= violation::REPLICATED;
+        }
         if self.driver != DriverMutation::Drops(EffectKind::Holds) {
             sends.retain(|(_, message)| match message {
                 Message::UpdateReply { id, ts, .. } => !held.hold(*id, ts, (), state),
@@ -251,6 +314,12 @@ impl ReplicaNode {
             });
         }
         sends.extend(held.release(state, |()| true));
+        // A reply leaves once, and the runtime can drop those that still wait.
+        let mut rest = held.clone();
+        let is_repeated = !rest.release(state, |()| false).is_empty();
+        if is_repeated || rest != HeldReplies::new(self.node.id, self.ack_replicas) {
+            next.violations |= violation::REPLICATED;
+        }
         for (_, message) in sends {
             let Message::UpdateReply { ts, .. } = message else { continue };
             let has_it = |id: &ReplicaId| {
@@ -268,10 +337,15 @@ impl ReplicaNode {
     ///
     /// How long it is down does not matter: messages wait, or never come.
     pub fn crash(&self, local: &ReplicaNodeState) -> ReplicaNodeState {
+        self.without_panic(local, || (self.restarted(local), Vec::new())).0
+    }
+
+    fn restarted(&self, local: &ReplicaNodeState) -> ReplicaNodeState {
         let mut next = local.clone();
         next.unwritten.clear();
         next.gossiped_to = 0;
         self.restart_from_disk(&mut next);
+        self.begin_handshake(&mut next);
         if local.crashes != UNLIMITED {
             next.crashes -= 1;
         }
@@ -324,7 +398,8 @@ impl ReplicaNode {
                 (DriverMutation::SkipsGossipRecords, Change::Log { records, .. }) => {
                     records.iter().any(from_gossip)
                 }
-                (DriverMutation::SkipsBarrier, Change::RaiseBarrier { .. }) => true,
+                (DriverMutation::SkipsBarrier, Change::RaiseBarrier { .. })
+                | (DriverMutation::SkipsViews, Change::Join { .. }) => true,
                 _ => false,
             };
             match self.driver {
@@ -344,6 +419,11 @@ impl ReplicaNode {
                 }
                 if self.step_properties {
                     *broken |= check_fragments(&gossip, &cut, self.records_per_gossip_max);
+                    // The search follows one size of fragments, but each size must work.
+                    for room in (1..=gossip.log.len()).filter(|_| gossip.log.len() > 1) {
+                        *broken |=
+                            check_fragments(&gossip, &gossip.clone().fragments(room, |_| 1), room);
+                    }
                 }
                 cut.into_iter().map(|g| (to, Message::Gossip(g))).collect()
             }
@@ -457,7 +537,7 @@ fn is_late_duplicate(local: &ReplicaNodeState, input: &Input<Application>) -> bo
 }
 
 /// Returns whether the fragments have the same content as their message, and none claims more than it
-/// carries or has more than `records_max` records.
+/// carries. Each has `records_max` records, and the last one can have fewer.
 fn check_fragments(
     whole: &Gossip<Application>,
     cut: &[Gossip<Application>],
@@ -475,7 +555,7 @@ fn check_fragments(
         (g.complete, g.asks, g.epoch) == (false, whole.asks, whole.epoch)
             && g.table.is_empty()
             && g.ts == carries(g)
-            && !g.log.is_empty()
+            && g.log.len() == records_max
     };
     let rest = Gossip { log: last.log.clone(), ..whole.clone() };
     let all = cut.iter().flat_map(|g| &g.log);

@@ -5,13 +5,13 @@ use crate::{
     application::{Application, Tag, Tags, Value},
     node::{
         ReplicaNodeState, violation,
-        vote_step::{is_unfinished, open},
+        vote_step::{is_known, is_unfinished, open},
     },
     view::{Record, View},
 };
 use chinwag::{
     Order, ReplicaId, Service,
-    protocol::{InFlight, Proposal, Request},
+    protocol::{InFlight, Phase, Proposal, Request},
 };
 
 /// Each update has one position and one decision, and every reply to its client reports them.
@@ -82,6 +82,59 @@ pub fn immediate_updates_have_one_place(view: &View<'_>) -> bool {
 pub fn ballots_are_unique(view: &View<'_>) -> bool {
     let agree = |a, b| proposals(a).all(|p| proposals(b).all(|q| p.ballot != q.ballot || p == q));
     !view.constants.step_properties || view.all_pairs().all(|(a, b)| agree(a, b))
+}
+
+/// A leader counts only votes and answers that were given, and remembers the view of each of its proposals.
+/// See `docs/properties.md#a-leader-and-its-voters-agree-on-their-votes`.
+pub fn votes_agree(view: &View<'_>) -> bool {
+    let agree = |(leader, a): (ReplicaId, &ReplicaNodeState),
+                 (voter, b): (_, &ReplicaNodeState)| {
+        let led = a.state.replica.votes().view;
+        let votes = b.state.replica.votes();
+        let voted = votes.accepted.as_ref().map(|accepted| accepted.ballot);
+        let ballots = || proposals(a).chain(proposals(b)).map(|proposal| proposal.ballot);
+        let leads_well = match &a.state.sequencer.phase {
+            Phase::Follower => true,
+            Phase::Candidate { joined } => {
+                let was_given = joined.get(&voter).is_none_or(|reported| {
+                    let reported = reported.as_ref().map(|proposal| proposal.ballot);
+                    let is_complete = voted == reported || voted.is_some_and(|v| v.view > led);
+                    votes.view >= led && is_complete
+                });
+                was_given && ballots().all(|ballot| ballot.view != led)
+            }
+            Phase::Leader { count, proposal, accepted_by, .. } => {
+                let counted = proposal.as_ref().filter(|_| accepted_by.contains(&voter));
+                counted.is_none_or(|proposal| voted >= Some(proposal.ballot))
+                    && ballots().all(|ballot| ballot.view != led || ballot.count <= *count)
+            }
+        };
+        leads_well && ballots().all(|ballot| ballot.view.leader != leader || ballot.view <= led)
+    };
+    !view.constants.step_properties || view.replica_pairs().all(|(a, b)| agree(a, b))
+}
+
+/// Each proposal with a higher ballot than a chosen one has the same updates, or begins after them. It has no
+/// request that has another position, and a replica knows the request of each position that it holds.
+/// See `docs/properties.md#higher-ballots-keep-a-chosen-proposal`.
+pub fn chosen_proposals_are_kept(view: &View<'_>) -> bool {
+    let keeps = |id: ReplicaId, a: &ReplicaNodeState, later: &Proposal<Application>| {
+        // A leader accepts its own proposal only when it is chosen.
+        let accepted = a.state.replica.votes().accepted.as_ref();
+        let chosen =
+            accepted.filter(|own| own.ballot.view.leader == id && own.ballot <= later.ballot);
+        let first = later.records.first().map_or(0, |record| record.key().seq);
+        let is_new = |old: &Record| {
+            old.key().seq >= first || later.records.iter().all(|r| r.update.id != old.update.id)
+        };
+        chosen.is_none_or(|chosen| chosen.records == later.records || chosen.last() < first)
+            && ordered(a).all(is_new)
+    };
+    let knows = |m: &ReplicaNodeState| ordered(m).all(|r| is_known(&m.state, r.update.id));
+    !view.constants.step_properties
+        || view.replica_pairs().all(|((id, a), (_, b))| {
+            knows(a) && proposals(a).chain(proposals(b)).all(|later| keeps(id, a, later))
+        })
 }
 
 /// Returns the proposals that a replica has accepted, or for which it collects votes.

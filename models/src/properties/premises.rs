@@ -22,6 +22,7 @@ const PREMISES: &[(Premise, &[&str])] = &[
         Premise::Witness("an update is applied"),
         &[
             "replica state is well-formed",
+            "no handler panics",
             "an update's timestamp is its dependencies plus itself",
             "the value contains only received updates",
             "the value contains exactly the updates that its timestamp covers",
@@ -54,11 +55,15 @@ const PREMISES: &[(Premise, &[&str])] = &[
             "a voter keeps its promises",
             "a majority has accepted each recorded position",
             "a ballot belongs to one proposal",
+            "a leader and its voters agree on their votes",
         ],
     ),
     (
         Premise::Witness("a new leader completes the proposal of another one"),
-        &["a new leader completes the newest proposal of a majority"],
+        &[
+            "a new leader completes the newest proposal of a majority",
+            "higher ballots keep a chosen proposal",
+        ],
     ),
     (
         Premise::Witness("a subscriber can change to a replica with further updates"),
@@ -178,6 +183,17 @@ const PREMISES: &[(Premise, &[&str])] = &[
     ),
     (Premise::Action("vote timer"), &["a timer runs while a replica waits for the vote"]),
     (Premise::Action("restored"), &["a replica that lost updates reports it"]),
+    (
+        Premise::Action("peers asked"),
+        &[
+            "a starting replica waits for the answers of its peers",
+            "a replica stops if a peer knows that it has lost state",
+        ],
+    ),
+    (
+        Premise::Witness("a replacement has taken over a proposal"),
+        &["a replacement takes over the promises of all members"],
+    ),
     (Premise::Action("pull"), &["a replica requests missing updates at once"]),
     (
         Premise::Action("crash"),

@@ -86,12 +86,25 @@ holds_in_steps! {
     /// With `ack_replicas`, a reply leaves only when that many replicas are known to have the update.
     /// See `docs/properties.md#a-reply-waits-until-enough-replicas-have-the-update`.
     replies_wait_for_replicas => REPLICATED;
+    /// A starting replica accepts updates and votes, and sends gossip, exactly when it has waited enough.
+    /// See `docs/properties.md#a-starting-replica-waits-for-the-answers-of-its-peers`.
+    starts_wait_for_answers => STARTING;
+    /// An answer stops a replica exactly if the peer knows of a record or a promise that the replica lacks.
+    /// See `docs/properties.md#a-replica-stops-if-a-peer-knows-that-it-has-lost-state`.
+    lost_state_stops_replicas => STATE_LOST;
+    /// A replacement replica has the highest view, proposal and barrier that any member has reported.
+    /// See `docs/properties.md#a-replacement-takes-over-the-promises-of-all-members`.
+    replacements_inherit_votes => INHERITED_VOTES;
+    /// No input makes a replica or a client panic.
+    /// See `docs/properties.md#no-handler-panics`.
+    nothing_panics => PANIC;
 }
 
 /// Returns whether no node has violated this step property, including replicas that have lost their state
 /// since.
 fn holds_for_all(view: &View<'_>, invariant: u64) -> bool {
-    holds_in_steps(view, invariant) && view.lost.iter().all(|(_, m)| m.violations & invariant == 0)
+    holds_in_steps(view, invariant)
+        && view.every_replica().all(|(_, m)| m.violations & invariant == 0)
 }
 
 /// Returns whether no client or serving replica has violated this step property.

@@ -183,3 +183,8 @@ pub fn a_reply_is_held(view: &View<'_>) -> bool {
             .is_some_and(|held| *held != HeldReplies::new(*id, held.ack_replicas()))
     })
 }
+
+/// A replacement replica has the accepted proposal of a member before it has any data.
+pub fn a_replacement_has_a_proposal(view: &View<'_>) -> bool {
+    view.joining.iter().any(|(_, m)| m.disk.votes().accepted.is_some())
+}

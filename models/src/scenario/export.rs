@@ -62,6 +62,7 @@ pub fn is_exportable(model: &Model) -> bool {
     let waits = |script: &&str| !script.contains('a');
     model.replaced_before.is_empty()
         && model.restarts == 0
+        && model.restart == crate::model::Restart::AtOnce
         && model.outage.is_empty()
         && model.family() != Family::Observed
         && model.limits == Limits::STANDARD
@@ -222,6 +223,9 @@ impl Writer<'_> {
             Action::Fire { node, event: NodeEvent::Membership(event) } => match event {
                 MembershipEvent::BackedUp => format!("backup {node}"),
                 MembershipEvent::Restored => format!("restore {node}"),
+                MembershipEvent::AskPeers | MembershipEvent::GraceEnds => {
+                    unreachable!("models with handshakes are not exported")
+                }
                 MembershipEvent::Lost => format!("lose {node}"),
                 MembershipEvent::RecordReplacement => format!("record {node}"),
                 MembershipEvent::RequestConfirmations => format!("ask {node}"),

@@ -86,6 +86,7 @@ impl Shadow {
             step_properties: false,
             ack_replicas: 1,
             subscribers: false,
+            handshakes: false,
         };
         let replicas: Vec<_> = nodes.map(manager).collect();
         let locals = replicas.iter().map(|manager| NodeState::Replica(manager.start())).collect();

@@ -160,6 +160,8 @@ fn what(
         Trigger::Event(NodeEvent::Membership(
             MembershipEvent::BackedUp
             | MembershipEvent::Lost
+            | MembershipEvent::AskPeers
+            | MembershipEvent::GraceEnds
             | MembershipEvent::RequestConfirmations,
         )) => None,
     }

@@ -90,6 +90,8 @@ impl Checker for FullChecker {
                 stopped_timers: Vec::new(),
                 held_replies: None,
                 feed: None,
+                handshake: None,
+                panic: None,
                 violations: 0,
             }
         };

@@ -22,6 +22,12 @@ pub fn ballots(view: &View<'_>) -> Vec<String> {
     replicas.flat_map(|(id, m)| proposals(m).map(move |p| format!("{id:?} has {p:?}."))).collect()
 }
 
+/// Lists the view of each replica.
+pub fn views(view: &View<'_>) -> Vec<String> {
+    let replicas = view.replicas.iter();
+    replicas.map(|(id, m)| format!("{id:?} is in {:?}.", m.state.replica.votes().view)).collect()
+}
+
 /// Lists the votes for updates with missing dependencies.
 pub fn votes(view: &View<'_>) -> Vec<String> {
     let lines = view.replicas.iter().filter_map(|(id, m)| {

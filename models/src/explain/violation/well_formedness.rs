@@ -236,13 +236,22 @@ fn new_violators<'v>(
 
 /// Describes all nodes that violated a step property in the last step.
 pub fn step_violations(was: &View<'_>, view: &View<'_>) -> Vec<String> {
-    let replicas = before_and_after(was, view)
-        .map(|(id, a, b)| (format!("{id:?}"), b.violations & !a.violations));
+    let replicas = view.every_replica().map(|(id, now)| {
+        let before = was.every_replica().find(|(other, _)| *other == id);
+        (format!("{id:?}"), now.violations & !before.map_or(0, |(_, m)| m.violations))
+    });
     let clients = was.clients.iter().zip(&view.clients).enumerate();
     let clients = clients.map(|(n, (a, b))| (format!("fe{n}"), b.violations & !a.violations));
     let all = replicas.chain(clients).filter(|(_, broken)| *broken != 0);
     all.map(|(who, broken)| format!("{who} {}.", describe_violations(broken).join(", and ")))
         .collect()
+}
+
+pub fn panics(view: &View<'_>) -> Vec<String> {
+    let replicas = view.every_replica().map(|(id, m)| (format!("{id:?}"), &m.panic));
+    let clients = view.clients.iter().enumerate().map(|(n, c)| (format!("fe{n}"), &c.panic));
+    let all = replicas.chain(clients);
+    all.filter_map(|(who, panic)| Some(format!("{who} panicked: {}.", panic.as_ref()?))).collect()
 }
 
 pub fn reply_timestamp_too_small(was: &View<'_>, view: &View<'_>) -> Vec<String> {

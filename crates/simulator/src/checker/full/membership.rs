@@ -32,7 +32,13 @@ impl FullChecker {
         let places = membership.places().zip(&self.locals).filter(|(id, _)| which(*id));
         let there = places.filter(|(_, local)| !local.is_joining());
         let (lost, managers) = there.partition(|(_, local)| local.is_lost());
-        View { constants: &self.setting, replicas: managers, lost, clients: clients.to_vec() }
+        View {
+            joining: Vec::new(),
+            constants: &self.setting,
+            replicas: managers,
+            lost,
+            clients: clients.to_vec(),
+        }
     }
 
     /// Other replicas received the records of a new replica first, for each origin up to its timestamp. An
