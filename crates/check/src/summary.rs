@@ -12,9 +12,9 @@ use crate::{
 };
 use chinwag_models::{
     engine::{Expectation, Report},
-    model::{ExpectedVerdict, Model},
+    model::{ExpectedVerdict, Family, Model},
     mutants::Mutant,
-    pairs::PAIR_STATES_MAX,
+    pairs::{self, PAIR_STATES_MAX, PAIRS},
     properties::{Kind, PROPERTIES},
 };
 
@@ -302,6 +302,11 @@ fn as_expected(all: &[ModelResult]) -> String {
             count(PAIR_STATES_MAX)
         ));
     }
+    let generated = all.iter().filter(|one| one.model.family() == Family::Pairs).count();
+    if generated > 0 && generated == PAIRS.len() {
+        let left_out = plural(pairs::left_out().count(), "pair");
+        sentences.push(format!("There is no model for {left_out} of features (check --list)."));
+    }
     if refuted > 0 {
         let models = plural(refuted, "model");
         sentences.push(format!("The expected counterexample was found in {models}."));
@@ -312,6 +317,18 @@ fn as_expected(all: &[ModelResult]) -> String {
          of messages are not. This says nothing about larger clusters or more requests."
             .to_owned(),
     );
+    let split = all.iter().filter(|one| !one.model.constants().connected).count();
+    if split > 0 {
+        sentences.push(format!(
+            "In {}, a replica stays cut off or down, so the convergence of all replicas is not judged.",
+            plural(split, "model")
+        ));
+    }
+    let late = all.iter().filter(|one| one.model.late_gossip).count();
+    if late > 0 {
+        let models = plural(late, "model");
+        sentences.push(format!("In {models}, timers send gossip only after the last fault."));
+    }
     let eager = all.iter().filter(|one| one.model.eager).count();
     if eager > 0 {
         sentences.push(format!(
