@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Measures how many mistakes in src/protocol the properties of `check` find (docs/internals/mutation.md).
 
-Takes a random sample of the mutants of `cargo mutants`, and compiles all of them into one copy of the workspace,
-each behind a switch. For each mutant, it searches the models of `check` up to the first violated property.
+Takes a random sample of the mutants of `cargo mutants` from each part of the protocol, and compiles all of them
+into one copy of the workspace, each behind a switch. For each mutant, it searches the models of `check` up to
+the first violated property.
 Expected state counts and reachability checks play no part. It also lists the branches that no model takes.
 
 Needs `cargo install cargo-mutants`. Prints a line for each mutant and branch, and a table by part.
@@ -21,14 +22,17 @@ import sys
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
-# The first pattern that matches "file function" names the part.
+# The first pattern that matches "file function" names the part. The first part is not sampled: its code needs a
+# restore, a migration, a panic of the service, a malformed state or megabytes, or only the runtime calls it.
+OUTSIDE = "outside the models"
 PARTS = [
-    ("outside the models", r"failures|restoring|lineage|is_held_back|migrated|with_value|add_votes|::map|with_op"
-                           r"|is_sound|is_stamped|Refusal::|Membership::replaced| Node::|give_up|stalled|on_cancel"
-                           r"|watermarks|Feed<S>::(bytes|note_within_limit)"),
+    (OUTSIDE, r"failures|restoring|lineage|is_held_back|migrated|with_value|::map|with_op|is_sound|is_stamped"
+              r"|Refusal::|Membership::replaced| Node::|Feed<S>::(bytes|note_within_limit)"
+              r"|Pending::(hold|release)|decide_storable|is_void|answer_bytes"),
+    ("handshake", r"handshake\.rs"),
     ("feed, settled, held replies", r"feed\.rs|held_replies|Replica<S>::settle"),
     ("positions and barriers", r"positions\.rs|barrier"),
-    ("vote", r"sequencer\.rs|phase\.rs|ReplicaManager::handle"),
+    ("vote", r"sequencer\.rs|phase\.rs|add_votes|ReplicaManager::handle"),
     ("gossip", r"gossip\.rs|Gossip<S>"),
     ("clients", r"front_end\.rs|FrontEnd::"),
     ("causal updates, members", r""),
@@ -173,16 +177,23 @@ def search(judge, mutant, models, seconds):
     ran = subprocess.run([judge, str(mutant)], input=work, capture_output=True, text=True, preexec_fn=limit)
     lines = ran.stdout.splitlines()
     if lines and lines[-1].startswith("found "):
-        return "property", lines[-1].removeprefix("found "), lines
+        # A panic after the last fault can also show as another violation, such as endless gossip.
+        verdict = "panic" if "panicked at" in ran.stderr else "property"
+        return verdict, lines[-1].removeprefix("found "), lines
     if ran.returncode:
         return "crash", (ran.stderr.strip().splitlines() or ["no end"])[0], lines
     return "missed", "", lines
 
 
+def part_of(mutant):
+    place = f"{mutant['file']} {mutant['function']['function_name']}"
+    return next(part for part, pattern in PARTS if re.search(pattern, place))
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--sample", type=int, default=200, help="mutants, including those that do not compile")
+    parser.add_argument("--sample", type=int, default=30, help="mutants of each part, even if they do not compile")
     parser.add_argument("--states", type=int, default=20_000, help="bound for each model of the catalogue")
     parser.add_argument("--pair-states", type=int, default=2_000, help="bound for each pair of features")
     parser.add_argument("--seconds", type=int, default=300, help="processor time for each mutant")
@@ -196,7 +207,15 @@ def main():
     for mutant in listed.values():
         functions[mutant["file"]][str(mutant["function"])] = mutant["function"]
     candidates = [m for _, m in sorted(listed.items()) if not GUESSED.search(m["replacement"])]
-    sample = dict(enumerate(random.Random(options.seed).sample(candidates, min(options.sample, len(candidates)))))
+    chosen = []
+    for part, _ in PARTS:
+        own = [mutant for mutant in candidates if part_of(mutant) == part]
+        print(f"{part}: {len(own)} mutants")
+        if part != OUTSIDE:
+            chosen += random.Random(f"{options.seed} {part}").sample(own, min(options.sample, len(own)))
+    # An iterator over `&mut` does not compile, and the compiler blames the signature and not the mutant.
+    sample = {n: mutant for n, mutant in enumerate(chosen) if "once(Box::leak" not in mutant["replacement"]}
+    sample = {n: mutant for n, mutant in sample.items() if re.search(options.only, mutant["name"])}
     print(f"{len(sample)} of {len(candidates)} mutants, seed {options.seed}", flush=True)
     for number, mutant in list(sample.items()):
         if "const fn" in body_of(open(os.path.join(ROOT, mutant["file"])).read(), mutant["function"])[2]:
@@ -232,18 +251,17 @@ def main():
 
     table = collections.defaultdict(collections.Counter)
     for number, mutant in sample.items():
-        if re.search(options.only, mutant["name"]):
-            # Short searches find most mutants. A model that never calls the function cannot find one.
-            models = [(name, 300) for name in catalogue] + complete
-            models = [model for model in models if number in reached[model[0]]]
-            verdict, why, _ = search(judge, number, models, options.seconds)
-            place = f"{mutant['file']} {mutant['function']['function_name']}"
-            part = next(part for part, pattern in PARTS if re.search(pattern, place))
-            table[part][verdict] += 1
-            print(f"{verdict:8} | {number} | {part} | {mutant['name']} | {why if models else 'never called'}", flush=True)
-    print("\n| Part | Mutants | Found by a property | Crash or no end | Not found |\n|---|--:|--:|--:|--:|")
+        # Short searches find most mutants. A model that never calls the function cannot find one.
+        models = [(name, 300) for name in catalogue] + complete
+        models = [model for model in models if number in reached[model[0]]]
+        verdict, why, _ = search(judge, number, models, options.seconds)
+        part = part_of(mutant)
+        table[part][verdict] += 1
+        print(f"{verdict:8} | {number} | {part} | {mutant['name']} | {why if models else 'never called'}", flush=True)
+    print("\n| Part | Mutants | Property | Panic of a handler | Crash or no end | Not found |")
+    print("|---|--:|--:|--:|--:|--:|")
     for part, n in sorted(table.items()):
-        print(f"| {part} | {n.total()} | {n['property']} | {n['crash']} | {n['missed']} |")
+        print(f"| {part} | {n.total()} | {n['property']} | {n['panic']} | {n['crash']} | {n['missed']} |")
 
 
 main()
