@@ -9,8 +9,8 @@ use chinwag::{
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
     wire::{
         COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, DurabilityLevel, InstanceId,
-        LinkError, LostPeer, NoDigest, Packet, PanicReport, PeerLink, PeerReport, Poll, Promises,
-        Rejection, RestoreOffer, SNAPSHOT_BYTES_MAX, SNAPSHOT_ID_BYTES, Status, ValueReport,
+        LinkError, LostPeer, NoDigest, Packet, PanicReport, PeerLink, PeerReport, Poll, Rejection,
+        RestoreOffer, SNAPSHOT_BYTES_MAX, SNAPSHOT_ID_BYTES, Status, ValueReport,
     },
 };
 use proptest::{collection::vec, prelude::*};
@@ -228,7 +228,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
             Packet::HeartbeatReply(PeerReport {
                 replica_ts,
                 digests: vec![(RecordKey { origin: ReplicaId(1), seq: number }, number)],
-                promises: Promises { barrier: number, ..Promises::default() },
+                promises: chinwag::protocol::Promises { barrier: number, ..Default::default() },
                 secret: id.map(|_| ClusterSecret::new([7; 24])),
             })
         }),

@@ -186,11 +186,11 @@ fn update_changes_the_update_metrics() {
         ("chinwag_batch_bytes_count", 1.0),
         ("chinwag_batch_records_sum", 1.0),
         ("chinwag_bytes_received_total{kind=\"update\"}", bytes),
-        ("chinwag_messages_received_total{kind=\"update\"}", 1.0),
-        ("chinwag_messages_sent_total{kind=\"update_reply\"}", 1.0),
         ("chinwag_dedup_entries", 1.0),
         ("chinwag_fsync_seconds_count", 1.0),
         ("chinwag_log_records", 1.0),
+        ("chinwag_messages_received_total{kind=\"update\"}", 1.0),
+        ("chinwag_messages_sent_total{kind=\"update_reply\"}", 1.0),
         ("chinwag_replication_lag_updates{peer=\"rm1\"}", 1.0),
         ("chinwag_replication_lag_updates{peer=\"rm2\"}", 1.0),
         ("chinwag_updates_held{origin=\"rm0\"}", 1.0),
@@ -419,9 +419,18 @@ fn clock_jumps_cause_only_delays() {
     }
     assert_eq!(bench.to(address(9)).len(), 2, "gossip is taken, and both queries are answered");
     bench.clock.0.set(3_602 * SECOND);
-    bench.pass(SECOND);
-    for bytes in bench.to(address(1)).iter() {
-        peer.take(bytes);
+    // The first gossip was lost, which the reply to the next one reveals.
+    for _ in 0..2 {
+        bench.pass(SECOND);
+        for bytes in bench.to(address(1)).iter() {
+            peer.take(bytes);
+        }
+        if peer.host.status().value_ts.get(ReplicaId(0)) == 0 {
+            peer.pass(SECOND);
+            for bytes in peer.to(address(0)).iter() {
+                bench.take_from(address(1), bytes);
+            }
+        }
     }
     let held = peer.host.status().value_ts;
     assert_eq!(held, [3, 1].into_iter().collect(), "gossip goes on once the clock is back");

@@ -167,7 +167,7 @@ mod tests {
     fn bandwidth_follows_a_busy_link_and_survives_an_idle_one() {
         let mut now = Instant::now();
         let mut delivery = Delivery::new(now);
-        let mut after = |bytes, is_limited| {
+        let mut after = |bytes: u64, is_limited| {
             for _ in 0..10 * (SAMPLES + 2) {
                 now += ROUND_TRIP / 10;
                 delivery.on_ack(now, bytes / 10, ROUND_TRIP, is_limited);
