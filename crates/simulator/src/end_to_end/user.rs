@@ -135,6 +135,9 @@ impl User {
         }
         let round_trip_ms = 2 * cluster.plan.settings.delay_ms;
         let timeout_ms = match call.purpose {
+            // Connections keep their delays after the faults. A keyed update needs a catch-up, which waits
+            // for two round trips if a record is blocked.
+            Purpose::Probe if cluster.network.has_connections() => 2_000 + 3 * round_trip_ms,
             Purpose::Probe => 2_000,
             _ => self.random.pick(&[round_trip_ms, 3 * round_trip_ms + 250, 2_000, 2_000, 30_000]),
         };
