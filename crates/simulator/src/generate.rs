@@ -212,9 +212,9 @@ fn log_limit(random: &mut Random, settings: &Settings) -> u64 {
     2 * settings.writable * random.pick(&factors)
 }
 
-/// In some runs, a fragment of gossip carries few records. So even a few updates need several fragments, and these can
-/// overtake each other. Requests are also sent to several replicas. These choices have their own random
-/// numbers, so that the rest of a seed's plan does not change.
+/// In some runs, a fragment of gossip carries few records. So even a few updates need several fragments, and
+/// these can overtake each other. Requests are also sent to several replicas. These choices have their own
+/// random numbers, so that the rest of a seed's plan does not change.
 fn with_fragments(seed: u64, settings: Settings) -> Settings {
     let mut random = Random::of(&[seed, settings.large, 0xf1ec]);
     if !random.chance(150) {

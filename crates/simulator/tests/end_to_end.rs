@@ -40,11 +40,11 @@ fn small_campaign_exercises_every_feature() {
 
 /// The bug, the seed at which the search begins, and the consequence.
 const REPAIRED: [(&str, u64, &str); 5] = [
-    ("pool: numbers requests by loans", 0, "a client gets the result of its own request"),
+    ("pool: numbers requests by loans", 60, "a client gets the result of its own request"),
     ("pool: key omits the dependencies", 99, "replicas with equal timestamps have equal data"),
-    ("session: trusts every token", 0, "no acknowledged update is lost"),
-    ("host: compares only counts of records", 0, "replicas with equal timestamps have equal data"),
-    ("stops collection at a blocked record", 0, "only blocked records stay in the logs"),
+    ("session: trusts every token", 15, "no acknowledged update is lost"),
+    ("host: compares only counts of records", 18, "replicas with equal timestamps have equal data"),
+    ("stops collection at a blocked record", 18, "only blocked records stay in the logs"),
 ];
 
 #[test]
