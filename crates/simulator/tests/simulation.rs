@@ -53,30 +53,30 @@ fn seeded_bugs_of_every_layer_are_found() {
 
 /// The bug, the seed at which the search begins, and the violated property.
 const FINDS: &[(&str, u64, &str)] = &[
-    ("retries with a new request number", 0, "an update is applied at most once"),
-    ("assumes that sent messages arrive", 0, "a replica never overestimates the data of a peer"),
+    ("retries with a new request number", 1, "an update is applied at most once"),
+    ("assumes that sent messages arrive", 1, "a replica never overestimates the data of a peer"),
     ("scans blocked updates only once", 1, "nothing stays blocked once its dependencies are met"),
-    ("answers too early", 1, "read your writes"),
-    ("records known updates again", 0, "a record is journalled once"),
-    ("storage: never syncs", 6, "sent data survives a power failure"),
-    ("wire: leaves out the dependencies", 1, "read your writes"),
-    ("wire: swaps timestamp entries", 0, "timestamps refer only to existing updates"),
-    ("disk: does not sync directories", 6, "written data can be read back"),
-    ("host: stops at an invalid message", 3, "a replica runs as long as its disk works"),
-    ("sends only its own records", 0, "idle replicas are equal"),
-    ("accepts updates although read-only", 3, "a read-only replica records no updates"),
+    ("answers too early", 7, "read your writes"),
+    ("records known updates again", 2, "a record is journalled once"),
+    ("storage: never syncs", 10, "sent data survives a power failure"),
+    ("wire: leaves out the dependencies", 11, "read your writes"),
+    ("wire: swaps timestamp entries", 1, "timestamps refer only to existing updates"),
+    ("disk: does not sync directories", 10, "written data can be read back"),
+    ("host: stops at an invalid message", 4, "a replica runs as long as its disk works"),
+    ("sends only its own records", 5, "idle replicas are equal"),
+    ("accepts updates although read-only", 11, "a read-only replica records no updates"),
     (
         "ignores other clients' timestamps",
-        21,
+        136,
         "updates are applied after everything their clients had seen",
     ),
-    ("applies in key order", 668, "updates are applied in causal order"),
-    ("host: starts without a grace period", 106, "every replica restarts"),
-    ("host: sends only the first message", 192, "every request is eventually answered"),
-    ("wire: every fragment is complete", 12, "a late duplicate is never recorded again"),
+    ("applies in key order", 676, "updates are applied in causal order"),
+    ("host: starts without a grace period", 845, "every replica restarts"),
+    ("host: sends only the first message", 194, "every request is eventually answered"),
+    ("wire: every fragment is complete", 31, "a late duplicate is never recorded again"),
     (
         "assumes that the replacement has all records",
-        0,
+        4,
         "a replica without data loss is never refused",
     ),
 ];
@@ -85,18 +85,18 @@ const FINDS: &[(&str, u64, &str)] = &[
 /// the violated property.
 const SPECIAL: [(Kind, &str, u64, &str); 5] = [
     (Kind::CrashStart, "storage: recovers by rewriting", 22, "written data can be read back"),
-    (Kind::Return, "client: reuses request numbers", 11, "every request"),
-    (Kind::FalseDependencies, "accepts any dependencies", 0, "the log has no gaps"),
+    (Kind::Return, "client: reuses request numbers", 14, "every request"),
+    (Kind::FalseDependencies, "accepts any dependencies", 10, "the log has no gaps"),
     (
         Kind::Renew,
         "client: reuses its incarnation",
-        0,
+        25,
         "updates are applied after everything their clients had seen",
     ),
     (
         Kind::Replace,
         "discards records that the replacement lacks",
-        47,
+        65,
         "a log record is discarded only after every replica has it",
     ),
 ];
@@ -120,7 +120,7 @@ fn each_special_fault_finds_a_bug_of_its_own() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_failing_run_is_made_small() {
-    let plan = find("scans blocked updates only once", 0, "nothing stays blocked");
+    let plan = find("scans blocked updates only once", 1, "nothing stays blocked");
     let (small, _) = shrink(&plan, Some(mutation("scans blocked updates only once")));
     let what = violation(&small, "scans blocked updates only once");
     assert_eq!(what.as_deref(), Some("nothing stays blocked once its dependencies are met"));
