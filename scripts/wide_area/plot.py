@@ -4,7 +4,7 @@ import matplotlib
 from matplotlib.figure import Figure
 
 KINDS = {"write": "Write", "read": "Read", "ordered write": "Write in a total order"}
-SITES = ["site 0\n(leader)", "site 1\n(40 ms away)", "site 2\n(150 ms away)"]
+SITES = ["0 ms", "40 ms", "150 ms"]
 
 
 def draw(rows, path):
@@ -25,4 +25,5 @@ def draw(rows, path):
     panels[0].set_ylabel("median time of a request, ms")
     panels[0].margins(y=0.1)
     panels[0].legend(frameon=False, loc="upper left")
+    figure.supxlabel("round trip from the site of the client to the site of the leader", fontsize=9)
     figure.savefig(path, metadata={"Date": None})

@@ -60,7 +60,7 @@ impl Clients {
         self.held_replies.ack_replicas()
     }
 
-    /// Remembers where to send replies, if the datagram is from a client. Clients have no configured address.
+    /// Remembers where to send replies, if the message is from a client. Clients have no configured address.
     pub fn on_message<S: Service>(&mut self, envelope: Envelope<'_>) {
         if let Sender::FrontEnd(client) = envelope.sender {
             let version = service_version::<S>(envelope.bytes[VERSION_AT]).unwrap_or(S::version());

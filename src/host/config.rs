@@ -16,7 +16,7 @@ pub const START_GRACE: Duration = Duration::from_millis(300);
 pub struct HostConfig {
     /// The replica, its group and its gossip partners.
     pub node: ReplicaManager,
-    /// The encoding of datagrams. Peers count as supporting its version until they say otherwise.
+    /// The encoding of messages. Peers count as supporting its version until they say otherwise.
     pub codec: Codec,
     /// How often each peer is considered for gossip.
     pub gossip_interval: Duration,

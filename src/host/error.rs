@@ -79,7 +79,7 @@ pub enum HostError {
     /// Another process serves as this replica, usually with a copy of its data directory.
     #[error(fmt = second_process)]
     SecondProcess {
-        /// The peer that receives datagrams from both processes.
+        /// The peer that receives messages from both processes.
         peer: ReplicaId,
         /// The address of the other process, as the peer sees it.
         other: Option<SocketAddr>,

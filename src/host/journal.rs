@@ -425,7 +425,7 @@ fn proposal_bytes_max<S: Service>(proposal: &Proposal<S>) -> usize {
     proposal.records.iter().map(|record| 2 * record_bytes_max(&record.update)).sum()
 }
 
-/// Returns the space for a record in the journal. Datagrams have a shorter form, so their size is no bound.
+/// Returns the space for a record in the journal. Messages have a shorter form, so their size is no bound.
 fn record_bytes_max<S: Service>(update: &Update<S>) -> usize {
     const ORIGIN_NUMBER_AND_BARRIER: usize = 3 + 10 + 10;
     update.bytes() + ORIGIN_NUMBER_AND_BARRIER

@@ -1,10 +1,10 @@
-//! The host: runs one replica on datagrams and storage. It reads no clock and opens no socket.
+//! The host: runs one replica on messages and storage. It reads no clock and opens no socket.
 //!
 //! **All journal entries are durable before any message leaves.** [`Host::handle_input`] queues the effects
 //! of inputs. [`Host::commit`] writes all changes in one batch and then releases the messages. The weaker
 //! levels of `Durability` relax this for replies to clients, but never for messages to replicas.
 //!
-//! This file only connects the parts, each of which owns its state. A datagram takes this way:
+//! This file only connects the parts, each of which owns its state. A message takes this way:
 //!
 //! | Stage | Method here | Part |
 //! |---|---|---|
@@ -297,7 +297,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.observer.dropped(why);
     }
 
-    /// Records why a datagram from or to this address did not arrive. Only addresses of peers count.
+    /// Records why a message from or to this address did not arrive. Only addresses of peers count.
     pub fn record_link_error(&mut self, now: Duration, address: SocketAddr, error: LinkError) {
         self.peers.on_link_error(now, address, error);
     }
@@ -451,7 +451,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             }
             (_, Packet::Message(message)) => return self.on_message(envelope, message),
             (Sender::Replica(peer), Packet::Heartbeat { replica_ts }) => {
-                self.peers.on_heartbeat(peer, &replica_ts, &self.machine, &mut self.outbox);
+                self.peers.on_heartbeat(now, peer, &replica_ts, &self.machine, &mut self.outbox);
             }
             (Sender::Replica(peer), Packet::HeartbeatReply(report)) => {
                 self.peers.on_heartbeat_reply(now, peer);
@@ -565,7 +565,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if matches!(packet, Packet::Rejected { to, .. } if *to != outbox.codec().instance) {
             return Ok(Some(DropReason::Unexpected));
         }
-        // The datagram can be from before the restore. If its directory were recorded, the restored peer
+        // The message can be from before the restore. If its directory were recorded, the restored peer
         // would be refused forever.
         if lifecycle.is_restoring() && !matches!(packet, Packet::Replaced) {
             return Ok(Some(DropReason::Starting));

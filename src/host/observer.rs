@@ -17,7 +17,7 @@ pub trait Observer<S: Service> {
         let _ = saved;
     }
 
-    /// A valid datagram of this kind and size, in bytes, arrived.
+    /// A valid message of this kind and size, in bytes, arrived.
     fn packet_received(&mut self, kind: &'static str, bytes: usize) {
         let _ = (kind, bytes);
     }
@@ -27,7 +27,7 @@ pub trait Observer<S: Service> {
         let _ = (from, message);
     }
 
-    /// A datagram was dropped.
+    /// A message was dropped.
     fn dropped(&mut self, why: DropReason) {
         let _ = why;
     }
@@ -47,7 +47,7 @@ pub trait Observer<S: Service> {
         let _ = (to, message, fragments);
     }
 
-    /// A datagram of this kind and size, in bytes, was released.
+    /// A message of this kind and size, in bytes, was released.
     fn packet_sent(&mut self, kind: &'static str, bytes: usize) {
         let _ = (kind, bytes);
     }
@@ -228,14 +228,14 @@ impl<S: Service, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
 /// The observer that ignores all events.
 impl<S: Service> Observer<S> for () {}
 
-/// Why an incoming or outgoing datagram was dropped.
+/// Why an incoming or outgoing message was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DropReason {
-    /// The datagram could not be decoded.
+    /// The message could not be decoded.
     Undecodable(DecodeError),
-    /// The datagram names this replica as its sender.
+    /// The message names this replica as its sender.
     OwnMessage,
-    /// The datagram contains a message that replicas do not handle.
+    /// Replicas do not handle this kind of message.
     Unexpected,
     /// The receiver's address is not known: a peer's name was not resolved yet, or a client has sent nothing
     /// recently.
@@ -318,11 +318,11 @@ impl From<Refusal> for DropReason {
 pub struct Counters {
     /// Bytes of a torn last batch that recovery dropped.
     pub torn_bytes: u64,
-    /// Datagrams dropped, by reason.
+    /// Messages dropped, by reason.
     pub dropped: BTreeMap<DropReason, u64>,
     /// Messages received, by kind.
     pub received: BTreeMap<&'static str, u64>,
-    /// Datagrams sent, by kind of the message.
+    /// Messages sent, by kind of the message.
     pub sent: BTreeMap<&'static str, u64>,
     /// Batches made durable.
     pub batches: u64,

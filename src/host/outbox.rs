@@ -32,7 +32,7 @@ pub(super) struct Outbox<S: Service> {
 }
 
 impl<S: Service> Outbox<S> {
-    /// Creates an empty outbox. Its datagrams name this process and its data directory, if `directories` has
+    /// Creates an empty outbox. Its messages name this process and its data directory, if `directories` has
     /// a number for this replica.
     pub fn new(config: &HostConfig, directories: &[u32]) -> Self {
         let me = config.node.id;
@@ -87,7 +87,7 @@ impl<S: Service> Outbox<S> {
         self.queue_encoded(self.codec, to, packet);
     }
 
-    /// Handles a datagram with another cluster identifier. If its sender is a replaced member of this
+    /// Handles a message with another cluster identifier. If its sender is a replaced member of this
     /// cluster, notifies the sender of the replacement.
     pub fn notify_if_replaced(&mut self, from: Address, bytes: &[u8]) {
         let is_of_replaced = |codec: &&Codec| {

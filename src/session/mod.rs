@@ -59,7 +59,7 @@ pub struct ClientSetup {
     pub front_end: ClientId,
     /// The incarnation. It must exceed all earlier ones of this client identifier.
     pub incarnation: u32,
-    /// The encoding of the cluster's datagrams.
+    /// The encoding of the cluster's messages.
     pub codec: Codec,
     /// The encodings before each replacement, oldest first, so that older sessions can continue.
     pub earlier: Vec<Codec>,
@@ -85,7 +85,7 @@ pub struct Transmit {
 /// A client's session, for an event loop or a simulation.
 ///
 /// The caller passes the time since a fixed moment to each method. After each input, it first sends the
-/// datagrams of [`Session::poll_transmit`], and then takes the results of [`Session::poll_completion`]. It
+/// messages of [`Session::poll_transmit`], and then takes the results of [`Session::poll_completion`]. It
 /// calls [`Session::handle_timeout`] at [`Session::next_deadline`].
 ///
 /// ```
@@ -108,7 +108,7 @@ pub struct Transmit {
 /// session.submit(Duration::ZERO, Operation::Update(5)).unwrap();
 ///
 /// let completion = loop {
-///     while session.poll_transmit().is_some() {} // This network loses every datagram.
+///     while session.poll_transmit().is_some() {} // This network loses every message.
 ///     if let Some(completion) = session.poll_completion() {
 ///         break completion;
 ///     }
@@ -234,7 +234,7 @@ impl<S: Service> Session<S> {
         self.advance(now);
     }
 
-    /// Handles a datagram. Datagrams for other receivers are dropped.
+    /// Handles a message. Messages for other receivers are dropped.
     pub fn handle_message(&mut self, now: Duration, bytes: &[u8]) {
         match self.setup.codec.decode::<S>(bytes) {
             Ok((sender, packet)) => self.on_packet(now, sender, packet, bytes),
@@ -261,7 +261,7 @@ impl<S: Service> Session<S> {
         self.advance(now);
     }
 
-    /// Returns the next datagram to send.
+    /// Returns the next message to send.
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
         self.outbox.pop_front()
     }
@@ -278,7 +278,7 @@ impl<S: Service> Session<S> {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Returns whether datagrams may have arrived since the last operation ended. Their age is unknown, so a
+    /// Returns whether messages may have arrived since the last operation ended. Their age is unknown, so a
     /// caller that does not read its socket all the time has to handle them before it submits a request.
     pub fn expects_messages(&self) -> bool {
         !self.trust.is_verified() || self.replicas.awaits_probe()

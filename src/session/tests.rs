@@ -310,7 +310,7 @@ fn reply_from_before_the_restore_acknowledges_nothing() {
 }
 
 #[test]
-fn all_restores_fit_into_a_datagram() {
+fn largest_list_of_restores_can_be_encoded() {
     let entries = crate::wire::WRITABLE_MAX;
     let membership = Membership::of(entries.try_into().unwrap());
     let start = crate::wire::COUNT_MAX;

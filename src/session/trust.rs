@@ -18,7 +18,7 @@ use std::time::Duration;
 const UNVERIFIED_TOKENS_MAX: usize = 1_024;
 
 /// How long after a reply a session ignores earlier timelines, even if it has seen nothing. They come from
-/// delayed datagrams and from forgotten replicas. Only if the restore is undone, they are the only ones.
+/// delayed messages and from forgotten replicas. Only if the restore is undone, they are the only ones.
 const TIMELINE_KEPT_FOR: Duration = Duration::from_secs(10);
 
 /// The knowledge of a session about the cluster whose updates it has seen.
@@ -31,7 +31,7 @@ pub(super) struct Trust {
     restores: Vec<Restore>,
     /// Claims that are part of the session's timestamp, but not verified. All name the same identity.
     unverified: Vec<Claim>,
-    /// Whether a replica was asked since the first unverified claim. Earlier datagrams refute nothing,
+    /// Whether a replica was asked since the first unverified claim. Earlier messages refute nothing,
     /// because they can be from a cluster that was deleted since.
     has_asked: bool,
     /// Why the last replica that answered cannot continue this session.

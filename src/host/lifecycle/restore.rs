@@ -5,7 +5,7 @@
 //! offer wins, so that no number of an earlier restore from the same backup is used again. A replica
 //! accepts no requests and sends no gossip until all have stored the number.
 //!
-//! An offer counts only as the reply to a request of this process, because a datagram of an earlier restore
+//! An offer counts only as the reply to a request of this process, because a message of an earlier restore
 //! can still arrive.
 
 use crate::{

@@ -5,7 +5,7 @@
 //! to detect an empty directory in the place of the real one. These questions therefore record no directory.
 //!
 //! A configuration file is copied with its cluster name and keys, and a data directory is copied with its
-//! machine. Therefore each datagram between replicas ends with an [`InstanceId`], to tell copies apart.
+//! machine. Therefore each message between replicas ends with an [`InstanceId`], to tell copies apart.
 
 use crate::{
     net::canonical,
@@ -23,7 +23,7 @@ const REJECT_INTERVAL: Duration = Duration::from_millis(100);
 /// Refused processes that are remembered for each peer. Beyond it, the oldest is forgotten and checked again.
 const REFUSED_MAX: usize = 16;
 
-/// A datagram that names a peer as its sender.
+/// A message that names a peer as its sender.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IdentityClaim {
     pub instance: InstanceId,
@@ -32,11 +32,11 @@ pub(super) struct IdentityClaim {
     pub configured: Option<SocketAddr>,
     /// The peer is not known to hold any update, so nothing is lost with its directory.
     pub holds_nothing: bool,
-    /// The datagram has gossip, and not only a question or an answer of a replica that starts.
+    /// The message has gossip, and not only a question or an answer of a replica that starts.
     pub takes_part: bool,
 }
 
-/// Whether a datagram is from the peer that it names.
+/// Whether a message is from the peer that it names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum IdentityCheck {
     Accepted,
@@ -91,7 +91,7 @@ impl PeerIdentity {
         self.current.map(|(_, address)| address)
     }
 
-    /// Checks a datagram of a process that is not the accepted one.
+    /// Checks a message of a process that is not the accepted one.
     pub fn check(
         &mut self,
         now: Duration,

@@ -2,7 +2,7 @@
 //! not.
 //!
 //! An idle cluster sends nothing, so silence alone means nothing. A replica therefore sends each peer a
-//! heartbeat every [`HEARTBEAT_INTERVAL`]. A reply proves that datagrams arrive in both directions. The lost
+//! heartbeat every [`HEARTBEAT_INTERVAL`]. A reply proves that messages arrive in both directions. The lost
 //! contact of a peer never stops a replica from serving: it is only reported.
 
 use crate::{
@@ -18,7 +18,7 @@ pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a peer gets a heartbeat if it has not replied to the last one, beside one round trip.
 const HEARTBEAT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a datagram proves that messages from its sender arrive. This covers the heartbeats of a peer that
+/// How long a message proves that messages from its sender arrive. This covers the heartbeats of a peer that
 /// gets no replies, but not the last gossip before a crash.
 const HEARD_FOR: Duration = Duration::from_millis(1_500);
 
@@ -35,7 +35,7 @@ pub(super) struct Liveness {
     replied_at: Duration,
     probe_at: Duration,
     unanswered: u32,
-    /// When a datagram of the peer arrived last, and from which address.
+    /// When a message of the peer arrived last, and from which address.
     heard: Option<(Duration, SocketAddr)>,
     last_error: Option<(Duration, LinkError)>,
     round_trip: Duration,
@@ -57,6 +57,13 @@ impl Liveness {
         self.heard = Some((now, canonical(from)));
     }
 
+    /// Records a heartbeat of the peer. If the own one is due soon, it shares a datagram with the reply.
+    pub fn on_heartbeat(&mut self, now: Duration) {
+        if self.unanswered == 0 && self.probe_at <= now + HEARTBEAT_INTERVAL / 2 {
+            self.probe_at = self.probe_at.min(now);
+        }
+    }
+
     /// Records the reply to a heartbeat.
     pub fn on_reply(&mut self, now: Duration) {
         self.replied_at = now;
@@ -64,7 +71,7 @@ impl Liveness {
         self.unanswered = 0;
     }
 
-    /// Records an error that blocked a datagram from or to this peer.
+    /// Records an error that blocked a message from or to this peer.
     pub fn on_link_error(&mut self, now: Duration, error: LinkError) {
         self.last_error = Some((now, error));
     }
@@ -167,6 +174,16 @@ mod tests {
         let mut liveness = Liveness::new(Duration::ZERO);
         assert!(!liveness.is_lost(70 * SECOND));
         assert!(liveness.probe(70 * SECOND));
+    }
+
+    #[test]
+    fn heartbeat_joins_a_reply_only_if_it_is_due_soon() {
+        let joins = |now| {
+            let mut liveness = Liveness::new(Duration::ZERO);
+            liveness.on_heartbeat(now);
+            liveness.probe(now)
+        };
+        assert_eq!([SECOND / 2, SECOND].map(joins), [false, true]);
     }
 
     #[test]

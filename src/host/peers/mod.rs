@@ -350,7 +350,8 @@ impl Peers {
 
     /// Answers the heartbeat of a peer that has the records in `held`.
     pub fn on_heartbeat<S: Service>(
-        &self,
+        &mut self,
+        now: Duration,
         peer: ReplicaId,
         held: &Timestamp,
         machine: &StateMachine<S>,
@@ -366,6 +367,7 @@ impl Peers {
             outbox.queue_packet(peer, Packet::Message(joined));
         }
         self.all[peer.index()].send_report(held, machine, outbox);
+        self.all[peer.index()].liveness.on_heartbeat(now);
     }
 
     pub fn on_heartbeat_reply(&mut self, now: Duration, peer: ReplicaId) {
@@ -379,7 +381,7 @@ impl Peers {
         }
     }
 
-    /// Records why a datagram from or to this address did not arrive.
+    /// Records why a message from or to this address did not arrive.
     pub fn on_link_error(&mut self, now: Duration, address: SocketAddr, error: LinkError) {
         for peer in self.active_mut() {
             if peer.address.map(canonical) == Some(canonical(address)) {
@@ -769,7 +771,7 @@ mod tests {
         services::Counter,
     };
 
-    /// The challenge is repeated, because after one lost datagram a copy would take the place of its
+    /// The challenge is repeated, because after one lost message a copy would take the place of its
     /// original.
     #[test]
     fn known_process_is_challenged_throughout_the_check() {

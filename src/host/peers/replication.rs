@@ -9,6 +9,7 @@
 //! of gossip has a number, and the peer reports the last number that it has seen, with the records that it
 //! holds afterwards. If some are missing, they are sent again, as a follower's log is repaired in Raft.
 
+use super::liveness::HEARTBEAT_INTERVAL;
 use crate::{
     net::Link,
     protocol::{Gossip, ReplicaId, Sequencing, Service, Timestamp},
@@ -90,8 +91,7 @@ impl Replication {
         Self {
             gossip_interval,
             // Each member would tell each other one, so the interval grows with their number.
-            report_interval: (gossip_interval * members.saturating_sub(2))
-                .min(QUIET_GOSSIP_INTERVAL),
+            report_interval: (gossip_interval * members.saturating_sub(2)).min(HEARTBEAT_INTERVAL),
             sent: zero.clone(),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,

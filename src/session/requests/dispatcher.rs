@@ -97,7 +97,7 @@ impl<S: Service> Dispatcher<S> {
     }
 
     /// Returns whether a caller waits for a request. Otherwise nobody reads the socket, so it is unknown how
-    /// long a datagram has waited there.
+    /// long a message has waited there.
     pub fn is_awaited(&self) -> bool {
         !self.owners.is_empty() || !self.unsent.is_empty()
     }
