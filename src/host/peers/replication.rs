@@ -294,3 +294,54 @@ impl Replication {
         self.advanced_at = now;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::fixtures::{MEMBERS, MS};
+
+    const ME: ReplicaId = ReplicaId(0);
+    const BYTES: u64 = 100;
+
+    /// Returns the state after this number of messages with one record each.
+    fn after_messages(count: u64) -> Replication {
+        let mut replication = Replication::new(ME, &MEMBERS.zero(), 2, MS);
+        for seq in 1..=count {
+            send(&mut replication, seq);
+        }
+        replication
+    }
+
+    /// Sends one message with the records up to this one.
+    fn send(replication: &mut Replication, seq: u64) {
+        replication.sent.set(ME, seq);
+        replication.last_number += 1;
+        replication.end_fragment(MS, BYTES);
+    }
+
+    fn report(seen: u64, held: u64) -> Flow {
+        let held = MEMBERS.zero().with(ME, held);
+        Flow { number: 0, seen, held, wanted: [ME].into_iter().collect(), wants_table: false }
+    }
+
+    #[test]
+    fn report_for_an_earlier_process_repeats_nothing() {
+        let mut replication = after_messages(2);
+
+        replication.on_flow(MS, report(1_000, 0));
+
+        assert_eq!((replication.sent.get(ME), replication.in_flight_bytes()), (2, 2 * BYTES));
+    }
+
+    /// The peer drops the messages after a gap, and reports each of them while the repetition is on its way.
+    #[test]
+    fn one_gap_causes_one_repetition() {
+        let mut replication = after_messages(3);
+        replication.on_flow(MS, report(2, 0));
+        send(&mut replication, 3);
+
+        replication.on_flow(MS, report(3, 0));
+
+        assert_eq!((replication.sent.get(ME), replication.is_probing), (3, false));
+    }
+}

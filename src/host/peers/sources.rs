@@ -146,3 +146,40 @@ impl Sources {
         self.missing.insert(origin, (count, now + self.patience + round_trips));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        host::{
+            HostConfig,
+            fixtures::{MS, SECOND},
+            peers::Peers,
+        },
+        protocol::{Membership, ReplicaManager},
+        wire::{ClusterId, Codec},
+    };
+
+    /// Otherwise the origin would send the records again that are on their way from the hub.
+    #[test]
+    fn hub_finishes_its_backlog_before_the_origin_returns() {
+        let members = Membership::of(3);
+        let [me, hub, origin] = [0, 1, 2].map(ReplicaId);
+        let node = ReplicaManager::new(me, members);
+        let config = HostConfig::without_handshake(node, Codec::new(ClusterId(7), members));
+        let Peers { mut all, mut sources, .. } = Peers::new(&config, &[], Duration::ZERO);
+        let records = |count| members.zero().with(origin, count);
+        all[hub.index()].reported = records(10);
+        sources.on_report(&records(10));
+        sources.update(MS, &records(0), &all);
+        sources.update(2 * SECOND, &records(0), &all);
+
+        all[origin.index()].reported_at = Some(3 * SECOND);
+        let chosen = [5, 10].map(|count| {
+            sources.update(3 * SECOND, &records(count), &all);
+            sources.source(origin)
+        });
+
+        assert_eq!(chosen, [Some(hub), Some(origin)]);
+    }
+}

@@ -2,12 +2,12 @@
 
 use super::{
     endpoint::{Endpoint, split_channel},
-    streams::SHORT_BYTES_MAX,
+    streams::{Limits, SHORT_BYTES_MAX, Streams},
     *,
 };
 use crate::{
     net::{
-        Address, KeyFile, KeyRing, KeyUse, Role, STOP_POLL, Transport,
+        Address, KeyFile, KeyRing, KeyUse, Role, STOP_POLL, Shares, Transport,
         keys::{AcceptKey, DialKey},
     },
     protocol::{ClientId, Membership, Message, ReplicaId, Sender},
@@ -198,6 +198,18 @@ fn stranger_is_refused_before_a_handshake() {
     assert!(!replica.drops().contains_key(&TransportDrop::HandshakeFailed));
 }
 
+/// The first request waits for the handshake, and so takes another way than later ones.
+#[test]
+fn delivered_request_cannot_be_taken_back() {
+    let mut replica = replica(None);
+    let mut client = client(None);
+
+    send(&mut client, replica.address(), request(0));
+    receive(&mut replica);
+
+    assert!(!client.take_back(&[replica.address()]));
+}
+
 #[test]
 fn peers_name_the_difference_of_their_keys() {
     let [mut with, mut without] = [Keys::new().of_replicas(), None].map(replica);
@@ -301,6 +313,27 @@ fn revocation_closes_an_open_connection() {
     assert_eq!(replica.client_connections(), 0);
 }
 
+/// An operator replaces a leaked ring by a new one from `keygen`, whose keys have the same numbers.
+#[test]
+fn new_secret_under_the_same_number_closes_connections() {
+    let mut keys = Keys::new();
+    let file = keys.of_replicas();
+    let mut replica = replica(file.clone());
+    let mut client = client(keys.of_clients());
+    send(&mut client, replica.address(), request(0));
+    receive(&mut replica);
+
+    keys.0 = Keys::new().0;
+    keys.write(&keys.0, "ring");
+    file.unwrap().reload().unwrap();
+    send(&mut client, replica.address(), request(0));
+
+    wait_until(|| {
+        assert_eq!(replica.receive(STOP_POLL).unwrap(), None);
+        replica.client_connections() == 0
+    });
+}
+
 #[test]
 fn new_primary_key_takes_over_without_a_loss() {
     let mut keys = Keys::new();
@@ -382,6 +415,18 @@ fn replies_that_do_not_leave_use_only_a_share_of_the_memory() {
 
     assert_eq!(replica.drops()[&TransportDrop::QueueFull], 1);
     assert!(receive(&mut clients[1]).1 == reply(100_000));
+}
+
+#[test]
+fn ended_connection_frees_its_share_of_the_memory() {
+    let shared = Arc::new(Mutex::new(Shares::new(1 << 20, 3)));
+    let limits = Limits { message_bytes_max: REQUEST_BYTES_MAX, has_gossip: false };
+    let take_all = |connection| {
+        let share = (Arc::clone(&shared), ([10, 0, 0, 1].into(), connection));
+        Streams::new(limits, Some(share)).memory.take(1 << 20)
+    };
+
+    assert_eq!([1, 2].map(take_all), [true, true]);
 }
 
 #[test]

@@ -219,3 +219,37 @@ impl ClientCertVerifier for Pinned {
 
     verifies_signatures!();
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::KeyUse;
+    use rustls::internal::msgs::codec::Codec;
+
+    /// Returns the signature of a handshake (RFC 8446, section 4.4.3).
+    fn signature(secret: &Secret, message: &[u8]) -> DigitallySignedStruct {
+        let signer = certified(secret).key.choose_scheme(&[SignatureScheme::ED25519]).unwrap();
+        let bytes = [b"\x08\x07\x00\x40".as_slice(), &signer.sign(message).unwrap()].concat();
+        DigitallySignedStruct::read_bytes(&bytes).unwrap()
+    }
+
+    /// Every client knows the public key of the replicas, and can present it.
+    #[test]
+    fn public_key_without_its_secret_is_refused() {
+        let owner = KeyRing::public().dial_key(KeyUse::Client).unwrap().secret;
+        let pinned = Pinned::new(&public_key(&owner));
+        let key = CertificateDer::from(pinned.0.to_vec());
+
+        let is_accepted = [owner, owner.derive(b"impostor")].map(|secret| {
+            let signed = signature(&secret, b"hello");
+            [
+                ServerCertVerifier::verify_tls13_signature(&pinned, b"hello", &key, &signed)
+                    .is_ok(),
+                ClientCertVerifier::verify_tls13_signature(&pinned, b"hello", &key, &signed)
+                    .is_ok(),
+            ]
+        });
+
+        assert_eq!(is_accepted, [[true; 2], [false; 2]]);
+    }
+}
