@@ -22,6 +22,10 @@ pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const CHUNK_BYTES_MIN: u32 = 4 << 10;
 const CHUNK_DURATION: Duration = Duration::from_secs(2);
 
+/// On a long link, a chunk can take this many times as long as the fastest one, up to the limit below.
+const ROUND_TRIPS: u32 = 4;
+const CHUNK_DURATION_MAX: Duration = Duration::from_secs(5);
+
 /// A chunk is at most this multiple of the one before.
 const GROWTH_MAX: u32 = 8;
 
@@ -67,12 +71,21 @@ pub struct IncomingSnapshot {
     /// When the next chunk was requested first, and when to request it again.
     asked: Option<(Duration, Duration)>,
     wait: Duration,
+    /// The time of the fastest chunk so far, which is at least one round trip.
+    fastest: Duration,
 }
 
 impl Default for IncomingSnapshot {
     fn default() -> Self {
         let digest = SnapshotId::default();
-        Self { digest, bytes: Vec::new(), length: CHUNK_BYTES_MIN, asked: None, wait: WAIT_MIN }
+        Self {
+            digest,
+            bytes: Vec::new(),
+            length: CHUNK_BYTES_MIN,
+            asked: None,
+            wait: WAIT_MIN,
+            fastest: CHUNK_DURATION_MAX,
+        }
     }
 }
 
@@ -126,8 +139,9 @@ impl IncomingSnapshot {
 
     /// Chooses the size of the next chunk and the wait for it, by the duration of the last one.
     fn adapt(&mut self, took: Duration) {
-        let fitting =
-            u128::from(self.length) * CHUNK_DURATION.as_micros() / took.as_micros().max(1);
+        self.fastest = self.fastest.min(took);
+        let duration = (self.fastest * ROUND_TRIPS).clamp(CHUNK_DURATION, CHUNK_DURATION_MAX);
+        let fitting = u128::from(self.length) * duration.as_micros() / took.as_micros().max(1);
         let largest = (self.length * GROWTH_MAX).min(CHUNK_BYTES_MAX);
         let length = u32::try_from(fitting).unwrap_or(largest).clamp(CHUNK_BYTES_MIN, largest);
         let expected = took * length.div_ceil(self.length);
@@ -199,6 +213,15 @@ mod tests {
     fn chunks_grow_until_one_takes_two_seconds() {
         assert_eq!(fetch(100_000, 10_000), [4_096, 20_000, 20_000, 20_000, 20_000, 15_904]);
         assert_eq!(fetch(400_000, 1 << 30), [4 << 10, 32 << 10, 256 << 10, 100_992]);
+    }
+
+    #[test]
+    fn chunks_grow_although_each_needs_two_long_round_trips() {
+        let mut receiver = IncomingSnapshot::default();
+        for _ in 0..6 {
+            receiver.adapt(Duration::from_millis(2_200));
+        }
+        assert!(receiver.length > 500_000, "{}", receiver.length);
     }
 
     #[test]

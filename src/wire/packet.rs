@@ -36,6 +36,7 @@ pub enum Direction {
 /// The content of a message, for the protocol or for the runtime.
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
+#[allow(clippy::large_enum_variant, reason = "a packet lives only while it is encoded or handled")]
 pub enum Packet<S: Service> {
     /// A message of the protocol.
     Message(Message<S>),

@@ -79,7 +79,7 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
             let most = config.membership().replicas - 1;
             return Err(CliError::usage(format!("--replica: use 0 to {most}, not {at}")));
         }
-        None => most_advanced(&client.statuses(wait.min(Duration::from_secs(1))))?,
+        None => most_advanced(&status::ask_all(&mut client, wait / 10))?,
     };
     let backup = client.backup(&config, at, wait).map_err(|error| to_cli_error(&error))?;
     let to_output = args.file == Path::new("-");

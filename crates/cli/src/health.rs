@@ -74,6 +74,8 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     let wait = Duration::from_millis(args.timeout_ms);
     let json = args.json;
     let mut client = status::client(&config, wait)?;
+    // Connects and measures the round trips, so that neither counts against the first replica.
+    status::ask_all(&mut client, wait / 2);
     let membership = config.membership();
     let places = membership.places().zip(&config.replicas);
     let members: Vec<_> = places.filter(|(replica, _)| membership.is_member(*replica)).collect();

@@ -144,6 +144,7 @@ pub fn run(args: &KeysArgs) -> Result<(), CliError> {
             return Ok(());
         }
         KeysCommand::ForClients { file, .. } => {
+            protect_replica_ring(file)?;
             let clients = ring.for_clients();
             if clients.keys().is_empty() {
                 return Err(problem("there is no client key; `chinwag keys add` makes one".into()));
@@ -151,11 +152,7 @@ pub fn run(args: &KeysArgs) -> Result<(), CliError> {
             return save_ring(&clients, file, args.json, None);
         }
         KeysCommand::Issue { name, file, .. } => {
-            if KeyRing::read(file).is_ok_and(|old| old.primary(KeyUse::Peer).is_some()) {
-                let why =
-                    format!("{}: has the keys of replicas; name another file", file.display());
-                return Err(CliError::usage(why));
-            }
+            protect_replica_ring(file)?;
             let own = ring.issue(name).map_err(problem)?;
             ring.write(path).map_err(CliError::usage)?;
             return save_ring(&own, file, args.json, own.keys().first().map(|key| key.id));
@@ -177,6 +174,15 @@ pub fn run(args: &KeysArgs) -> Result<(), CliError> {
         KeysCommand::Remove { id, .. } => ring.remove(*id).map_err(problem)?,
     }
     save_ring(&ring, path, args.json, added)
+}
+
+/// Fails if the ring of a client would overwrite one with the keys of replicas.
+fn protect_replica_ring(file: &Path) -> Result<(), CliError> {
+    if KeyRing::read(file).is_ok_and(|old| old.primary(KeyUse::Peer).is_some()) {
+        let why = format!("{}: has the keys of replicas; name another file", file.display());
+        return Err(CliError::usage(why));
+    }
+    Ok(())
 }
 
 /// Writes the key ring, and prints the new key.

@@ -1,15 +1,22 @@
 //! `chinwag replace`: changes configurations so that a new replica takes the place of a lost one.
 
 use crate::{CliError, output::program_name, status};
-use chinwag::{Config, ReplicaId, storage::replace_file};
+use chinwag::{
+    Config, ReplicaId,
+    storage::replace_file,
+    wire::{LOST_PEERS_MAX, Status},
+};
 use clap::Args;
 use serde_json::json;
 use std::{
     fs,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, Instant},
 };
 use toml_edit::{DocumentMut, Item, Table, value};
+
+/// Peers report a stopped replica as lost within this time, also over long links.
+const PEERS_NOTICE_WITHIN: Duration = Duration::from_secs(12);
 
 /// The end of the help of `replace`.
 pub const STEPS: &str =
@@ -162,24 +169,37 @@ fn new_replica_config(
     Ok(EditedConfig { path: path.into(), text, config, already: false })
 }
 
-/// A replica that answers is not lost, and may be the only one with some updates.
+/// A replica that answers is not lost, and may be the only one with some updates. Its peers are asked too,
+/// because it can be far from this machine or behind a NAT.
 fn is_silent(file: &EditedConfig, args: &ReplaceArgs) -> Result<(), CliError> {
     // The old configuration is used for this question. Paths of keys start at the directory of the file.
     let read = Config::read(&args.files[0]).map_err(CliError::usage)?;
     let config = if file.already { read.earlier().pop().unwrap_or(read) } else { read };
     let place = ReplicaId(args.place);
     let wait = Duration::from_millis(args.timeout_ms);
-    match status::client(&config, wait)?.status(place, wait) {
-        None => Ok(()),
-        Some(_) => Err(CliError::new(
-            1,
-            format!(
-                "{place:?} answers, so nothing was changed. Stop it first; if its directory is \
-                 intact, it needs no replacement. --force replaces it anyway, and loses the \
-                 updates that only it has"
-            ),
-        )),
-    }
+    let mut client = status::client(&config, wait)?;
+    let hears_it = |status: &Status| {
+        status.links.iter().any(|link| link.peer == place)
+            && status.lost.len() < LOST_PEERS_MAX
+            && status.lost.iter().all(|lost| lost.peer != place)
+    };
+    let start = Instant::now();
+    let sign_of_life = loop {
+        let statuses = status::ask_all(&mut client, wait);
+        if statuses[place.index()].is_some() {
+            break "answers";
+        } else if !statuses.iter().flatten().any(hears_it) {
+            return Ok(());
+        } else if start.elapsed() >= PEERS_NOTICE_WITHIN {
+            break "still answers its peers";
+        }
+    };
+    let why = format!(
+        "{place:?} {sign_of_life}, so nothing was changed. Stop it first; if its directory is \
+         intact, it needs no replacement. --force replaces it anyway, and loses the \
+         updates that only it has"
+    );
+    Err(CliError::new(1, why))
 }
 
 fn write(path: &Path, text: &str) -> Result<(), CliError> {

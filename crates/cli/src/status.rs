@@ -23,12 +23,19 @@ pub struct StatusArgs {
     pub json: bool,
 }
 
+/// Returns the status of each replica that answers. The first answer gives the round trips, which extend
+/// `wait`. If there is none, all replicas may be far away, so they get twice that time in addition.
+pub fn ask_all<S: Service>(client: &mut Client<S>, wait: Duration) -> Vec<Option<Status>> {
+    let statuses = client.statuses(wait);
+    if statuses.iter().any(Option::is_some) { statuses } else { client.statuses(wait * 2) }
+}
+
 /// Asks all replicas for their status and prints it.
 pub fn status(args: &StatusArgs) -> Result<(), CliError> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     let wait = Duration::from_millis(args.timeout_ms);
     let json = args.json;
-    let statuses = client(&config, wait)?.statuses(wait);
+    let statuses = ask_all(&mut client(&config, wait)?, wait);
     let membership = config.membership();
     let places = membership.places().zip(&config.replicas).zip(&statuses);
     let members: Vec<_> = places.filter(|((r, _), _)| membership.is_member(*r)).collect();

@@ -319,6 +319,7 @@ fn keys_are_printed_as_json_without_secrets() {
     assert_eq!(left, objects(&one, &["keys", "--json", "list", &ring]));
     let given = objects(&one, &["keys", "for-clients", &ring, &clients, "--json"]);
     assert_eq!(given, [key(new, "client", true)]);
+    assert_eq!(one.says(&["keys", "for-clients", &ring, &ring]).0, 2, "the ring would be lost");
 }
 
 /// Runs `chinwag cluster` in this directory, calls `meanwhile`, and stops the cluster.

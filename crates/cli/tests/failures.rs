@@ -233,7 +233,7 @@ fn links_that_flap_around_a_bridge_leave_no_gap() {
 
 /// The replicas cannot reach each other, and the client is far from the only one with the element.
 #[test]
-fn only_a_request_for_the_nearest_state_misses_a_distant_update() {
+fn request_for_the_nearest_state_does_not_wait_for_a_distant_update() {
     let cluster = Cluster::start(seed(), true);
     cluster.network.set(|from, to| LinkFaults {
         cut: !is_client(from) && !is_client(to),
@@ -244,7 +244,9 @@ fn only_a_request_for_the_nearest_state_misses_a_distant_update() {
     client.set_route(Route::Only(ReplicaId(1)));
     client.update(OrSetOp::Add("far".into())).unwrap();
     let config = cluster.path("near.toml");
-    fs::write(&config, toml_of(&cluster.as_seen_by(End::Client(0)))).unwrap();
+    let mut patient = cluster.as_seen_by(End::Client(0));
+    patient.client.retry_after_ms = 5_000;
+    fs::write(&config, toml_of(&patient)).unwrap();
     let says = |words: &str| {
         let output =
             chinwag().args(words.split(' ')).arg("--config").arg(&config).output().unwrap();
@@ -253,9 +255,8 @@ fn only_a_request_for_the_nearest_state_misses_a_distant_update() {
     };
     assert!(!says("query --nearest elements").contains("far"));
     says("update --nearest remove far");
-    assert!(says("query elements").contains("far"));
-    says("update remove far");
-    assert!(!cluster::read_at(&mut client, 1).contains("far"));
+    cluster.network.calm();
+    assert!(cluster.wait_until_quiet()[0].contains("far"));
 }
 
 /// The disk of one replica is a small separate file system. If the test may not mount one, it prints a
@@ -433,4 +434,22 @@ fn query_flood_stops_neither_timers_nor_clients() {
         let peak = cluster.memory(0, "VmHWM:");
         assert!(peak < 64 << 10, "{peak} KiB");
     });
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn replica_that_only_its_peers_reach_is_not_replaced() {
+    let cluster = Cluster::start(seed(), true);
+    let is_hidden = |from, to| is_client(from) && to == End::Replica(0);
+    cluster
+        .network
+        .set(|from, to| LinkFaults { cut: is_hidden(from, to), ..LinkFaults::default() });
+    let config = cluster.path("outside.toml");
+    fs::write(&config, toml_of(&cluster.as_seen_by(End::Client(0)))).unwrap();
+
+    let words = ["replace", "0", "--with", "127.0.0.1:9", "--dry-run"];
+    let output = chinwag().args(words).arg(&config).output().unwrap();
+
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(said.contains("rm0 still answers its peers"), "{said}");
 }

@@ -248,7 +248,7 @@ fn metrics_show_drops_full_disks_and_checkpoints() {
     let names =
         ["chinwag_dropped", "chinwag_replica_state", "chinwag_checkpoint_time_seconds_count"];
     let moved = bench.moved(&names, |bench| bench.take(b"not one of ours"));
-    assert_eq!(named(&moved), [("chinwag_dropped_total{reason=\"not_a_chinwag_datagram\"}", 1.0)]);
+    assert_eq!(named(&moved), [("chinwag_dropped_total{reason=\"not_a_chinwag_message\"}", 1.0)]);
 
     let moved = bench.moved(&names, |bench| bench.host.checkpoint().unwrap());
     assert_eq!(named(&moved), [("chinwag_checkpoint_time_seconds_count", 1.0)]);
@@ -420,16 +420,14 @@ fn clock_jumps_cause_only_delays() {
     assert_eq!(bench.to(address(9)).len(), 2, "gossip is taken, and both queries are answered");
     bench.clock.0.set(3_602 * SECOND);
     // The first gossip was lost, which the reply to the next one reveals.
-    for _ in 0..2 {
+    for _ in 0..4 {
         bench.pass(SECOND);
         for bytes in bench.to(address(1)).iter() {
-            peer.take(bytes);
+            peer.take_from(address(0), bytes);
         }
-        if peer.host.status().value_ts.get(ReplicaId(0)) == 0 {
-            peer.pass(SECOND);
-            for bytes in peer.to(address(0)).iter() {
-                bench.take_from(address(1), bytes);
-            }
+        peer.pass(SECOND);
+        for bytes in peer.to(address(0)).iter() {
+            bench.take_from(address(1), bytes);
         }
     }
     let held = peer.host.status().value_ts;

@@ -462,7 +462,7 @@ impl Peers {
         let is_due = |peer: &&Peer| {
             peer.link.round_trip >= HURRY_INTERVAL
                 && peer.replication.has_unsent(held)
-                && peer.replication.told_at().is_none_or(|at| now >= at + HURRY_INTERVAL)
+                && peer.replication.may_hurry(now, HURRY_INTERVAL)
         };
         self.active().filter(is_due).map(|peer| peer.id).collect()
     }

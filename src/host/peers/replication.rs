@@ -136,9 +136,11 @@ impl Replication {
         own.entries().any(is_unsent)
     }
 
-    /// Returns when the last gossip was sent.
-    pub fn told_at(&self) -> Option<Duration> {
-        self.told.as_ref().map(|(at, _)| *at)
+    /// Returns whether gossip may leave before its time, at most once in `interval`. A long interval of gossip
+    /// shows that the operator prefers few messages.
+    pub fn may_hurry(&self, now: Duration, interval: Duration) -> bool {
+        self.gossip_interval <= QUIET_GOSSIP_INTERVAL
+            && self.told.as_ref().is_none_or(|(at, _)| now >= *at + interval)
     }
 
     /// Removes all from gossip that the peer does not need now.
