@@ -180,7 +180,7 @@ fn is_silent(file: &EditedConfig, args: &ReplaceArgs) -> Result<(), CliError> {
     let mut client = status::client(&config, wait)?;
     let hears_it = |status: &Status| {
         status.links.iter().any(|link| link.peer == place)
-            && status.lost.len() < LOST_PEERS_MAX
+            && status.lost.len() < LOST_PEERS_MAX.into()
             && status.lost.iter().all(|lost| lost.peer != place)
     };
     let start = Instant::now();
