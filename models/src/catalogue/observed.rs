@@ -1,6 +1,6 @@
 //! The models of subscriptions, of `Service::settled`, and of replies that wait for several replicas.
 
-use crate::model::{DEFAULTS, Model, ReplicaChoice, ServiceKind};
+use crate::model::{DEFAULTS, Links, Model, ReplicaChoice, ServiceKind};
 
 /// The third update can overtake the second one, which is blocked.
 pub const SUBSCRIBERS: Model = Model {
@@ -26,6 +26,18 @@ pub const SUBSCRIBERS_SENT_TWICE: Model = Model {
     ..DEFAULTS
 };
 
+/// A position can cover only the record that the first replica has processed second.
+pub const SUBSCRIBERS_SENT_THRICE: Model = Model {
+    name: "subscribers-thrice",
+    purpose: "subscribers, and an update that three replicas record",
+    writable: 3,
+    scripts: &["u"],
+    copies: 3,
+    links: Links::Only(&[(1, 0), (2, 0)]),
+    expected_size: (1_885, 18),
+    ..SUBSCRIBERS_SENT_TWICE
+};
+
 /// Collection passes a blocked record, which is not settled yet.
 pub const SETTLED: Model = Model {
     name: "settled",
@@ -48,4 +60,14 @@ pub const HELD_REPLIES: Model = Model {
     crashes: &[1],
     expected_size: (13_259, 23),
     ..DEFAULTS
+};
+
+/// The confirmation of one peer is not enough.
+pub const HELD_REPLIES_ALL: Model = Model {
+    name: "held-replies-all",
+    purpose: "a reply that waits until all three replicas have the update",
+    ack_replicas: 3,
+    crashes: &[],
+    expected_size: (601, 16),
+    ..HELD_REPLIES
 };

@@ -195,6 +195,22 @@ pub const FOUR_REPLICAS: Model = Model {
     ..COMPETING
 };
 
+/// The new leader has only the first update of a chosen proposal in its log.
+pub const PARTIAL_BATCH: Model = Model {
+    name: "bank-partial-batch",
+    purpose: "a replica takes over while gossip brings the two withdrawals of a proposal one by one",
+    scripts: &["u", "u"],
+    service: ServiceKind::Bank("w"),
+    replica_choice: ReplicaChoice::Home(&[0, 0]),
+    links: Links::Only(&[(0, 1)]),
+    limits: Limits { gossip_records: 1, answer_records: 1, ..Limits::STANDARD },
+    takeovers: true,
+    views: 2,
+    eager: true,
+    expected_size: (11_648, 29),
+    ..DEFAULTS
+};
+
 /// The leader stops before, during or after the vote.
 pub const OUTAGE: Model = Model {
     name: "bank-outage",
