@@ -525,15 +525,22 @@ fn unfinished_handshakes_leave_room_for_a_client() {
     let mut replica = replica(keys.of_replicas());
     let sink = UdpSocket::bind("127.0.0.1:0").unwrap();
     let mut buffer = [0; 2_000];
+    let mut victim = client(keys.of_clients());
     let mut has_retry = false;
     let end = Instant::now() + TIMEOUT;
     while !has_retry {
         assert!(Instant::now() < end, "the replica never asks for a proof of the address");
-        let trap = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let mut victim = client(keys.of_clients());
-        send(&mut victim, trap.local_addr().unwrap(), request(0));
-        let length = trap.recv(&mut buffer).unwrap();
-        sink.send_to(&buffer[..length], replica.address()).unwrap();
+        // The packets are collected first, because a handshake without an answer soon ends.
+        let first_packets = [(); 80].map(|()| {
+            let trap = UdpSocket::bind("127.0.0.1:0").unwrap();
+            send(&mut victim, trap.local_addr().unwrap(), request(0));
+            let length = trap.recv(&mut buffer).unwrap();
+            (buffer[..length].to_vec(), trap)
+        });
+        for (packet, _) in &first_packets {
+            sink.send_to(packet, replica.address()).unwrap();
+            assert_eq!(replica.receive(Duration::ZERO).unwrap(), None);
+        }
         sink.set_nonblocking(true).unwrap();
         while sink.recv(&mut buffer).is_ok() {
             // These bits of the first byte mark a packet of the type Retry (RFC 9000, section 17.2.5).
