@@ -65,7 +65,8 @@ impl Delivery {
         let elapsed = now.saturating_duration_since(self.since);
         let period = round_trip.max(ROUND_TRIP_MIN);
         if elapsed >= period {
-            let sample = (self.bytes as f64 * period.div_duration_f64(elapsed)) as u64;
+            let sample = u128::from(self.bytes) * period.as_micros() / elapsed.as_micros();
+            let sample = u64::try_from(sample).unwrap_or(self.bytes);
             if !is_limited || self.samples.iter().all(|earlier| sample > *earlier) {
                 self.samples.rotate_right(1);
                 self.samples[0] = sample;
