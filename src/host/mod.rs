@@ -930,7 +930,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     fn release_to_peer(&mut self, now: Duration, peer: ReplicaId, packet: &Packet<S>) {
         if let Some(address) = self.peers.address(now, peer) {
-            let flow = || self.peers.flow(now, peer, self.machine.replica().replica_ts());
+            let flow = || self.peers.flow(peer, self.machine.replica().replica_ts());
             self.outbox.release_to_peer(address, packet, flow, &mut self.observer);
         }
     }

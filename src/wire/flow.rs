@@ -18,8 +18,6 @@ pub struct Flow {
     pub held: Timestamp,
     /// The origins whose records the sender wants from the receiver.
     pub wanted: Origins,
-    /// Whether the sender cannot reach a peer, and so wants the receiver's timestamp table.
-    pub wants_table: bool,
 }
 
 /// A set of origins: writable replicas, and the sequencer.
@@ -46,19 +44,13 @@ fn bit(origin: ReplicaId) -> u32 {
 
 impl Flow {
     pub(super) fn write(&self, out: &mut Writer) {
-        let Self { number, seen, held, wanted, wants_table } = self;
-        out.put(number).put(seen).timestamp(held).put(&wanted.0).put(wants_table);
+        let Self { number, seen, held, wanted } = self;
+        out.put(number).put(seen).timestamp(held).put(&wanted.0);
     }
 
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let (number, seen) = reader.take()?;
         let held = reader.timestamp()?;
-        Ok(Self {
-            number,
-            seen,
-            held,
-            wanted: Origins(reader.take()?),
-            wants_table: reader.take()?,
-        })
+        Ok(Self { number, seen, held, wanted: Origins(reader.take()?) })
     }
 }

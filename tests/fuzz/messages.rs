@@ -41,7 +41,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
 fn with_flow() -> (String, Vec<u8>) {
     let gossip = gossip(2, false);
     let wanted = [ReplicaId(0), ReplicaId::SEQUENCER].into_iter().collect();
-    let flow = Flow { number: 9, seen: 1, held: gossip.ts.clone(), wanted, wants_table: true };
+    let flow = Flow { number: 9, seen: 1, held: gossip.ts.clone(), wanted };
     let packet = Packet::Message(Message::Gossip(gossip));
     let bytes = codec().encode_for_peer(ReplicaId(1), &packet, || flow, vec![7]);
     ("gossip-flow".into(), bytes.expect("it is small"))

@@ -82,8 +82,7 @@ pub fn step<B: HostCluster>(
 /// Does the model allow the messages of a host, where its own are `expected`?
 ///
 /// A host leaves out records that are already on their way to the receiver. In the model, the network can
-/// lose these records. It leaves out the timestamp table unless the receiver has asked for it, so that the
-/// receiver learns less. A host also chooses itself when to request missing records, because the network can
+/// lose these records. A host also chooses itself when to request missing records, because the network can
 /// lose or repeat each request. All other messages are equal.
 fn is_allowed(
     id: ReplicaId,
@@ -108,7 +107,7 @@ fn is_allowed(
         && sent.iter().filter(is_pull).all(is_sound)
 }
 
-/// Are the messages equal, except that records and the timestamp table may be missing in the first one?
+/// Are the messages equal, except that records may be missing in the first one?
 fn is_part((to, part): &Outgoing, (expected_to, expected): &Outgoing) -> bool {
     let (Message::Gossip(part), Message::Gossip(whole)) = (part, expected) else {
         return (to, part) == (expected_to, expected);
@@ -116,8 +115,7 @@ fn is_part((to, part): &Outgoing, (expected_to, expected): &Outgoing) -> bool {
     let mut records = whole.log.iter();
     to == expected_to
         && part.log.iter().all(|record| records.any(|other| other == record))
-        && (part.table.is_empty() || part.table == whole.table)
-        && *part == Gossip { log: part.log.clone(), table: part.table.clone(), ..whole.clone() }
+        && *part == Gossip { log: part.log.clone(), ..whole.clone() }
 }
 
 /// Is the host in the state of the model?

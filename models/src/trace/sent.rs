@@ -88,9 +88,7 @@ pub fn is_part<S: Service>(part: &Message<S>, whole: &Message<S>) -> bool {
 fn is_part_of<S: Service>(part: &Gossip<S>, whole: &Gossip<S>) -> bool {
     let mut rest = whole.log.iter();
     let claims = if part.complete {
-        // The host omits the table unless the receiver has asked for it.
-        let has_table = part.table == whole.table || part.table.is_empty();
-        whole.complete && part.ts == whole.ts && has_table
+        whole.complete && part.ts == whole.ts && part.table == whole.table
     } else {
         let mut reached = Timestamp::zero(whole.ts.len());
         for r in &part.log {

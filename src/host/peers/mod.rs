@@ -476,7 +476,7 @@ impl Peers {
         outbox: &mut Outbox<S>,
         observer: &mut impl Observer<S>,
     ) {
-        let flow = self.flow(now, to, machine.replica().replica_ts());
+        let flow = self.flow(to, machine.replica().replica_ts());
         let peer = &mut self.all[to.index()];
         let Some(address) = peer.route(now) else { return observer.dropped(DropReason::NoAddress) };
         peer.replication.select(now, &mut gossip, &peer.link);
@@ -504,14 +504,12 @@ impl Peers {
     // ---- receiving records ----
 
     /// Returns the state of the flow for a message to this peer. `held` are the records of this replica.
-    pub fn flow(&self, now: Duration, to: ReplicaId, held: &Timestamp) -> Flow {
-        let is_unreachable = |peer: &Peer| peer.was_lost || self.is_silent(peer.id, now);
+    pub fn flow(&self, to: ReplicaId, held: &Timestamp) -> Flow {
         Flow {
             number: 0,
             seen: self.all[to.index()].replication.seen(),
             held: held.clone(),
             wanted: self.sources.wanted_from(to),
-            wants_table: self.active().any(|peer| peer.id != to && is_unreachable(peer)),
         }
     }
 

@@ -57,7 +57,6 @@ pub(super) struct Replication {
     /// The latest report of the peer. Before the first one, it wants the records of this replica.
     held: Timestamp,
     wanted: Origins,
-    wants_table: bool,
     /// The records of the peer at the last loss, and whether it had the same ones at the loss before.
     held_at_loss: Option<Timestamp>,
     is_probing: bool,
@@ -98,7 +97,6 @@ impl Replication {
             last_number: 0,
             held: zero.clone(),
             wanted: [me].into_iter().collect(),
-            wants_table: false,
             held_at_loss: None,
             is_probing: false,
             paused_until: Duration::ZERO,
@@ -155,9 +153,6 @@ impl Replication {
             }
             is_due
         });
-        if !self.wants_table {
-            gossip.table.clear();
-        }
         if gossip.asks {
             self.unanswered_since.get_or_insert(now);
         }
@@ -224,12 +219,11 @@ impl Replication {
 
     /// Handles the report in a message of the peer.
     pub fn on_flow(&mut self, now: Duration, flow: Flow) {
-        let Flow { number, seen, held, wanted, wants_table } = flow;
+        let Flow { number, seen, held, wanted } = flow;
         if number != 0 {
             self.seen = number;
         }
         self.wanted = wanted;
-        self.wants_table = wants_table;
         // A higher number belongs to an earlier process of this replica.
         let seen = if seen > self.last_number { 0 } else { seen };
         let mut expected = None;
@@ -323,7 +317,7 @@ mod tests {
 
     fn report(seen: u64, held: u64) -> Flow {
         let held = MEMBERS.zero().with(ME, held);
-        Flow { number: 0, seen, held, wanted: [ME].into_iter().collect(), wants_table: false }
+        Flow { number: 0, seen, held, wanted: [ME].into_iter().collect() }
     }
 
     #[test]
