@@ -174,7 +174,7 @@ fn peer_without_gossip_is_reported_as_stalled() {
     cluster.pass(12 * SECOND);
     let while_stalled = errors();
     cluster.network().loses_gossip.clear();
-    cluster.pass(5 * SECOND);
+    cluster.pass(35 * SECOND);
 
     assert_eq!([while_stalled, errors()], [vec![(ReplicaId(2), LinkError::Stalled)], vec![]]);
 }

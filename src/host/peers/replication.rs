@@ -42,6 +42,9 @@ const IN_FLIGHT_MAX: usize = 1_024;
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 const STALLED_RATE: u64 = 16 << 10;
 
+/// After this time without gossip, messages count as arrived if the peer has their records.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
+
 /// The gossip to one peer.
 #[derive(Debug)]
 pub(super) struct Replication {
@@ -243,6 +246,12 @@ impl Replication {
                 self.paused_until = now + QUIET_GOSSIP_INTERVAL;
             }
             self.rewind(&expected, &held);
+        }
+        // Records that were lost here can arrive through a hub. Then no further gossip clears them.
+        let is_quiet = self.told.as_ref().is_some_and(|(at, _)| now >= *at + FORGOTTEN_AFTER);
+        if is_quiet && held.covers(&self.sent) {
+            self.in_flight.clear();
+            self.in_flight_bytes = 0;
         }
         self.sent.merge(&held);
         self.held = held;
