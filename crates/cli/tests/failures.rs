@@ -300,7 +300,7 @@ fn full_disk_stops_updates_at_one_replica_only() {
         let mut client = cluster.client();
         client.set_route(Route::Only(ReplicaId(0)));
         assert!(client.query(()).is_ok(), "queries are answered all the same");
-        assert!(cluster.status(0).unwrap().full);
+        assert!(cluster.status(0).unwrap().was_full, "a checkpoint can free space for a moment");
         progress.wait(&ALL, 10);
         fs::remove_file(&filler).unwrap();
         wait_until("there is space", || cluster.status(0).is_some_and(|status| !status.full));
