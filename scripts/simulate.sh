@@ -8,8 +8,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 cargo build --quiet --release --bin simulate
 simulate=("${CARGO_TARGET_DIR:-target}/release/simulate" --seed "${1:-0}" --threads 2)
-# Seed 983 fails, and is not explained yet: see "Open failure" in docs/internals/simulation-results.md.
-"${simulate[@]}" --seeds 983
+"${simulate[@]}" --seeds 1000
 "${simulate[@]}" --seeds 200 --kill-leaders
 "${simulate[@]}" --seeds 3 --large
 

@@ -144,6 +144,10 @@ impl Checker for FullChecker {
         for change in step.written.iter().flatten() {
             next.disk.commit(rules, change);
         }
+        if step.stopped {
+            // The storage can fail before it gets the last changes, so the host's memory is ahead of its disk.
+            next.state.replica = next.disk.clone();
+        }
         next.observe(&self.locals[me], step.written.iter().flatten());
         if step.stopped {
             self.snapshots[me].push(Snapshot(next));
