@@ -149,6 +149,9 @@ pub struct Model {
     pub takeovers: bool,
     /// Links that lose every message, as sender and receiver.
     pub broken_links: &'static [(u16, u16)],
+    /// Whether the network loses every request that a replica forwards to its leader. Each leader then
+    /// orders only the requests of its own clients, which keeps a model with three leaders small.
+    pub loses_forwards: bool,
     /// Replicas that stop forever at any moment, at the latest when the other faults end. They must be a
     /// minority.
     pub outage: &'static [u16],
@@ -217,6 +220,7 @@ pub const DEFAULTS: Model = Model {
     views: 1,
     takeovers: false,
     broken_links: &[],
+    loses_forwards: false,
     outage: &[],
     late_gossip: false,
     ack_replicas: 1,

@@ -286,7 +286,9 @@ pub const BUGS: &[Bug] = bugs! {
     "ignores accepted proposals", "a new leader starts with its own log",
         { is_open: |_, _| false } => killed("bank-leader-change", "ordered updates run in the same order everywhere");
     "completes the oldest proposal", "it came first",
-        { is_newer: |ballot, other| ballot < other } => killed("bank-two-leaders", "ordered updates run in the same order everywhere");
+        { is_newer: |proposal, other| proposal.0 < other.0 } => killed("bank-two-leaders", "ordered updates run in the same order everywhere");
+    "completes the longest proposal", "a later leader proposes later positions",
+        { is_newer: |proposal, other| (proposal.1, proposal.0) > (other.1, other.0) } => killed("bank-three-leaders", "ordered updates run in the same order everywhere");
     "votes without the dependencies", "gossip will bring them",
         { may_vote: |_, _| true } => killed("bank", "an ordered update survives the loss of a replica");
     "records before the vote", "a majority has elected this leader",
@@ -335,6 +337,8 @@ pub const BUGS: &[Bug] = bugs! {
         { has_caught_up: |_, _| true } => killed("bank-interest", "an immediate update has one place among all updates");
     "reuses an earlier barrier", "it is raised already",
         { raises_barrier: |_, barrier| barrier == 0 } => killed("interest-twice", "an immediate update has one place among all updates");
+    "keeps a barrier for a used position", "only the leader gives positions",
+        { is_barrier_current: |_, _| true } => killed("interest-overtaken", "the vote takes each step that is due");
     "starts no timer for an ordered update", "the request only waits for its reply",
         { starts_order_timer: |_, _| false } => killed("interest-retry", "a timer runs while a replica waits for the vote");
     "ignores the barriers of its peers", "the request to raise them was sent",

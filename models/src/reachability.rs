@@ -84,7 +84,8 @@ const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["interest-takeover", "interest-retry"], &[IMMEDIATE]),
     (&["bank-interest"], &[IMMEDIATE, UPDATE_WAITS, APPLIED_EVERYWHERE]),
     (&["bank-competing", "bank-competing-views", "bank-4-replicas"], &[COMPETE, INHERITED]),
-    (&["bank-outage", "interest-declined"], &[ORDERED]),
+    (&["bank-three-leaders"], &[COMPETE, INHERITED]),
+    (&["bank-outage", "interest-declined", "interest-blocked", "interest-overtaken"], &[ORDERED]),
     (&["interest-outage", "interest-batch"], &[IMMEDIATE]),
     (
         &["subscribers"],

@@ -17,7 +17,7 @@ use crate::{
 };
 use chinwag::{
     ReplicaId,
-    protocol::{ClientId, Input, Message, Phase, Rules, Sender, Timer},
+    protocol::{ClientId, Input, Message, Phase, Rules, Sender, Sequencing, Timer},
 };
 
 /// A model's system.
@@ -105,6 +105,9 @@ impl System {
         for (_, to) in self.model.broken_links.iter().filter(|(from, _)| usize::from(*from) == node)
         {
             sends.retain(|sent| sent.0 != chinwag::protocol::Destination::Replica(ReplicaId(*to)));
+        }
+        if self.model.loses_forwards {
+            sends.retain(|sent| !matches!(sent.1, Message::Sequencing(Sequencing::Forward(_))));
         }
         let to = |destination| match destination {
             chinwag::protocol::Destination::Replica(id) => Receivers::Node(id.index()),

@@ -13,7 +13,8 @@ use crate::{
 };
 use std::{io, marker::PhantomData, net::SocketAddr, task::Waker, thread, time::Duration};
 
-/// How long a client waits for the result of a request, unless its builder sets another time.
+/// How long a client waits for the result of a request, beside 20 round trips, unless its builder sets
+/// another time.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a client could not be created. Nothing was sent.
@@ -55,7 +56,8 @@ pub enum ConnectError {
 #[must_use = "a builder does nothing before `connect`"]
 pub struct ClientBuilder<C> {
     config: Config,
-    timeout: Duration,
+    /// `None` stands for the default, which grows with the distance.
+    timeout: Option<Duration>,
     token: Option<SessionToken>,
     /// `None` stands for a random identifier.
     client_id: Option<ClientId>,
@@ -77,7 +79,7 @@ impl<C> ClientBuilder<C> {
     pub(super) fn new(config: &Config) -> Self {
         Self {
             config: config.clone(),
-            timeout: REQUEST_TIMEOUT,
+            timeout: None,
             token: None,
             client_id: None,
             seen: config.membership().zero(),
@@ -92,9 +94,10 @@ impl<C> ClientBuilder<C> {
         Self { token: Some(token), ..self }
     }
 
-    /// Sets the total time after which the client gives up a request. The default is 10 s.
+    /// Sets the total time after which the client gives up a request. The default is 10 s, and 20
+    /// round trips to the most distant writable replica.
     pub fn timeout(self, timeout: Duration) -> Self {
-        Self { timeout, ..self }
+        Self { timeout: Some(timeout), ..self }
     }
 
     /// Uses an identifier that no other client has ever had, in the place of a random one.
@@ -165,10 +168,13 @@ impl<C> ClientBuilder<C> {
             earlier: config.earlier_codecs(),
             replicas: vec![None; config.replicas.len()],
             retry_after: config.retry_after(),
-            give_up_after: timeout,
+            give_up_after: timeout.unwrap_or(REQUEST_TIMEOUT),
             sending: config.client.sending(),
         };
         let mut session = Session::new(setup, seen);
+        if timeout.is_none() {
+            session.allow_for_distance();
+        }
         session.build_on_latest(true);
         session.begin_at_nearest();
         if let Some(token) = token {

@@ -267,7 +267,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// follow from them. Without this call, the peers count as near.
     pub fn measure_links(&mut self, now: Duration, link: impl Fn(SocketAddr) -> Option<Link>) {
         self.peers.measure(now, link);
-        self.timers.set_round_trip(self.peers.longest_round_trip());
+        let longest = self.peers.longest_round_trip();
+        self.timers.set_round_trip(longest);
+        self.lifecycle.set_round_trip(now, longest);
         let state = self.machine.state();
         if state.sequencer.phase == Phase::Follower
             && self.peers.link(state.replica.votes().view.leader).is_busy()

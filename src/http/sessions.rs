@@ -39,8 +39,8 @@ pub const SESSIONS_MAX: usize = 512;
 /// The memory for long heads, bodies, responses and events, as a multiple of the largest value.
 const MEMORY_VALUES: usize = 128;
 
-/// How long a request waits for the cluster, and before that for its turn.
-pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a request waits for its turn, and then for the cluster, beside its round trips.
+pub const ANSWER_TIMEOUT: Duration = crate::client::REQUEST_TIMEOUT;
 
 /// After an update has made the service panic, its client waits for this multiple of the request's duration.
 const PENALTY_FACTOR: u32 = 10;
@@ -249,8 +249,7 @@ impl<S: Service> Sessions<S> {
     /// Opens a session outside the pool.
     pub async fn connect(&self) -> Result<AsyncConnection<S>, ConnectError> {
         let builder = AsyncClient::builder(&self.config).keys(self.credentials.keys());
-        let builder = builder.in_process(self.in_process.clone());
-        AsyncConnection::connect(builder.timeout(ANSWER_TIMEOUT)).await
+        AsyncConnection::connect(builder.in_process(self.in_process.clone())).await
     }
 
     async fn connect_for_pool(&self) -> Result<Own<S>, ConnectError> {

@@ -41,17 +41,30 @@ pub enum Loss {
     Record(RecordKey),
     /// The replica has forgotten a promise in the vote.
     Votes,
+    /// The replica has given one number to two updates.
+    Numbers,
 }
 
-/// The replica that has given one number to two updates, as a replica concludes from the digests of a peer.
+/// A loss of state, as a replica concludes from the evidence of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NumberReuse {
-    /// This replica. It must stop.
-    Own,
+pub enum Finding {
+    /// This replica has lost state, and must stop.
+    Lost(Loss),
+    /// The peer has given one number to two updates.
+    PeerReusedNumber,
+    /// A third replica, or the vote, has given one number to two updates.
+    OtherReusedNumber,
+}
+
+/// The knowledge of a peer about the past of this replica.
+#[derive(Clone, Copy, Debug)]
+pub struct PeerEvidence<'a> {
     /// The peer.
-    Peer,
-    /// A third replica, or the vote.
-    Other,
+    pub peer: ReplicaId,
+    /// From an answer of the peer: the records and the promises that it expects here.
+    pub expected: Option<(&'a Timestamp, Promises)>,
+    /// The records up to which the digests of the two replicas differ.
+    pub differences: &'a [RecordKey],
 }
 
 impl Handshake {
@@ -139,43 +152,26 @@ impl Promises {
     }
 }
 
-impl Loss {
-    /// Compares a replica with the answer of a peer: the records and the promises that the peer expects.
-    pub fn find<S: Service>(
-        rules: &Rules,
-        replica: &Replica<S>,
-        expected: &Timestamp,
-        promises: Promises,
-    ) -> Option<Self> {
-        let held = replica.replica_ts();
-        if let Some(key) = rules.first_lost(expected, held) {
-            return Some(Self::Record(key));
-        }
-        let votes = replica.votes();
-        let kept = Promises {
-            view: Some(votes.view),
-            ballot: votes.accepted.as_ref().map(|proposal| proposal.ballot),
-            barrier: votes.barrier.max(held.ordered()),
-        };
-        rules.has_forgotten(promises, kept).then_some(Self::Votes)
-    }
-}
-
-impl NumberReuse {
-    /// Judges the records up to which the digests of this replica and a peer differ.
-    pub fn find(
+impl PeerEvidence<'_> {
+    /// Compares the evidence with the replica `me`. Returns `None` if nothing is wrong.
+    pub fn judge<S: Service>(
+        self,
         rules: &Rules,
         me: ReplicaId,
-        peer: ReplicaId,
-        differences: &[RecordKey],
-    ) -> Option<Self> {
-        if differences.iter().any(|key| rules.has_reused(key.origin, me)) {
-            return Some(Self::Own);
+        replica: &Replica<S>,
+    ) -> Option<Finding> {
+        let loss = self
+            .expected
+            .and_then(|(records, promises)| missing_state(rules, replica, records, promises));
+        let origins = || self.differences.iter().map(|key| key.origin);
+        let has_reused = origins().any(|origin| rules.has_reused(origin, me));
+        if let Some(loss) = loss.or(has_reused.then_some(Loss::Numbers)) {
+            return Some(Finding::Lost(loss));
         }
-        if differences.iter().any(|key| key.origin == peer) {
-            return Some(Self::Peer);
+        if origins().any(|origin| origin == self.peer) {
+            return Some(Finding::PeerReusedNumber);
         }
-        differences.first().map(|_| Self::Other)
+        self.differences.first().map(|_| Finding::OtherReusedNumber)
     }
 }
 
@@ -190,4 +186,24 @@ impl<S: Service> ManagerState<S> {
             row
         }
     }
+}
+
+/// Compares a replica with the records and the promises that a peer expects there.
+fn missing_state<S: Service>(
+    rules: &Rules,
+    replica: &Replica<S>,
+    expected: &Timestamp,
+    promises: Promises,
+) -> Option<Loss> {
+    let held = replica.replica_ts();
+    if let Some(key) = rules.first_lost(expected, held) {
+        return Some(Loss::Record(key));
+    }
+    let votes = replica.votes();
+    let kept = Promises {
+        view: Some(votes.view),
+        ballot: votes.accepted.as_ref().map(|proposal| proposal.ballot),
+        barrier: votes.barrier.max(held.ordered()),
+    };
+    rules.has_forgotten(promises, kept).then_some(Loss::Votes)
 }

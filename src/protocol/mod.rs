@@ -32,7 +32,7 @@ mod sequencer;
 pub use effects::{Destination, Effects, Event, Sender, Timer};
 pub use feed::{Feed, Unseen};
 pub use front_end::{Cancel, FrontEnd, FrontEndState, InFlight, Routing};
-pub use handshake::{Handshake, Loss, NumberReuse, Promises};
+pub use handshake::{Finding, Handshake, Loss, PeerEvidence, Promises};
 pub use held_replies::HeldReplies;
 pub use limits::{
     GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, Limits, PENDING_UPDATES_MAX, WAITING_QUERIES_MAX,

@@ -352,8 +352,8 @@ rules! {
     /// A replica starts a higher view even if it led the last one, because a restart loses its proposals.
     fn next_round(view: View, me: ReplicaId) -> u64 { view.round + 1 }
 
-    /// A new leader completes the accepted proposal with the highest ballot.
-    fn is_newer(ballot: Ballot, other: Ballot) -> bool { ballot > other }
+    /// A new leader completes the accepted proposal with the highest ballot, whatever its last position.
+    fn is_newer(proposal: (Ballot, u64), other: (Ballot, u64)) -> bool { proposal.0 > other.0 }
 
     /// A new leader must complete a proposal that its own log does not contain.
     fn is_open(last: u64, ordered: u64) -> bool { last > ordered }
@@ -365,6 +365,9 @@ rules! {
 
     /// Each immediate update needs a barrier at its own position.
     fn raises_barrier(position: u64, barrier: u64) -> bool { position > barrier }
+
+    /// A leader prepares an immediate update again if another leader has used the position of its barrier.
+    fn is_barrier_current(position: u64, ordered: u64) -> bool { position == ordered + 1 }
 
     /// A causal update runs after the ordered update for which its replica had raised the barrier.
     fn behind_barrier(ordered: u64, barrier: u64) -> u64 { ordered.max(barrier) }

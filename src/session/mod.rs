@@ -52,6 +52,10 @@ use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 /// [`ClientError::QueueFull`].
 pub const OPERATIONS_MAX: usize = 10_000;
 
+/// How many round trips [`Session::allow_for_distance`] adds to a timeout. A new connection needs about 12 of
+/// them for 1 MiB, and an immediate update with a change of the leader about 8.
+pub const TIMEOUT_ROUND_TRIPS: u32 = 20;
+
 /// The identity and the settings of a client.
 #[derive(Clone, Debug)]
 pub struct ClientSetup {
@@ -402,6 +406,13 @@ impl<S: Service> Session<S> {
     /// Sets the total time after which the session gives up each further operation.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.setup.give_up_after = timeout;
+        self.requests.allow_for_distance(false);
+    }
+
+    /// Prolongs the timeout of each further operation by [`TIMEOUT_ROUND_TRIPS`] round trips to the most
+    /// distant writable replica, until [`Session::set_timeout`] sets an exact one.
+    pub fn allow_for_distance(&mut self) {
+        self.requests.allow_for_distance(true);
     }
 
     /// Sets whether the first update of a session that has seen nothing catches up first. A new session does

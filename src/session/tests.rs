@@ -82,6 +82,29 @@ fn open_request_follows_a_new_address_at_once() {
 }
 
 #[test]
+fn only_the_default_timeout_grows_with_the_round_trip() {
+    let fails_at = |prepare: fn(&mut Session<Counter>)| {
+        let mut session = session(Some(1));
+        session.allow_for_distance();
+        prepare(&mut session);
+        session.submit(START, Operation::Query(())).unwrap();
+        session.measure_links(|_| {
+            Some(Link { round_trip: Duration::from_secs(1), ..Link::default() })
+        });
+        loop {
+            let now = session.next_deadline().unwrap();
+            session.handle_timeout(now);
+            if session.poll_completion().is_some() {
+                return now;
+            }
+        }
+    };
+
+    assert_eq!(fails_at(|_| {}), TIMEOUT + Duration::from_secs(20));
+    assert_eq!(fails_at(|session| session.set_timeout(TIMEOUT)), TIMEOUT);
+}
+
+#[test]
 fn request_fails_at_once_without_any_address() {
     let mut session = session(None);
     session.submit(START, Operation::Query(())).unwrap();

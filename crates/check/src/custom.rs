@@ -24,6 +24,9 @@ pub fn model(options: &Custom) -> Result<&'static Model, CliError> {
         }
     }
     if let Some(replicas) = options.replicas {
+        if names.contains(&"one-replica") && replicas > 1 {
+            return Err(CliError(format!("--with one-replica contradicts --replicas {replicas}")));
+        }
         if replicas < model.writable.max(model.ack_replicas)
             && model.writable + model.ack_replicas > 3
         {
@@ -37,6 +40,13 @@ pub fn model(options: &Custom) -> Result<&'static Model, CliError> {
     let mut requests: Vec<_> = options.requests.iter().map(String::as_str).collect();
     if requests.is_empty() {
         requests.push("uq");
+    }
+    if !requests.concat().contains(['u', 'i', 'f', 'm']) {
+        let why = "--requests: there is no update, so nothing would be verified. Add u, i, f or m";
+        return Err(CliError(why.into()));
+    }
+    if options.crashes == Some(0) && !model.crashes.is_empty() {
+        return Err(CliError(format!("--with {} needs crashes, not --crashes 0", names.join(","))));
     }
     let replicas = usize::from(model.writable) + usize::from(model.read_only);
     if replicas + requests.len() > NODES_MAX {

@@ -67,5 +67,9 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
         other => return Err(format!("`{other}` is not a unit of memory: try 12GiB")),
     };
     let number: f64 = number.parse().map_err(|_| format!("`{text}` is not a size: try 12GiB"))?;
-    Ok((number * scale as f64) as u64)
+    let bytes = (number * scale as f64) as u64;
+    if bytes < 1 << 20 {
+        return Err(format!("`{text}` is less than 1 MiB, which no search fits into: try 12GiB"));
+    }
+    Ok(bytes)
 }

@@ -329,6 +329,13 @@ fn as_expected(all: &[ModelResult]) -> String {
         let models = plural(late, "model");
         sentences.push(format!("In {models}, timers send gossip only after the last fault."));
     }
+    let outages = all.iter().filter(|one| !one.model.outage.is_empty()).count();
+    if outages > 0 {
+        let models = plural(outages, "model");
+        sentences.push(format!(
+            "In {models} with a stopped replica, its successors decline an immediate update at once."
+        ));
+    }
     let eager = all.iter().filter(|one| one.model.eager).count();
     if eager > 0 {
         sentences.push(format!(

@@ -26,8 +26,9 @@ pub fn verify(
     cli: &Cli,
     console: &Console,
 ) -> CommandResult {
-    if mutant.is_some() || cli.common.report.is_some() || cli.common.trace_dir.is_some() {
-        let why = "--engine stateright has no --mutant, --report or --trace-dir";
+    let outputs = [&cli.common.json, &cli.common.report, &cli.common.trace_dir];
+    if mutant.is_some() || outputs.iter().any(|path| path.is_some()) {
+        let why = "--engine stateright has no --mutant, --json, --report or --trace-dir";
         return Err(CliError(why.into()));
     }
     let is_small =

@@ -48,6 +48,7 @@ fn invalid_number_is_not_reported_as_unknown_option() {
         (&["--model", "monotonic-reads", "--timeout", "-1"], "`-1` is not a number of seconds"),
         (&["--model", "monotonic-reads", "--timeout", "nan"], "`nan` is not a number of seconds"),
         (&["--model", "monotonic-reads", "--memory-limit", "-5GiB"], "`-5GiB` is negative"),
+        (&["--model", "monotonic-reads", "--memory-limit", "12"], "`12` is less than 1 MiB"),
         (&["mutants", "--states-max", "-1"], "`-1` is not a number from 1 to"),
         (&["explore", "two-clients", "--port", "-1"], "`-1` is not a number from 0 to 65535"),
     ] {

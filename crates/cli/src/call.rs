@@ -54,9 +54,9 @@ pub struct CallArgs {
     /// updates that other replicas have acknowledged.
     #[arg(long)]
     nearest: bool,
-    /// How long to wait before giving up, in milliseconds.
-    #[arg(long, default_value_t = 10_000)]
-    timeout_ms: u64,
+    /// How long to wait before giving up, in milliseconds [default: 10000, and 20 round trips].
+    #[arg(long)]
+    timeout_ms: Option<u64>,
     /// Print a JSON object. `token` contains the updates that the session has seen.
     #[arg(long)]
     json: bool,
@@ -314,16 +314,19 @@ fn session(
     args: &CallArgs,
     config: &Config,
 ) -> Result<(Client<ErasedService>, Option<SessionFile>), CliError> {
+    let timeout = args.timeout_ms.map(Duration::from_millis);
     let (seen, file) = match &args.session {
         None => (None, None),
         Some(path) => {
-            let patience = Duration::from_millis(args.timeout_ms);
+            let patience = timeout.unwrap_or(chinwag::client::REQUEST_TIMEOUT);
             let (file, seen) = open_session(path, config, patience)?;
             (Some(seen), Some(file))
         }
     };
-    let give_up = Duration::from_millis(args.timeout_ms);
-    let mut client = Client::builder(config).timeout(give_up).connect().map_err(CliError::usage)?;
+    let mut client = Client::builder(config).connect().map_err(CliError::usage)?;
+    if let Some(timeout) = timeout {
+        client.set_timeout(timeout);
+    }
     if let Some(seen) = &seen {
         client.merge_token(seen).map_err(|error| CliError::usage(format!("--session: {error}")))?;
     }

@@ -154,8 +154,11 @@ pub fn run(args: &KeysArgs) -> Result<(), CliError> {
         KeysCommand::Issue { name, file, .. } => {
             protect_replica_ring(file)?;
             let own = ring.issue(name).map_err(problem)?;
+            // A wrong path must not leave the name in the ring.
+            own.write(file).map_err(CliError::usage)?;
             ring.write(path).map_err(CliError::usage)?;
-            return save_ring(&own, file, args.json, own.keys().first().map(|key| key.id));
+            print_saved(&own, args.json, own.keys().first().map(|key| key.id));
+            return Ok(());
         }
         KeysCommand::Revoke { name, .. } => {
             ring.revoke(name).map_err(problem)?;
@@ -188,6 +191,11 @@ fn protect_replica_ring(file: &Path) -> Result<(), CliError> {
 /// Writes the key ring, and prints the new key.
 fn save_ring(ring: &KeyRing, path: &Path, json: bool, added: Option<u16>) -> Result<(), CliError> {
     ring.write(path).map_err(CliError::usage)?;
+    print_saved(ring, json, added);
+    Ok(())
+}
+
+fn print_saved(ring: &KeyRing, json: bool, added: Option<u16>) {
     match added {
         Some(id) if !json => println!("key {id}"),
         _ if !json => {}
@@ -195,7 +203,6 @@ fn save_ring(ring: &KeyRing, path: &Path, json: bool, added: Option<u16>) -> Res
             list(ring.keys().iter().filter(|key| added.is_none_or(|id| key.id == id)), true);
         }
     }
-    Ok(())
 }
 
 fn list<'a>(keys: impl IntoIterator<Item = &'a Key>, as_json: bool) {

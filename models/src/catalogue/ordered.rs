@@ -184,6 +184,19 @@ pub const COMPETING_VIEWS: Model = Model {
     ..COMPETING
 };
 
+/// The third leader has accepted two positions of the first one, and hears of one position of the second.
+pub const THREE_LEADERS: Model = Model {
+    name: "bank-three-leaders",
+    purpose: "three leaders in turn, whose proposals have different lengths",
+    scripts: &["u", "u", "u"],
+    replica_choice: ReplicaChoice::Home(&[0, 0, 1]),
+    broken_links: &[(1, 2), (2, 1)],
+    takeovers: true,
+    loses_forwards: true,
+    expected_size: (381_030, 44),
+    ..COMPETING
+};
+
 /// Two votes are no majority.
 pub const FOUR_REPLICAS: Model = Model {
     name: "bank-4-replicas",
@@ -248,6 +261,30 @@ pub const INTEREST_DECLINED: Model = Model {
     late_gossip: true,
     expected_size: (93_314, 23),
     ..DEFAULTS
+};
+
+/// The proposal that declines the first payment must leave out the second one.
+pub const INTEREST_BLOCKED: Model = Model {
+    name: "interest-blocked",
+    purpose: "the leader declines interest, while a second payment waits for a deposit",
+    scripts: &["u", "uu"],
+    service: ServiceKind::Bank("idi"),
+    replica_choice: ReplicaChoice::Route(&[&[0], &[1, 0]]),
+    limits: Limits { barrier_tries: 1, ..Limits::STANDARD },
+    eager: true,
+    expected_size: (78_773, 31),
+    ..DEFAULTS
+};
+
+/// The first leader learns from gossip that the position of its barrier is used.
+pub const INTEREST_OVERTAKEN: Model = Model {
+    name: "interest-overtaken",
+    purpose: "a second leader orders a withdrawal while the first one prepares interest",
+    service: ServiceKind::Bank("iw"),
+    links: Links::Only(&[(2, 0)]),
+    late_gossip: true,
+    expected_size: (285_038, 36),
+    ..COMPETING
 };
 
 /// Requests of all orders wait at one leader.

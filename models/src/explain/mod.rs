@@ -265,6 +265,7 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
         }
     }
     also(model.late_gossip, "timers send gossip only after the last fault".to_owned());
+    also(model.loses_forwards, "forwarded requests are lost".to_owned());
     let down: Vec<_> = model.outage.iter().map(|id| format!("rm{id}")).collect();
     also(!down.is_empty(), format!("{} stops forever", down.join(", ")));
     also(model.ack_replicas > 1, format!("replies wait for {} replicas", model.ack_replicas));

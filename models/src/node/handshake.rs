@@ -12,7 +12,7 @@ use crate::{application::Application, view::Record};
 use chinwag::{
     ReplicaId, Timestamp,
     protocol::{
-        Change, Handshake, Loss, Message, NumberReuse, Promises, RecordKey, Sender, Sequencing,
+        Change, Finding, Handshake, Message, PeerEvidence, Promises, RecordKey, Sender, Sequencing,
     },
     storage::Digests,
 };
@@ -216,17 +216,20 @@ impl ReplicaNode {
         let me = self.node.id;
         let digests = answer.digests.iter().copied();
         let differences = Digests::of(&next.disk).differences::<Application>(digests, &[]);
-        let reuse = NumberReuse::find(rules, me, from, &differences);
-        let loss = Loss::find(rules, &next.disk, &answer.expected, answer.promises);
-        let stops = loss.is_some() || reuse == Some(NumberReuse::Own);
+        let expected = Some((&answer.expected, answer.promises));
+        let evidence = PeerEvidence { peer: from, expected, differences: &differences };
+        let finding = evidence.judge(rules, me, &next.disk);
+        let stops = matches!(finding, Some(Finding::Lost(_)));
         // The peer concludes the opposite from the same differences, and a third replica blames neither.
-        let blames = |judge, other, expected| {
-            NumberReuse::find(rules, judge, other, &differences) == reuse.and(Some(expected))
+        let blames = |peer, finding| {
+            let evidence = PeerEvidence { peer, expected: None, ..evidence };
+            evidence.judge(rules, from, &next.disk) == differences.first().and(Some(finding))
         };
         let is_right = stops == shows_loss(next, me, answer)
+            && stops == finding.is_some()
             && (!stops || next.member_state == MemberState::Restored)
-            && blames(from, me, NumberReuse::Peer)
-            && blames(from, from, NumberReuse::Other);
+            && blames(me, Finding::PeerReusedNumber)
+            && blames(from, Finding::OtherReusedNumber);
         if self.step_properties && !is_right {
             next.violations |= violation::STATE_LOST;
         }

@@ -450,13 +450,7 @@ impl<'a> VoteStep<'a> {
             }
             Some(asked) if !is_immediate(&first.update) => {
                 ready.retain(|update| update.id >= asked.id);
-                ready
-                    .into_iter()
-                    .take_while(|next| {
-                        is_immediate(next)
-                            && Application::declined(&next.op).as_ref() == Some(&first.update.op)
-                    })
-                    .collect()
+                ready.into_iter().take_while(|next| is_immediate(next)).collect()
             }
             Some(_) | None => return true,
         };

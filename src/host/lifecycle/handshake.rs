@@ -7,8 +7,12 @@ use std::time::Duration;
 /// How long a starting replica waits for an answer before it asks again.
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a new data directory that a peer refuses waits for the other peers' answers.
+/// How long a new data directory that a peer refuses waits for the other peers' answers, beside the round
+/// trips of a question.
 const REFUSED_FOR: Duration = Duration::from_secs(3);
+
+/// The round trips of a question: the handshake of the connection, the question, and one for a loss.
+const QUESTION_ROUND_TRIPS: u32 = 3;
 
 /// The answers of the peers since the start.
 #[derive(Debug)]
@@ -17,6 +21,8 @@ pub(super) struct TimedHandshake {
     answers: Handshake,
     ask_at: Duration,
     grace_ends: Duration,
+    /// The time for round trips that `grace_ends` includes.
+    allowance: Duration,
     /// Peers that have recorded another data directory for this replica, and the time of the first refusal.
     refused: Vec<ReplicaId>,
     refused_at: Duration,
@@ -31,6 +37,7 @@ impl TimedHandshake {
             peers,
             ask_at: now,
             grace_ends: now + grace,
+            allowance: Duration::ZERO,
             refused: Vec::new(),
             refused_at: now,
         }
@@ -73,9 +80,19 @@ impl TimedHandshake {
         self.unanswered() < self.peers.len()
     }
 
+    /// Prolongs the waits by the time for a question to the most distant peer. A grace period that has ended
+    /// does not begin again.
+    pub fn set_round_trip(&mut self, now: Duration, longest: Duration) {
+        let more = (longest * QUESTION_ROUND_TRIPS).saturating_sub(self.allowance);
+        self.allowance += more;
+        if now < self.grace_ends {
+            self.grace_ends += more;
+        }
+    }
+
     /// Prolongs the grace period, so that the replica accepts no updates before a peer has decided about it.
     pub fn prolong(&mut self, now: Duration) {
-        self.grace_ends = self.grace_ends.max(now + 5 * ASK_INTERVAL);
+        self.grace_ends = self.grace_ends.max(now + 5 * ASK_INTERVAL + self.allowance);
     }
 
     /// Notes that a peer has recorded another data directory for this replica. Returns whether this replica
@@ -89,7 +106,7 @@ impl TimedHandshake {
         }
         let all_answered = self.answers.unanswered().iter().all(|peer| self.refused.contains(peer));
         if self.answers.was_empty() {
-            all_answered || now >= self.refused_at + REFUSED_FOR
+            all_answered || now >= self.refused_at + REFUSED_FOR + self.allowance
         } else {
             all_answered && !self.is_accepted()
         }

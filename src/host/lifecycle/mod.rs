@@ -200,6 +200,11 @@ impl<S: Service> Lifecycle<S> {
         }
     }
 
+    /// Waits longer for the answers of distant peers.
+    pub fn set_round_trip(&mut self, now: Duration, longest: Duration) {
+        self.handshake.set_round_trip(now, longest);
+    }
+
     /// Waits longer, because a peer checks whether another process serves as this replica.
     pub fn on_identity_check(&mut self, now: Duration) {
         if !self.is_serving() {
@@ -367,6 +372,21 @@ mod tests {
         assert!(!empty.accepts_updates(60 * SECOND));
         empty.on_report(PEER, None);
         assert!(empty.accepts_updates(MS));
+    }
+
+    #[test]
+    fn grace_includes_round_trips_until_it_has_ended() {
+        let mut parts = Parts::new(&config());
+        parts.record(update(1, 0));
+        let [mut early, mut late] = [(); 2].map(|()| start(&parts));
+
+        early.set_round_trip(200 * MS, 200 * MS);
+        early.set_round_trip(400 * MS, 200 * MS);
+        late.set_round_trip(START_GRACE, START_GRACE);
+
+        let end = START_GRACE + 600 * MS;
+        assert!(!early.accepts_updates(end - MS) && early.accepts_updates(end));
+        assert!(late.accepts_updates(START_GRACE));
     }
 
     /// A deadline in the past would make the event loop spin until the last peer is restored.

@@ -8,7 +8,8 @@ use super::Arrival;
 use crate::{
     host::{HostError, state_machine::StateMachine},
     protocol::{
-        Loss, Message, NumberReuse, Promises, RecordKey, Replica, ReplicaId, Service, Timestamp,
+        Finding, Loss, Message, PeerEvidence, Promises, RecordKey, Replica, ReplicaId, Service,
+        Timestamp,
     },
     storage::digests::claims,
     wire::{Conflict, InstanceId, Packet, PeerReport},
@@ -33,6 +34,7 @@ impl History {
         machine: &StateMachine<S>,
     ) -> Result<Option<Conflict>, HostError> {
         let Arrival { peer, instance, packet, .. } = *arrival;
+        let mut expected = None;
         let differences = match packet {
             Packet::Message(Message::Gossip(gossip)) => machine
                 .digests()
@@ -42,7 +44,7 @@ impl History {
                 Vec::new()
             }
             Packet::HeartbeatReply(report) => {
-                check_nothing_is_lost(machine, peer, report)?;
+                expected = Some((&report.replica_ts, report.promises));
                 machine.digests().differences::<S>(report.digests.iter().copied(), &[])
             }
             Packet::Message(Message::Sequencing(message)) => {
@@ -51,10 +53,13 @@ impl History {
             }
             _ => Vec::new(),
         };
-        match NumberReuse::find(machine.node().rules(), machine.node().id, peer, &differences) {
-            Some(NumberReuse::Own) => return Err(HostError::NumbersReused { peer }),
-            Some(NumberReuse::Peer) => self.diverged = Some((instance, Conflict::OldCopy)),
-            Some(NumberReuse::Other) => self.diverged = Some((instance, Conflict::OtherHistory)),
+        let evidence = PeerEvidence { peer, expected, differences: &differences };
+        match evidence.judge(machine.node().rules(), machine.node().id, machine.replica()) {
+            Some(Finding::Lost(loss)) => return Err(error_of(loss, peer, machine.replica())),
+            Some(Finding::PeerReusedNumber) => self.diverged = Some((instance, Conflict::OldCopy)),
+            Some(Finding::OtherReusedNumber) => {
+                self.diverged = Some((instance, Conflict::OtherHistory))
+            }
             None => {}
         }
         Ok(self
@@ -83,18 +88,12 @@ fn is_foreign<S: Service>(replica: &Replica<S>, report: &PeerReport) -> bool {
     replica.lineage.secret.zip(report.secret).is_some_and(|(ours, theirs)| ours != theirs)
 }
 
-fn check_nothing_is_lost<S: Service>(
-    machine: &StateMachine<S>,
-    peer: ReplicaId,
-    report: &PeerReport,
-) -> Result<(), HostError> {
-    let replica = machine.replica();
-    match Loss::find(machine.node().rules(), replica, &report.replica_ts, report.promises) {
-        Some(Loss::Record(RecordKey { origin, seq: known })) => {
-            let remembered = replica.replica_ts().get(origin);
-            Err(HostError::StateLost { origin, known, remembered })
+fn error_of<S: Service>(loss: Loss, peer: ReplicaId, replica: &Replica<S>) -> HostError {
+    match loss {
+        Loss::Record(RecordKey { origin, seq: known }) => {
+            HostError::StateLost { origin, known, remembered: replica.replica_ts().get(origin) }
         }
-        Some(Loss::Votes) => Err(HostError::VotesLost { peer }),
-        None => Ok(()),
+        Loss::Votes => HostError::VotesLost { peer },
+        Loss::Numbers => HostError::NumbersReused { peer },
     }
 }

@@ -2,8 +2,9 @@
 //! not.
 //!
 //! An idle cluster sends nothing, so silence alone means nothing. A replica therefore sends each peer a
-//! heartbeat every [`HEARTBEAT_INTERVAL`]. A reply proves that messages arrive in both directions. The lost
-//! contact of a peer never stops a replica from serving: it is only reported.
+//! heartbeat every [`HEARTBEAT_INTERVAL`]. A reply proves that messages arrive in both directions. So does
+//! the report that the peer has seen further gossip, which therefore saves a heartbeat. The lost contact of a
+//! peer never stops a replica from serving: it is only reported.
 
 use crate::{
     net::canonical,
@@ -18,8 +19,8 @@ pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a peer gets a heartbeat if it has not replied to the last one, beside one round trip.
 const HEARTBEAT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a message proves that messages from its sender arrive. This covers the heartbeats of a peer that
-/// gets no replies, but not the last gossip before a crash.
+/// How long a message proves that messages from its sender arrive, beside one round trip. This covers the
+/// heartbeats of a peer that gets no replies, but not the last gossip before a crash.
 const HEARD_FOR: Duration = Duration::from_millis(1_500);
 
 /// How long a peer may leave all heartbeats unanswered before its contact counts as lost, beside two round
@@ -64,7 +65,7 @@ impl Liveness {
         }
     }
 
-    /// Records the reply to a heartbeat.
+    /// Records the reply to a heartbeat or to gossip.
     pub fn on_reply(&mut self, now: Duration) {
         self.replied_at = now;
         self.probe_at = now + HEARTBEAT_INTERVAL;
@@ -120,7 +121,10 @@ impl Liveness {
         let within = |time, at: Duration| now.saturating_sub(at) < time;
         let error =
             self.last_error.filter(|(at, _)| within(LOST_AFTER, *at)).map(|(_, error)| error);
-        let heard = self.heard.filter(|(at, _)| within(HEARD_FOR, *at)).map(|(_, from)| from);
+        let heard = self
+            .heard
+            .filter(|(at, _)| within(HEARD_FOR + self.round_trip, *at))
+            .map(|(_, from)| from);
         match (address.map(canonical), error, heard) {
             (_, Some(error), None) => error,
             (None, ..) => LinkError::NoAddress,

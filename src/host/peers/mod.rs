@@ -280,8 +280,10 @@ impl Peers {
         peer.replication.on_message(
             matches!(arrival.packet, Packet::Message(Message::Gossip(gossip)) if !gossip.log.is_empty()),
         );
-        if let Some(flow) = flow {
-            peer.replication.on_flow(now, flow);
+        if let Some(flow) = flow
+            && peer.replication.on_flow(now, flow)
+        {
+            peer.liveness.on_reply(now);
         }
     }
 

@@ -77,6 +77,8 @@ pub(super) struct Replication {
     advanced_at: Duration,
     /// The number of the last gossip from the peer.
     seen: u64,
+    /// The number of the last gossip that the peer has reported.
+    seen_by_peer: u64,
 }
 
 #[derive(Debug)]
@@ -109,6 +111,7 @@ impl Replication {
             unanswered_since: None,
             advanced_at: Duration::ZERO,
             seen: 0,
+            seen_by_peer: 0,
         }
     }
 
@@ -220,8 +223,8 @@ impl Replication {
         self.owes_report |= has_records;
     }
 
-    /// Handles the report in a message of the peer.
-    pub fn on_flow(&mut self, now: Duration, flow: Flow) {
+    /// Handles the report in a message of the peer. Returns whether the peer has seen further gossip.
+    pub fn on_flow(&mut self, now: Duration, flow: Flow) -> bool {
         let Flow { number, seen, held, wanted } = flow;
         if number != 0 {
             self.seen = number;
@@ -255,6 +258,9 @@ impl Replication {
         }
         self.sent.merge(&held);
         self.held = held;
+        let is_news = seen > self.seen_by_peer;
+        self.seen_by_peer = self.seen_by_peer.max(seen);
+        is_news
     }
 
     /// Sends all records again of which the peer lacks some. It accepts none of them after the gap.
@@ -336,6 +342,16 @@ mod tests {
         replication.on_flow(MS, report(1_000, 0));
 
         assert_eq!((replication.sent.get(ME), replication.in_flight_bytes()), (2, 2 * BYTES));
+    }
+
+    /// A peer that hears nothing from this replica repeats its last report.
+    #[test]
+    fn only_a_new_report_proves_the_contact() {
+        let mut replication = after_messages(2);
+
+        let is_news = [1, 1, 1_000, 1, 2].map(|seen| replication.on_flow(MS, report(seen, 2)));
+
+        assert_eq!(is_news, [true, false, false, false, true]);
     }
 
     /// The peer drops the messages after a gap, and reports each of them while the repetition is on its way.

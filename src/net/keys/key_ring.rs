@@ -210,6 +210,11 @@ impl KeyRing {
     }
 
     fn get(&self, id: u16) -> Result<&Key, String> {
+        if let Some(NamedKey { name, .. }) = self.named.iter().find(|key| key.id == id) {
+            return Err(format!(
+                "key {id} belongs to the client {name:?}; `chinwag keys revoke` withdraws it"
+            ));
+        }
         let key = self.keys.iter().find(|key| key.id == id);
         key.ok_or_else(|| format!("there is no key {id}; there are {:?}", self.keys))
     }

@@ -123,6 +123,11 @@ impl ClientTransport {
         self.process = process;
     }
 
+    #[cfg(test)]
+    pub(super) fn driver(&self) -> &Driver {
+        &self.driver
+    }
+
     /// The child of a `fork` would encrypt with the nonces of its parent, and take its replies.
     fn check_process(&self) -> io::Result<()> {
         if self.process.is_current() {

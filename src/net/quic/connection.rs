@@ -25,7 +25,8 @@ const SILENCE_ROUND_TRIPS: u32 = 6;
 /// How often a connection that waits for an answer looks for one.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The longest duration of a handshake, even if the other end keeps answering.
+/// The longest duration of a handshake, even if the other end keeps answering. It does not grow with the
+/// round trip, because a stranger could then prolong it.
 const HANDSHAKE_DURATION_MAX: Duration = Duration::from_secs(10);
 
 /// A connection without any traffic ends after this number of milliseconds.
@@ -217,10 +218,9 @@ impl Connection {
         self.quic.handle_timeout(now);
         let Some(wait) = self.wait.take_if(|wait| wait.check_at <= now) else { return };
         let is_handshaking = self.established_at.is_none();
-        let silence_max = SILENCE_MAX.max(self.quic.rtt() * SILENCE_ROUND_TRIPS);
         let is_silent = self.frames() == wait.frames;
         if self.quic.is_closed()
-            || is_silent && now >= wait.since + silence_max
+            || is_silent && now >= wait.since + silence_max(self.quic.rtt())
             || is_handshaking && now >= self.began_at + HANDSHAKE_DURATION_MAX
         {
             self.close(now);
@@ -268,6 +268,11 @@ impl Connection {
         let _ = self.quic.crypto_session().export_keying_material(&mut number, b"chinwag", b"");
         number
     }
+}
+
+/// Returns how long a connection with this round trip waits for any answer.
+pub(super) fn silence_max(round_trip: Duration) -> Duration {
+    SILENCE_MAX.max(round_trip * SILENCE_ROUND_TRIPS)
 }
 
 fn window(bytes: usize) -> u32 {

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     net::{
         Address, KeyFile, KeyRing, KeyUse, Link, Shares, canonical,
-        keys::{AcceptKey, DialKey, write_session},
+        keys::{AcceptKey, DialKey, Secret, write_session},
         machine,
         socket::{ReadBuffer, UdpSocket},
     },
@@ -53,6 +53,10 @@ const ADDRESS_FACTOR: usize = 3;
 
 /// Maximum size of the messages that wait for the handshake with one replica, in bytes.
 const WAITING_BYTES_MAX: usize = 64 << 20;
+
+/// The time from the beginning of a failed handshake to the next one. A replica refuses a wrong key at once,
+/// and each repeated request would dial again.
+const REDIAL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// With more addresses of replicas, those without a connection are forgotten.
 const ROUTES_MAX: usize = 1_024;
@@ -101,7 +105,7 @@ struct Entry {
     wake_at: Option<Instant>,
 }
 
-struct Keys {
+pub(super) struct Keys {
     /// The source of the ring, and the version of it that was read. `None` for the public ring.
     file: Option<(KeyFile, u64)>,
     ring: KeyRing,
@@ -114,6 +118,8 @@ struct Route {
     /// The established connection that gets new messages.
     current: Option<ConnectionHandle>,
     dialing: Option<ConnectionHandle>,
+    /// Messages are lost until this time, because the last handshake has failed.
+    paused_until: Option<Instant>,
     /// The messages that wait for a handshake, each with its session, and their total size.
     waiting: Vec<(u32, Vec<u8>)>,
     waiting_bytes: usize,
@@ -147,13 +153,20 @@ impl Problems {
 }
 
 impl Keys {
-    fn read(file: Option<KeyFile>, serving: Option<Serving>) -> Self {
+    pub fn read(file: Option<KeyFile>, serving: Option<Serving>) -> Self {
         // The version is read first, so that a change in between is noticed later.
         let file = file.map(|file| (file.version(), file)).map(|(version, file)| (file, version));
         let ring = file.as_ref().map_or_else(KeyRing::public, |(file, _)| file.ring());
         let used_by = if serving.is_some() { KeyUse::Peer } else { KeyUse::Client };
         let dial = ring.dial_key(used_by).expect("a key file has the keys of its role");
         Self { file, ring, dial }
+    }
+
+    /// Returns the secret with which a replica resets its connections from before a restart. No other replica
+    /// may have it, or that one could be made to reset a live connection.
+    pub fn reset_secret(&self, id: ReplicaId) -> Secret {
+        let own = if self.file.is_some() { id.0 } else { 0 };
+        self.dial.secret.derive(b"reset").derive(&own.to_le_bytes())
     }
 }
 
@@ -169,10 +182,8 @@ impl Endpoint {
         let mut server = None;
         if let Some(Serving { id, .. }) = serving {
             // After a restart, the replica must recognise the identifiers of its old connections and be able
-            // to reset them. Otherwise their other ends would wait for `SILENCE_MAX`. No other replica may
-            // have these secrets, or it could be made to reset a live connection.
-            let own = if keys.file.is_some() { id.0 } else { 0 };
-            let secret = keys.dial.secret.derive(b"reset").derive(&own.to_le_bytes());
+            // to reset them. Otherwise their other ends would wait for `SILENCE_MAX`.
+            let secret = keys.reset_secret(id);
             let seed = secret.derive(b"identifiers");
             let seed = u64::from_le_bytes(*seed.bytes().first_chunk().expect("it has 32 bytes"));
             config
@@ -256,6 +267,9 @@ impl Endpoint {
                 own.reached.insert(to);
             }
             return self.send_on(now, handle, session, &bytes);
+        }
+        if route.paused_until.is_some_and(|until| now < until) {
+            return;
         }
         if route.waiting_bytes + bytes.len() > WAITING_BYTES_MAX {
             return self.problems.count(TransportDrop::QueueFull);
@@ -553,13 +567,15 @@ impl Endpoint {
         if self.handshakes.remove(&handle) {
             self.problems.count(TransportDrop::HandshakeFailed);
         }
-        let Connection { address, number, quic, .. } = &self.connections[&handle].connection;
+        let Connection { address, number, quic, began_at, .. } =
+            &self.connections[&handle].connection;
         self.clients.remove(number);
         let Some(route) = self.routes.get_mut(address) else { return };
         if route.current.take_if(|current| *current == handle).is_some() {
             route.round_trip = Some(quic.rtt());
         }
         if route.dialing.take_if(|dialing| *dialing == handle).is_some() {
+            route.paused_until = Some(*began_at + REDIAL_INTERVAL);
             route.discard_waiting();
         }
     }
@@ -594,6 +610,7 @@ impl Endpoint {
             for route in self.routes.values_mut() {
                 route.current = None;
                 route.dialing = None;
+                route.paused_until = None;
             }
         }
         let is_revoked = |key: &AcceptKey| self.keys.ring.accept_key(key.id).as_ref() != Some(key);
@@ -635,6 +652,17 @@ impl Endpoint {
     /// Returns the number of established connections of clients.
     pub fn client_count(&self) -> usize {
         self.clients.len()
+    }
+}
+
+#[cfg(test)]
+impl Endpoint {
+    pub fn is_dialing(&self, to: SocketAddr) -> bool {
+        self.routes.get(&to).is_some_and(|route| route.dialing.is_some())
+    }
+
+    pub fn used_bytes(&self) -> usize {
+        self.connections.values().map(|entry| entry.connection.streams.memory.used()).sum()
     }
 }
 

@@ -101,6 +101,11 @@ impl ReplicaTransport {
         self.driver.with(|endpoint| endpoint.client_count())
     }
 
+    #[cfg(test)]
+    pub(super) fn driver(&self) -> &Driver {
+        &self.driver
+    }
+
     fn reload_if_asked(&self) {
         if let (Some(keys), Some(asked)) = (&self.keys, &self.reload)
             && asked.swap(false, Ordering::Relaxed)

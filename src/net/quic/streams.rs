@@ -323,6 +323,11 @@ impl Memory {
         has_room
     }
 
+    #[cfg(test)]
+    pub fn used(&self) -> usize {
+        self.used
+    }
+
     fn release(&mut self, bytes: usize) {
         let shared = beyond_free(self.used) - beyond_free(self.used - bytes);
         self.used -= bytes;

@@ -198,6 +198,34 @@ fn stranger_is_refused_before_a_handshake() {
     assert!(!replica.drops().contains_key(&TransportDrop::HandshakeFailed));
 }
 
+/// Returns the endpoint of a client that does nothing unless the test calls it.
+fn manual_client(keys: Option<KeyFile>) -> Endpoint {
+    let socket = Arc::new(crate::net::socket::UdpSocket::bind(([127, 0, 0, 1], 0).into()).unwrap());
+    Endpoint::new(socket, keys, CongestionControl::Cubic, None)
+}
+
+#[test]
+fn refused_client_pauses_before_it_dials_again() {
+    let mut replica = replica(Keys::new().of_replicas());
+    let mut client = manual_client(None);
+    let start = Instant::now();
+    let mut dials_at = |now| {
+        client.send_to_replica(now, 1, replica.address(), request(0));
+        let dials = client.is_dialing(replica.address());
+        client.flush(now);
+        wait_until(|| {
+            assert_eq!(replica.receive(Duration::ZERO).unwrap(), None);
+            client.read_socket(now).unwrap();
+            !client.is_dialing(replica.address())
+        });
+        dials
+    };
+
+    let dials = [0, 199, 200].map(|ms| dials_at(start + Duration::from_millis(ms)));
+
+    assert_eq!(dials, [true, false, true]);
+}
+
 /// The first request waits for the handshake, and so takes another way than later ones.
 #[test]
 fn delivered_request_cannot_be_taken_back() {
@@ -418,6 +446,20 @@ fn replies_that_do_not_leave_use_only_a_share_of_the_memory() {
 }
 
 #[test]
+fn long_messages_free_their_memory_at_both_ends() {
+    let mut replica = replica(None);
+    let mut client = client(None);
+    send(&mut client, replica.address(), request(REQUEST_BYTES_MAX / 2));
+    let (from, _) = receive(&mut replica);
+
+    send(&mut replica, from, reply(REQUEST_BYTES_MAX));
+    receive(&mut client);
+
+    wait_until(|| replica.driver().with(|all| all.used_bytes()) == 0);
+    wait_until(|| client.driver().with(|all| all.used_bytes()) == 0);
+}
+
+#[test]
 fn ended_connection_frees_its_share_of_the_memory() {
     let shared = Arc::new(Mutex::new(Shares::new(1 << 20, 3)));
     let limits = Limits { message_bytes_max: REQUEST_BYTES_MAX, has_gossip: false };
@@ -486,8 +528,7 @@ fn restarted_replica_resets_an_old_connection() {
     let target = Arc::new(Mutex::new(Some(first.address())));
     let address = relay(&target);
     // No timer of this client ever fires, so only a reset can end its connection.
-    let socket = Arc::new(crate::net::socket::UdpSocket::bind(([127, 0, 0, 1], 0).into()).unwrap());
-    let mut client = Endpoint::new(socket, keys.of_clients(), CongestionControl::Cubic, None);
+    let mut client = manual_client(keys.of_clients());
     let mut reach = |replica: &mut ReplicaTransport| {
         *lock(&target) = Some(replica.address());
         wait_until(|| {
@@ -500,6 +541,24 @@ fn restarted_replica_resets_an_old_connection() {
 
     reach(&mut first);
     reach(&mut second);
+}
+
+/// Otherwise, anyone who sees a packet could pass it to another replica, and use the answer to end the
+/// connection.
+#[test]
+fn each_replica_has_its_own_reset_secret() {
+    let keys = endpoint::Keys::read(Keys::new().of_replicas(), None);
+
+    let [first, second] = [0, 1].map(|id| keys.reset_secret(ReplicaId(id)));
+
+    assert!(first != second);
+}
+
+#[test]
+fn distant_connection_may_be_silent_for_longer() {
+    let waits = [1, 1_000].map(|ms| connection::silence_max(Duration::from_millis(ms)));
+
+    assert_eq!(waits, [SILENCE_MAX, Duration::from_secs(6)]);
 }
 
 #[test]

@@ -36,18 +36,11 @@ impl ReplicaManager {
         let requests = &state.sequencer.requests;
         let is_wanted =
             |id| requests.contains_key(&id) && !self.rules.has_position(replica.known(id));
-        barrier.take_if(|old| old.position != ordered + 1 || !is_wanted(old.id));
-        if let Some(barrier) = barrier.clone() {
-            let update = &requests[&barrier.id].update;
-            if self.is_prepared(state, &barrier) {
-                self.propose_updates(state, vec![update.clone()], None, fx);
-            } else if barrier.tries >= self.limits.barrier_tries
-                && let Some(declined) = S::declined(&update.op)
-            {
-                let updates = self.declined_with(state, update, &declined);
-                self.propose_updates(state, updates, Some(declined), fx);
-            }
-            return;
+        barrier.take_if(|old| {
+            !self.rules.is_barrier_current(old.position, ordered) || !is_wanted(old.id)
+        });
+        if barrier.is_some() {
+            return self.propose_prepared(state, fx);
         }
         let next = self.next_requests(state);
         match next.first() {
@@ -55,18 +48,31 @@ impl ReplicaManager {
                 let id = first.id;
                 self.prepare(state, id, ordered + 1, fx);
             }
-            Some(_) => self.propose_updates(state, next, None, fx),
+            Some(_) => self.propose_updates(state, next, |_| None, fx),
             // An earlier leader has prepared an immediate update, and causal updates wait for its position.
             None if replica.votes().is_barrier_open(ordered) => {
                 if let Some(fence) = S::fence() {
                     let serial = Serial { incarnation: 0, number: ordered + 1 };
                     let id = RequestId { front_end: ClientId::LEADER, serial };
                     let prev = self.membership.zero();
-                    let update = Update { id, acknowledged: serial, prev, op: fence.clone() };
-                    self.propose_updates(state, vec![update], Some(fence), fx);
+                    let update = Update { id, acknowledged: serial, prev, op: fence };
+                    self.propose_updates(state, vec![update], |fence| Some(fence.clone()), fx);
                 }
             }
             None => {}
+        }
+    }
+
+    /// Proposes the immediate update of the leader's barrier if all barriers are raised, or declines it after
+    /// the last try.
+    fn propose_prepared<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
+        let Phase::Leader { barrier: Some(barrier), .. } = &state.sequencer.phase else { return };
+        let update = &state.sequencer.requests[&barrier.id].update;
+        if self.is_prepared(state, barrier) {
+            self.propose_updates(state, vec![update.clone()], |_| None, fx);
+        } else if barrier.tries >= self.limits.barrier_tries && S::declined(&update.op).is_some() {
+            let updates = self.declined_with(state, update);
+            self.propose_updates(state, updates, S::declined, fx);
         }
     }
 
@@ -76,7 +82,6 @@ impl ReplicaManager {
         &self,
         state: &ManagerState<S>,
         first: &Update<S>,
-        declined: &S::Op,
     ) -> Vec<Update<S>> {
         let later = state.sequencer.requests.range((Bound::Excluded(first.id), Bound::Unbounded));
         // The next proposal begins after the last of these updates, so no forced update is passed over.
@@ -84,8 +89,7 @@ impl ReplicaManager {
             .map(|(_, request)| &request.update)
             .filter(|update| self.can_have_position(&state.replica, update))
             .take_while(|update| {
-                S::order(&update.op) == Order::Immediate
-                    && S::declined(&update.op).as_ref() == Some(declined)
+                S::order(&update.op) == Order::Immediate && S::declined(&update.op).is_some()
             });
         iter::once(first).chain(others).take(self.limits.ordered_batch).cloned().collect()
     }
@@ -109,13 +113,13 @@ impl ReplicaManager {
         iter::once(first).chain(others).take(self.limits.ordered_batch).cloned().collect()
     }
 
-    /// Proposes the first update, and as many further ones as fit. The service decides them, if `decided`
-    /// does not.
+    /// Proposes the first update, and as many further ones as fit. The service decides those for which
+    /// `decided` returns no operation.
     fn propose_updates<S: Service>(
         &self,
         state: &mut ManagerState<S>,
         updates: Vec<Update<S>>,
-        decided: Option<S::Op>,
+        decided: fn(&S::Op) -> Option<S::Op>,
         fx: &mut Effects<S>,
     ) {
         let replica = &state.replica;
@@ -125,7 +129,7 @@ impl ReplicaManager {
         for (position, update) in (replica.replica_ts().ordered() + 1..).zip(updates) {
             let earlier = &so_far[..self.rules.earlier_decisions(so_far.len())];
             let decide = || decide_storable(replica.value(), earlier, &update.op);
-            let decision = decided.clone().map_or_else(decide, Ok);
+            let decision = decided(&update.op).map_or_else(decide, Ok);
             // The update still gets its position. A refusal would not be final, because another leader can
             // have a copy of the request.
             let is_void = decision.is_err();
@@ -171,7 +175,7 @@ impl ReplicaManager {
         *barrier = Some(Barrier { id, position, raised_by: BTreeMap::new(), tries: 1 });
         self.to_voters(Sequencing::RaiseBarrier { position }, fx);
         fx.start_timers.push(Timer::Order);
-        self.propose_next(state, fx);
+        self.propose_prepared(state, fx);
     }
 
     fn raise_barrier<S: Service>(

@@ -22,7 +22,7 @@ use crate::{
     },
     session::{
         CausalContext, ClientError, ClientSetup, Completion, Context, OperationId, Output,
-        Replicas, Trust,
+        Replicas, TIMEOUT_ROUND_TRIPS, Trust,
     },
     wire::{COUNT_MAX, Claim, Codec, Packet, SessionError, SessionToken, limits::check_length},
 };
@@ -43,6 +43,8 @@ pub(super) struct Requests<S: Service> {
     catch_up: Option<CatchUp>,
     /// Whether the first update of a session that has seen nothing catches up.
     builds_on_latest: bool,
+    /// Whether the timeouts of further operations grow with the round trip.
+    allows_for_distance: bool,
     /// During a keyed update: the identifier of the session's next request.
     own_id: Option<RequestId>,
     completions: VecDeque<Completion<S>>,
@@ -55,6 +57,8 @@ pub(super) struct Requests<S: Service> {
 struct Open {
     kind: Kind,
     deadline: Option<Duration>,
+    /// Whether round trips are added when the deadline has come. They can be unknown at the submission.
+    awaits_allowance: bool,
 }
 
 /// How the end of a request becomes the result of its operation.
@@ -64,6 +68,8 @@ enum Kind {
     Persistent,
     Fence,
     Flush,
+    /// Its round has its own allowance for round trips.
+    Status,
 }
 
 /// The next step of an operation in the queue.
@@ -86,6 +92,7 @@ impl<S: Service> Requests<S> {
             queue: VecDeque::new(),
             catch_up: None,
             builds_on_latest: false,
+            allows_for_distance: false,
             own_id: None,
             completions: VecDeque::new(),
         }
@@ -107,6 +114,10 @@ impl<S: Service> Requests<S> {
 
     pub fn build_on_latest(&mut self, builds_on_latest: bool) {
         self.builds_on_latest = builds_on_latest;
+    }
+
+    pub fn allow_for_distance(&mut self, allows_for_distance: bool) {
+        self.allows_for_distance = allows_for_distance;
     }
 
     /// Returns whether an update would have to catch up first.
@@ -242,7 +253,7 @@ impl<S: Service> Requests<S> {
         self.enqueue(
             id,
             Task::Status(StatusRound::new(replicas, deadline)),
-            Kind::Plain,
+            Kind::Status,
             Some(deadline),
         )
     }
@@ -264,13 +275,28 @@ impl<S: Service> Requests<S> {
 
     /// Sets the kind and the deadline of an operation.
     fn register(&mut self, id: OperationId, kind: Kind, deadline: Option<Duration>) {
+        let awaits_allowance = self.allows_for_distance && kind != Kind::Status;
+        self.insert(id, Open { kind, deadline, awaits_allowance });
+    }
+
+    fn insert(&mut self, id: OperationId, open: Open) {
         self.unregister(id);
-        self.open.insert(id, Open { kind, deadline });
-        self.deadlines.extend(deadline.map(|deadline| (deadline, id)));
+        self.open.insert(id, open);
+        self.deadlines.extend(open.deadline.map(|deadline| (deadline, id)));
+    }
+
+    /// Moves the deadlines that have come by their round trips, once.
+    fn add_allowances(&mut self, cx: &Context<'_>) {
+        let expired = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= cx.now);
+        for (deadline, id) in expired.copied().collect::<Vec<_>>() {
+            let Open { kind, awaits_allowance: true, .. } = self.open[&id] else { continue };
+            let deadline = Some(deadline + cx.replicas.longest_round_trip() * TIMEOUT_ROUND_TRIPS);
+            self.insert(id, Open { kind, deadline, awaits_allowance: false });
+        }
     }
 
     fn unregister(&mut self, id: OperationId) -> Option<Kind> {
-        let Open { kind, deadline } = self.open.remove(&id)?;
+        let Open { kind, deadline, .. } = self.open.remove(&id)?;
         if let Some(deadline) = deadline {
             self.deadlines.remove(&(deadline, id));
         }
@@ -307,6 +333,7 @@ impl<S: Service> Requests<S> {
         }
         loop {
             while self.run_first(cx) {}
+            self.add_allowances(cx);
             let failed = self.failed(cx);
             if failed.is_empty() {
                 return;
@@ -379,7 +406,7 @@ impl<S: Service> Requests<S> {
             }
             Task::Status(mut round) => {
                 if !round.poll(cx) {
-                    self.register(id, Kind::Plain, Some(round.ends_at(cx.replicas)));
+                    self.register(id, Kind::Status, Some(round.ends_at(cx.replicas)));
                     return Ok(Some(Task::Status(round)));
                 }
                 self.complete(id, Ok(Output::Statuses(round.finish(cx.replicas))));
