@@ -619,8 +619,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
         self.step(now, NodeInput::Message(sender, message))?;
         if let Some((peer, claim, before)) = gossip {
-            let held = (&before, self.machine.replica().replica_ts());
-            self.peers.on_gossip((peer, envelope), claim, held);
+            let held = self.machine.replica().replica_ts();
+            self.peers.on_gossip((peer, envelope), claim, (&before, held));
+            if let Some(at) = self.peers.report_at(peer, held) {
+                self.timers.bring_forward(Timer::Gossip { to: peer }, at.max(now));
+            }
         }
         Ok(())
     }

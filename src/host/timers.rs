@@ -94,6 +94,11 @@ impl Timers {
         self.deadlines.extend(timers.into_iter().map(|timer| (timer, now)));
     }
 
+    /// Lets a running timer expire at this time, unless it does so earlier.
+    pub fn bring_forward(&mut self, timer: Timer, at: Duration) {
+        self.deadlines.entry(timer).and_modify(|deadline| *deadline = at.min(*deadline));
+    }
+
     /// Lets a timer that cannot fire now expire again after one interval of gossip.
     pub fn postpone(&mut self, now: Duration, timer: Timer) {
         self.deadlines.insert(timer, now + self.gossip_interval);

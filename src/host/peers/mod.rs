@@ -459,6 +459,11 @@ impl Peers {
         self.all[peer.index()].replication.has_unsent(held)
     }
 
+    /// See [`Replication::report_at`].
+    pub fn report_at(&self, peer: ReplicaId, held: &Timestamp) -> Option<Duration> {
+        self.all[peer.index()].replication.report_at(held)
+    }
+
     /// Returns the distant peers that should get their gossip now, because a client may turn to them next.
     pub fn distant_and_behind(&self, now: Duration, held: &Timestamp) -> Vec<ReplicaId> {
         let is_due = |peer: &&Peer| {

@@ -147,6 +147,14 @@ impl Replication {
             && self.told.as_ref().is_none_or(|(at, _)| now >= *at + interval)
     }
 
+    /// Returns the earliest time for a report on the records that have arrived, if no own records will carry
+    /// it. A report that follows its records closely shares a datagram with their acknowledgement in QUIC. It
+    /// can be a quarter of an interval early, so that it moves towards the phase of the peer's timer.
+    pub fn report_at(&self, own: &Timestamp) -> Option<Duration> {
+        let (told_at, _) = self.told.as_ref()?;
+        (self.owes_report && !self.has_unsent(own)).then(|| *told_at + self.gossip_interval * 3 / 4)
+    }
+
     /// Removes all from gossip that the peer does not need now.
     pub fn select<S: Service>(&mut self, now: Duration, gossip: &mut Gossip<S>, link: &Link) {
         let mut room = self.window_bytes(now, link).saturating_sub(self.in_flight_bytes);
@@ -342,6 +350,19 @@ mod tests {
         replication.on_flow(MS, report(1_000, 0));
 
         assert_eq!((replication.sent.get(ME), replication.in_flight_bytes()), (2, 2 * BYTES));
+    }
+
+    #[test]
+    fn report_is_early_only_without_own_records() {
+        let zero = MEMBERS.zero();
+        let mut replication = Replication::new(ME, &zero, 2, 100 * MS);
+        replication.told = Some((10 * MS, zero.clone()));
+        assert_eq!(replication.report_at(&zero), None);
+
+        replication.on_message(true);
+
+        assert_eq!(replication.report_at(&zero), Some(85 * MS));
+        assert_eq!(replication.report_at(&zero.with(ME, 1)), None);
     }
 
     /// A peer that hears nothing from this replica repeats its last report.
