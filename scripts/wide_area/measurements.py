@@ -184,11 +184,11 @@ def many_replicas():
     """One of 16 replicas accepts 100 updates per second, so a message of gossip holds G = 10."""
     with Network(sites=1) as net:
         cluster = Chinwag(net, [0] * 16)
-        cluster.load(0, 100, 12)
+        cluster.load(0, 100, 40)
         time.sleep(4)
         first = cluster.held(0)
         packets = net.local_packets(0)
-        time.sleep(6)
+        time.sleep(32)  # Includes one round of heartbeats.
         each = (net.local_packets(0) - packets) / (cluster.held(0) - first)
         yield Row("per update, 16 replicas", "datagrams", each, "2 + (R - 1)/G", 2 + 15 / 10, at_most=3)
 

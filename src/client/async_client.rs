@@ -67,7 +67,8 @@ impl<S: Service> fmt::Debug for AsyncClient<S> {
 }
 
 impl<S: Service> AsyncClient<S> {
-    /// Starts a new session with the cluster of this configuration. A request fails after 10 s.
+    /// Starts a new session with the cluster of this configuration. A request fails after 10 s and 20
+    /// round trips.
     pub async fn connect(config: &Config) -> Result<Self, ConnectError> {
         Self::builder(config).connect().await
     }

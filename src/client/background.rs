@@ -130,6 +130,7 @@ impl<S: Service> BackgroundSender<S> {
             return Err(op);
         }
         let Some(context) = session.delegate() else { return Err(op) };
+        self.timeout = session.timeout();
         let id = self.next;
         self.next.serial.number += 1;
         state.queue.push_back(Posted { id, op, context });

@@ -62,7 +62,8 @@ impl<S: Service> fmt::Debug for Client<S> {
 }
 
 impl<S: Service> Client<S> {
-    /// Starts a new session with the cluster of this configuration. A request fails after 10 s.
+    /// Starts a new session with the cluster of this configuration. A request fails after 10 s and 20
+    /// round trips.
     pub fn connect(config: &Config) -> Result<Self, ConnectError> {
         Self::builder(config).connect()
     }

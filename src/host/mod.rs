@@ -581,7 +581,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if let Some(why) = peers.verify_history(&arrival, machine, outbox, observer)? {
             return Ok(Some(why));
         }
-        peers.on_verified(&arrival, outbox.codec().flow_in(envelope.bytes));
+        peers.on_verified(&arrival, outbox.codec().flow_in(envelope.bytes), lifecycle);
         Ok(None)
     }
 

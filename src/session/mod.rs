@@ -409,6 +409,11 @@ impl<S: Service> Session<S> {
         self.requests.allow_for_distance(false);
     }
 
+    /// Returns the total time after which the session gives up an operation, by the present round trips.
+    pub fn timeout(&self) -> Duration {
+        self.setup.give_up_after.saturating_add(self.requests.allowance(&self.replicas))
+    }
+
     /// Prolongs the timeout of each further operation by [`TIMEOUT_ROUND_TRIPS`] round trips to the most
     /// distant writable replica, until [`Session::set_timeout`] sets an exact one.
     pub fn allow_for_distance(&mut self) {

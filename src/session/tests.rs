@@ -95,6 +95,7 @@ fn only_the_default_timeout_grows_with_the_round_trip() {
             let now = session.next_deadline().unwrap();
             session.handle_timeout(now);
             if session.poll_completion().is_some() {
+                assert_eq!(session.timeout(), now);
                 return now;
             }
         }

@@ -250,6 +250,32 @@ fn old_copy_without_the_records_of_others_stops() {
 }
 
 /// rm0 has voted for an ordered update, but has not yet confirmed its record.
+/// Only rm2 knows that rm0 had its update. rm1 learns this after it has answered rm0, while their gossip
+/// proves their contact.
+#[test]
+fn busy_old_copy_hears_an_objection_through_a_hub() {
+    let cluster = Cluster::new(3);
+    write(&cluster, 0, 1);
+    cluster.pass(30 * ROUND);
+    let old = cluster.disk(0);
+    cluster.isolate(&[1]);
+    write(&cluster, 2, 1);
+    cluster.pass(10 * ROUND);
+    cluster.isolate(&[2]);
+    cluster.restart_on(0, Some(old));
+    cluster.pass(10 * ROUND);
+    assert_eq!(stopped(&cluster), [false; 3]);
+
+    cluster.isolate(&[]);
+    cluster.sever(0, 2);
+    for _ in 0..100 {
+        takes_update(&cluster, 0);
+        cluster.pass(ROUND);
+    }
+
+    assert_eq!(stopped(&cluster), [true, false, false]);
+}
+
 #[test]
 fn old_copy_without_its_vote_stops() {
     use chinwag::services::{BankAccount, BankOp};

@@ -200,6 +200,11 @@ impl<S: Service> Lifecycle<S> {
         }
     }
 
+    /// Returns whether every peer has confirmed since the start that this replica has lost no state.
+    pub fn has_all_answers(&self) -> bool {
+        self.handshake.unanswered() == 0
+    }
+
     /// Waits longer for the answers of distant peers.
     pub fn set_round_trip(&mut self, now: Duration, longest: Duration) {
         self.handshake.set_round_trip(now, longest);

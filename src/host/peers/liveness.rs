@@ -16,6 +16,10 @@ use std::{net::SocketAddr, time::Duration};
 /// How often a peer that replies gets a heartbeat.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
+/// How long reports on gossip can take the place of heartbeats. Only the reply to a heartbeat names all state
+/// that the peer expects here.
+const SAVED_FOR_MAX: Duration = Duration::from_secs(30);
+
 /// How often a peer gets a heartbeat if it has not replied to the last one, beside one round trip.
 const HEARTBEAT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -33,7 +37,9 @@ const UNANSWERED_MIN: u32 = 4;
 /// The contact with one peer.
 #[derive(Debug)]
 pub(super) struct Liveness {
+    /// When the peer last replied to a heartbeat or to gossip, and when to a heartbeat.
     replied_at: Duration,
+    heartbeat_replied_at: Duration,
     probe_at: Duration,
     unanswered: u32,
     /// When a message of the peer arrived last, and from which address.
@@ -46,6 +52,7 @@ impl Liveness {
     pub fn new(now: Duration) -> Self {
         Self {
             replied_at: now,
+            heartbeat_replied_at: now,
             probe_at: now + HEARTBEAT_INTERVAL,
             unanswered: 0,
             heard: None,
@@ -65,8 +72,20 @@ impl Liveness {
         }
     }
 
-    /// Records the reply to a heartbeat or to gossip.
+    /// Records the reply to a heartbeat.
     pub fn on_reply(&mut self, now: Duration) {
+        self.heartbeat_replied_at = now;
+        self.on_contact(now);
+    }
+
+    /// Records that the peer has seen further gossip.
+    pub fn on_report(&mut self, now: Duration) {
+        if now < self.heartbeat_replied_at + SAVED_FOR_MAX {
+            self.on_contact(now);
+        }
+    }
+
+    fn on_contact(&mut self, now: Duration) {
         self.replied_at = now;
         self.probe_at = now + HEARTBEAT_INTERVAL;
         self.unanswered = 0;
@@ -188,6 +207,22 @@ mod tests {
             liveness.probe(now)
         };
         assert_eq!([SECOND / 2, SECOND].map(joins), [false, true]);
+    }
+
+    #[test]
+    fn reports_save_most_heartbeats_but_not_all() {
+        let mut liveness = Liveness::new(Duration::ZERO);
+        let is_probed = |second: &u32| {
+            let now = *second * SECOND;
+            liveness.on_report(now);
+            let is_due = liveness.probe(now);
+            if is_due {
+                liveness.on_reply(now);
+            }
+            is_due
+        };
+
+        assert_eq!((0..70).filter(is_probed).collect::<Vec<_>>(), [31, 62]);
     }
 
     #[test]

@@ -272,7 +272,12 @@ impl Peers {
     }
 
     /// Records that a packet has passed both checks, and handles the state of the flow in it.
-    pub fn on_verified<S: Service>(&mut self, arrival: &Arrival<'_, S>, flow: Option<Flow>) {
+    pub fn on_verified<S: Service>(
+        &mut self,
+        arrival: &Arrival<'_, S>,
+        flow: Option<Flow>,
+        lifecycle: &Lifecycle<S>,
+    ) {
         let (now, from) = arrival.time_and_address();
         let peer = &mut self.all[arrival.peer.index()];
         peer.heard = Some((now, from));
@@ -280,10 +285,10 @@ impl Peers {
         peer.replication.on_message(
             matches!(arrival.packet, Packet::Message(Message::Gossip(gossip)) if !gossip.log.is_empty()),
         );
-        if let Some(flow) = flow
-            && peer.replication.on_flow(now, flow)
-        {
-            peer.liveness.on_reply(now);
+        let is_news = flow.is_some_and(|flow| peer.replication.on_flow(now, flow));
+        // The objection of a silent peer can still arrive through another one, in the reply to a heartbeat.
+        if is_news && lifecycle.has_all_answers() {
+            peer.liveness.on_report(now);
         }
     }
 

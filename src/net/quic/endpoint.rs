@@ -269,7 +269,7 @@ impl Endpoint {
             return self.send_on(now, handle, session, &bytes);
         }
         if route.paused_until.is_some_and(|until| now < until) {
-            return;
+            return self.problems.count(TransportDrop::NoConnection);
         }
         if route.waiting_bytes + bytes.len() > WAITING_BYTES_MAX {
             return self.problems.count(TransportDrop::QueueFull);

@@ -68,7 +68,7 @@ pub enum TransportDrop {
     TooLarge,
     /// Too many bytes wait for the same receiver, or come from the same sender.
     QueueFull,
-    /// The connection of a reply's client has ended.
+    /// The connection of a reply's client has ended, or the handshake with a replica has just failed.
     NoConnection,
     /// The system did not take a datagram: no route, no buffer, or a filter.
     NotSent,

@@ -120,6 +120,11 @@ impl<S: Service> Requests<S> {
         self.allows_for_distance = allows_for_distance;
     }
 
+    /// Returns the time for round trips that a further operation gets beside its timeout.
+    pub fn allowance(&self, replicas: &Replicas) -> Duration {
+        if self.allows_for_distance { round_trips(replicas) } else { Duration::ZERO }
+    }
+
     /// Returns whether an update would have to catch up first.
     pub fn needs_catch_up(&self) -> bool {
         self.builds_on_latest && self.seen().weight() == 0 && !self.dispatcher.has_update()
@@ -290,7 +295,7 @@ impl<S: Service> Requests<S> {
         let expired = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= cx.now);
         for (deadline, id) in expired.copied().collect::<Vec<_>>() {
             let Open { kind, awaits_allowance: true, .. } = self.open[&id] else { continue };
-            let deadline = Some(deadline + cx.replicas.longest_round_trip() * TIMEOUT_ROUND_TRIPS);
+            let deadline = Some(deadline + round_trips(cx.replicas));
             self.insert(id, Open { kind, deadline, awaits_allowance: false });
         }
     }
@@ -530,6 +535,10 @@ impl<S: Service> Requests<S> {
     fn next_id(&self) -> RequestId {
         self.dispatcher.id(self.dispatcher.state().next)
     }
+}
+
+fn round_trips(replicas: &Replicas) -> Duration {
+    replicas.longest_round_trip() * TIMEOUT_ROUND_TRIPS
 }
 
 /// Returns the fence of the service. A causal operation cannot serve as one.
