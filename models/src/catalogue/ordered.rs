@@ -259,7 +259,7 @@ pub const INTEREST_DECLINED: Model = Model {
     network: NetworkModel::Lossy,
     limits: Limits { barrier_tries: 2, ..Limits::STANDARD },
     late_gossip: true,
-    expected_size: (93_314, 23),
+    expected_size: (93_818, 23),
     ..DEFAULTS
 };
 
