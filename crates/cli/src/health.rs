@@ -322,8 +322,8 @@ let place = absent.0;
         });
         format!(
             "does not answer at {name} within {wait:?}{since}. Check that `chinwag serve` runs there, that \
-             this command uses the right key ring, and that no firewall drops UDP in between. A replica behind \
-             a NAT answers only at its own site"
+             this command uses the right key ring, and that no firewall drops UDP in between. A replica \
+             behind a NAT answers only at its own site"
         )
     }
 }

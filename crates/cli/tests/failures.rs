@@ -300,7 +300,15 @@ fn full_disk_stops_updates_at_one_replica_only() {
         let mut client = cluster.client();
         client.set_route(Route::Only(ReplicaId(0)));
         assert!(client.query(()).is_ok(), "queries are answered all the same");
-        assert!(cluster.status(0).unwrap().was_full, "a checkpoint can free space for a moment");
+        assert!(cluster.status(0).unwrap().was_full);
+        // A checkpoint can free space, which further updates use up.
+        wait_until("the status shows the full disk", || {
+            let is_full = cluster.status(0).unwrap().full;
+            if !is_full {
+                let _ = client.update(long.clone());
+            }
+            is_full
+        });
         progress.wait(&ALL, 10);
         fs::remove_file(&filler).unwrap();
         wait_until("there is space", || cluster.status(0).is_some_and(|status| !status.full));

@@ -145,7 +145,7 @@ impl Checker for FullChecker {
             next.disk.commit(rules, change);
         }
         if step.stopped {
-            // The storage can fail before it gets the last changes, so the host's memory is ahead of its disk.
+            // The storage can fail before it gets the last changes. The host is then ahead of its disk.
             next.state.replica = next.disk.clone();
         }
         next.observe(&self.locals[me], step.written.iter().flatten());
