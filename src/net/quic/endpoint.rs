@@ -661,8 +661,9 @@ impl Endpoint {
         self.routes.get(&to).is_some_and(|route| route.dialing.is_some())
     }
 
-    pub fn used_bytes(&self) -> usize {
-        self.connections.values().map(|entry| entry.connection.streams.memory.used()).sum()
+    /// Returns the memory of each connection.
+    pub fn used_bytes(&self) -> Vec<usize> {
+        self.connections.values().map(|entry| entry.connection.streams.memory.used()).collect()
     }
 }
 

@@ -455,8 +455,8 @@ fn long_messages_free_their_memory_at_both_ends() {
     send(&mut replica, from, reply(REQUEST_BYTES_MAX));
     receive(&mut client);
 
-    wait_until(|| replica.driver().with(|all| all.used_bytes()) == 0);
-    wait_until(|| client.driver().with(|all| all.used_bytes()) == 0);
+    wait_until(|| replica.driver().with(|all| all.used_bytes()) == [0]);
+    wait_until(|| client.driver().with(|all| all.used_bytes()) == [0]);
 }
 
 #[test]
