@@ -289,6 +289,7 @@ pub const CATALOGUE: &[Model] = &[
     handshake::CRASH,
     handshake::OLD_COPY,
     handshake::OLD_VOTES,
+    handshake::READ_ONLY,
     handshake::TWO_PEERS,
     corner_cases::LIMIT_UPDATES,
     corner_cases::LIMIT_QUERIES,

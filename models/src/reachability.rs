@@ -74,7 +74,7 @@ const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["handshake"], &[OWN_WRITES, DISCARDED]),
     (&["old-copy"], &["an update is applied at two replicas"]),
     (&["old-copy-votes"], &[IMMEDIATE]),
-    (&["handshake-two-peers"], &[ORDERED]),
+    (&["handshake-two-peers", "handshake-read-only"], &[ORDERED]),
     (&["counter", "set"], &[ORDERS_DIFFER, UPDATE_WAITS, IDENTIFIER_DROPPED]),
     (&["registers"], &[RECORDED_TWICE, IDENTIFIER_DROPPED]),
     (&["bank", "bank-crash", "bank-3-replicas"], &[ORDERED]),

@@ -9,7 +9,7 @@ mod client_step;
 mod feed;
 mod handshake;
 mod members;
-mod panics;
+pub(crate) mod panics;
 mod replacement;
 mod replica;
 mod replica_step;

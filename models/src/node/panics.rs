@@ -16,7 +16,7 @@ pub fn is_panic_judged() -> bool {
 }
 
 /// Runs a step. Errors: the message of its panic, if the step properties are judged.
-pub(super) fn catch<T>(step_properties: bool, step: impl FnOnce() -> T) -> Result<T, Box<str>> {
+pub(crate) fn catch<T>(step_properties: bool, step: impl FnOnce() -> T) -> Result<T, Box<str>> {
     if !step_properties {
         return Ok(step());
     }

@@ -3,7 +3,10 @@
 //!
 //! `ReplicaNode` keeps the ghost state for properties over time.
 
-use super::{violation, vote_step::VoteStep};
+use super::{
+    violation,
+    vote_step::{VoteStep, barrier},
+};
 use crate::application::{Application, Value};
 use chinwag::{
     AppliedUpdate, Order, ReplicaId, RequestId, Service, Timestamp,
@@ -170,8 +173,20 @@ impl ReplicaStep<'_> {
             expected.waiting.remove(id);
             expected.sequencer.requests.remove(id);
             let mut state = self.after.clone();
-            state.give_up(*id) && !state.give_up(*id) && state == expected
+            state.give_up(*id)
+                && !state.give_up(*id)
+                && state == expected
+                && self.ends_barrier(state, *id)
         })
+    }
+
+    /// A leader that has given up an immediate update prepares it no longer than until its next timeout.
+    fn ends_barrier(&self, mut state: State, id: RequestId) -> bool {
+        let prepares = |state: &State| barrier(state).is_some_and(|barrier| barrier.id == id);
+        if prepares(&state) {
+            self.node.handle(&mut state, Input::Timer(Timer::Order), &mut Effects::default());
+        }
+        !prepares(&state)
     }
 
     /// Returns whether a peer must get gossip although it has not asked for an acknowledgement.

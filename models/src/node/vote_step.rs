@@ -728,7 +728,7 @@ pub(crate) fn open(state: &State) -> Option<&Proposal> {
     proposal.as_ref()
 }
 
-fn barrier(state: &State) -> Option<&Barrier> {
+pub(super) fn barrier(state: &State) -> Option<&Barrier> {
     let Phase::Leader { barrier, .. } = &state.sequencer.phase else { return None };
     barrier.as_ref()
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     application::{FENCE, Tag, Tags, Value},
-    node::{FeedState, ReplicaNodeState},
+    node::{FeedState, ReplicaNodeState, panics},
     view::{Record, View},
 };
 use chinwag::{Timestamp, protocol::Unseen};
@@ -16,6 +16,12 @@ pub fn subscribers_get_every_update_once(view: &View<'_>) -> bool {
 
 /// Describes a poll at `here` with a wrong result, from a position of `here` or of `other`.
 pub fn wrong_poll(here: &ReplicaNodeState, other: &ReplicaNodeState) -> Option<String> {
+    here.feed.as_ref()?;
+    panics::catch(true, || first_wrong_poll(here, other))
+        .unwrap_or_else(|message| Some(format!("panics in a poll: {message}")))
+}
+
+fn first_wrong_poll(here: &ReplicaNodeState, other: &ReplicaNodeState) -> Option<String> {
     let (own, foreign) = here.feed.as_ref().zip(other.feed.as_ref())?;
     let FeedState { feed, started_at, rules, .. } = &**own;
     let value_ts = here.state.replica.value_ts();
