@@ -171,7 +171,6 @@ def fairness():
 def ordered():
     """Forced updates, which have one order like the writes of etcd."""
     for name, rtts, sites, size, seconds, aim in [("100 B, 64 clients", THREE_SITES, [0] * 64, 100, 10, 1),
-                                                  ("100 B, 512 clients", THREE_SITES, [0] * 512, 100, 10, 1),
                                                   ("1 kB, 64 clients", THREE_SITES, [0] * 64, 1000, 10, 0.8),
                                                   ("600 ms, 3 clients", 600, [0, 1, 2], 100, 20, 0.6)]:
         rates = []
