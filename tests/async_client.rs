@@ -166,6 +166,8 @@ fn update_of_a_dropped_future_is_applied_once() {
     run(async |site| {
         let client = site.client_of(0, 1).await;
         client.with_session(|session| session.build_on_latest(false)); // So the first update is sent at once.
+        // An update that is dropped during the handshake is never sent.
+        client.query(()).await.unwrap();
         for total in 1..=30 {
             // The future is dropped before, while or after the answer arrives.
             let cut = Duration::from_micros(300 * total);
