@@ -286,9 +286,7 @@ pub const BUGS: &[Bug] = bugs! {
     "ignores accepted proposals", "a new leader starts with its own log",
         { is_open: |_, _| false } => killed("bank-leader-change", "ordered updates run in the same order everywhere");
     "completes the oldest proposal", "it came first",
-        { is_newer: |proposal, other| proposal.0 < other.0 } => killed("bank-two-leaders", "ordered updates run in the same order everywhere");
-    "completes the longest proposal", "a later leader proposes later positions",
-        { is_newer: |proposal, other| (proposal.1, proposal.0) > (other.1, other.0) } => killed("bank-three-leaders", "ordered updates run in the same order everywhere");
+        { is_newer: |ballot, other| ballot < other } => killed("bank-two-leaders", "ordered updates run in the same order everywhere");
     "votes without the dependencies", "gossip will bring them",
         { may_vote: |_, _| true } => killed("bank", "an ordered update survives the loss of a replica");
     "records before the vote", "a majority has elected this leader",

@@ -353,7 +353,7 @@ rules! {
     fn next_round(view: View, me: ReplicaId) -> u64 { view.round + 1 }
 
     /// A new leader completes the accepted proposal with the highest ballot, whatever its last position.
-    fn is_newer(proposal: (Ballot, u64), other: (Ballot, u64)) -> bool { proposal.0 > other.0 }
+    fn is_newer(ballot: Ballot, other: Ballot) -> bool { ballot > other }
 
     /// A new leader must complete a proposal that its own log does not contain.
     fn is_open(last: u64, ordered: u64) -> bool { last > ordered }

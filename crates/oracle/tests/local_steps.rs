@@ -79,7 +79,7 @@ fn models(fits: impl Fn(&Model) -> bool) -> Vec<&'static Model> {
 fn steps_in_the_small_models_equal_the_proved_ones() {
     let is_proved = |model: &Model| model.limits == Limits::STANDARD;
     let small = models(|m| m.expected_size.0 <= SMALL_STATES_MAX && !m.deep && is_proved(m));
-    assert_eq!((small.len(), compare_all(&small)), (56, (89_121, 23_911_242)));
+    assert_eq!((small.len(), compare_all(&small)), (57, (93_329, 25_611_020)));
 }
 
 /// Run it with `cargo test --release -p chinwag-oracle --test all -- --ignored larger`.

@@ -73,7 +73,7 @@ const FINDS: &[(&str, u64, &str)] = &[
     ("applies in key order", 676, "updates are applied in causal order"),
     ("host: starts without a grace period", 845, "every replica restarts"),
     ("host: sends only the first message", 194, "every request is eventually answered"),
-    ("wire: every fragment is complete", 31, "a late duplicate is never recorded again"),
+    ("wire: every fragment is complete", 1_222, "a late duplicate is never recorded again"),
     (
         "assumes that the replacement has all records",
         4,

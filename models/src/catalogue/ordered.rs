@@ -185,6 +185,7 @@ pub const COMPETING_VIEWS: Model = Model {
 };
 
 /// The third leader has accepted two positions of the first one, and hears of one position of the second.
+/// It takes over after the last fault, so only the properties at the end of a run judge its choice.
 pub const THREE_LEADERS: Model = Model {
     name: "bank-three-leaders",
     purpose: "three leaders in turn, whose proposals have different lengths",

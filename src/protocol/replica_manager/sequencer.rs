@@ -212,8 +212,8 @@ impl ReplicaManager {
         }
         let accepted = joined.iter().filter_map(|(peer, last)| Some((*peer, last.as_ref()?)));
         let newest = accepted.reduce(|one, other| {
-            let key = |proposal: &Proposal<S>| (proposal.ballot, proposal.last());
-            if self.rules.is_newer(key(other.1), key(one.1)) { other } else { one }
+            let is_newer = self.rules.is_newer(other.1.ballot, one.1.ballot);
+            if is_newer { other } else { one }
         });
         let held = state.replica.replica_ts();
         let open = newest.filter(|(_, last)| self.rules.is_open(last.last(), held.ordered()));
