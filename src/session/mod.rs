@@ -52,8 +52,8 @@ use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 /// [`ClientError::QueueFull`].
 pub const OPERATIONS_MAX: usize = 10_000;
 
-/// How many round trips [`Session::allow_for_distance`] adds to a timeout. A new connection needs about 12 of
-/// them for 1 MiB, and an immediate update with a change of the leader about 8.
+/// How many round trips [`Session::allow_for_distance`] adds to a timeout. A value of 1 MiB needs about
+/// ten of them, because a connection begins slowly.
 pub const TIMEOUT_ROUND_TRIPS: u32 = 20;
 
 /// The identity and the settings of a client.

@@ -87,8 +87,8 @@ pub enum Engine {
 #[command(next_help_heading = "Verify a model of your own")]
 #[group(conflicts_with_all = ["models", "deep"])]
 pub struct Custom {
-    /// For each client, such as uq,f: u update, i independent, f forced, m immediate, q query, a query
-    /// without a wait, t0 tell client 0, w wait until told [default: uq]
+    /// For each client, such as uq,f: u update, i independent, f forced, m immediate, q query,
+    /// a asynchronous query, t0 tell client 0, w wait until told [default: uq]
     #[arg(long, value_name = "LETTERS", value_delimiter = ',')]
     pub requests: Vec<String>,
     /// Replicas that take updates [default: 2]
