@@ -19,6 +19,7 @@ mod difference;
 mod error;
 mod sequence_order;
 mod strict_json;
+mod tables;
 mod value_digest;
 
 pub(crate) use compact::Append;
@@ -26,7 +27,7 @@ pub use error::DataError;
 pub use strict_json::check_json_fields;
 pub use value_digest::{DigestComparison, ValueDigest};
 
-use crate::types::{Datum, Encoding, Service};
+use crate::types::{Datum, Encoding, ReadFailure, Service};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Maximum nesting of an operation or a query in the self-describing encoding. Each struct, collection, tuple
@@ -225,5 +226,6 @@ fn whole<T>((value, rest): (T, &[u8])) -> Result<T, DataError> {
 /// Runs serde code of the service, which any client can give unexpected input.
 fn guard<T>(run: impl FnOnce() -> Result<T, DataError>) -> Result<T, DataError> {
     catch_unwind(AssertUnwindSafe(run))
+        .map_err(ReadFailure::pass_on)
         .unwrap_or_else(|_| Err(DataError::new("`Serialize` or `Deserialize` panicked")))
 }

@@ -7,7 +7,7 @@
 use super::{
     DEPTH_MAX, DataError, erased::ErasedService, is_compact, sequence_order::SequenceOrder,
 };
-use crate::types::{Service, Timestamp};
+use crate::types::{ReadFailure, Service, Timestamp};
 use serde::{Deserialize, Serialize, Serializer, ser};
 use sha2::{Digest, Sha256};
 use std::{
@@ -60,6 +60,7 @@ impl ValueDigest {
             let (exact, _) = Writer::run::<S>(Pass::Exact, &data)?;
             Ok(Some(Self { content, exact }))
         }))
+        .map_err(ReadFailure::pass_on)
         .unwrap_or_else(|_| Err(DataError::new("the service panicked; see the log of the replica")))
     }
 

@@ -52,9 +52,9 @@ pub use sequencer::{
 };
 
 pub use crate::types::{
-    AppliedUpdate, ClientId, Datum, Encoding, Hashable, Interruption, MigrateFrom, Migrations,
+    AppliedUpdate, ClientId, Datum, Encoding, Hashable, Interruption, Key, MigrateFrom, Migrations,
     Model, Order, PANIC_TEXT_MAX, RecordKey, ReplicaId, Request, RequestId, Serial, Service,
-    ServicePanic, ServiceTypes, Timestamp, model, validate,
+    ServicePanic, ServiceTypes, Table, Tables, Timestamp, model, validate,
 };
 pub(crate) use crate::types::{panic_message, reason_to_decline};
 use pending::Pending;

@@ -6,6 +6,7 @@ mod model;
 mod panics;
 mod request_id;
 mod service;
+mod table;
 mod timestamp;
 
 pub use migration::MigrateFrom;
@@ -19,4 +20,8 @@ pub use service::{
     AppliedUpdate, Datum, Encoding, Hashable, Migrations, Model, Order, Request, Service,
     ServiceTypes,
 };
+pub(crate) use table::{
+    AnyTable, DetachedTable, EncodedChanges, FrozenLayer, Merge, Stored, keys_with,
+};
+pub use table::{EncodedRows, KEY_BYTES_MAX, Key, ReadFailure, Rows, Table, Tables};
 pub use timestamp::{ReplicaId, Timestamp};

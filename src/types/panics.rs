@@ -1,7 +1,7 @@
 //! Panics in the methods of a service. The protocol keeps a record blocked after such a panic, and
 //! the host reloads a value that the panic has left incomplete.
 
-use super::{RecordKey, RequestId, Service};
+use super::{ReadFailure, RecordKey, RequestId, Service};
 use serde::{Deserialize, Serialize};
 use std::{
     any::Any,
@@ -30,7 +30,8 @@ impl ServicePanic {
         input: &impl Debug,
         call: impl FnOnce() -> T,
     ) -> Result<T, Self> {
-        catch_unwind(AssertUnwindSafe(call)).map_err(|cause| Self::new(method, input, &*cause))
+        catch_unwind(AssertUnwindSafe(call))
+            .map_err(|cause| Self::new(method, input, &*ReadFailure::pass_on(cause)))
     }
 
     fn new(method: &str, input: &dyn Debug, cause: &(dyn Any + Send)) -> Self {

@@ -1,6 +1,6 @@
 //! The application: the trait that a program implements to replicate its data, and the types in its methods.
 
-use super::{ClientId, RequestId, Timestamp};
+use super::{ClientId, RequestId, Tables, Timestamp};
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
@@ -224,6 +224,20 @@ pub trait Service: Datum + Default {
         let mut copy = self.clone();
         copy.settled(applied);
         Some(copy)
+    }
+
+    /// Names the [tables](super::Table) whose rows a replica keeps on disk, with [`Tables::add`]. The rest of
+    /// the value stays in memory, and every checkpoint writes all of it.
+    ///
+    /// The method must not change the value, and must not depend on the rows of a table.
+    fn tables(&mut self, tables: &mut Tables<'_>) {
+        let _ = tables;
+    }
+
+    /// Returns whether an operation only removes data. A replica accepts such updates on a full disk.
+    fn frees_space(op: &Self::Op) -> bool {
+        let _ = op;
+        false
     }
 
     /// Returns the order that an operation needs. It must depend on the operation only.

@@ -27,7 +27,9 @@ pub(crate) use migration::Earlier;
 pub use table::ServiceTable;
 
 use super::{DataError, Origin};
-use crate::types::{AppliedUpdate, Datum, Encoding, Migrations, Model, Order, Service, Timestamp};
+use crate::types::{
+    AppliedUpdate, Datum, Encoding, Migrations, Model, Order, Service, Tables, Timestamp,
+};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 use std::{any::Any, fmt, marker::PhantomData, sync::Arc};
 
@@ -198,6 +200,14 @@ impl Service for ErasedService {
 
     fn comparable(&self, applied: &Timestamp) -> Option<impl Serialize> {
         self.digest(applied).ok().flatten()
+    }
+
+    fn tables(&mut self, tables: &mut Tables<'_>) {
+        (ServiceTable::current().tables)(self, tables);
+    }
+
+    fn frees_space(op: &ErasedOp) -> bool {
+        (ServiceTable::current().frees_space)(op)
     }
 
     fn order(op: &ErasedOp) -> Order {

@@ -4,7 +4,7 @@
 use super::{Erased, ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, Object, Taken, Typed};
 use crate::{
     encoding::{self, DataError, Origin, ValueDigest, tracer},
-    types::{AppliedUpdate, Datum, Encoding, Model, Order, Request, Service, Timestamp},
+    types::{AppliedUpdate, Datum, Encoding, Model, Order, Request, Service, Tables, Timestamp},
 };
 use serde::de::Error;
 use std::{
@@ -36,6 +36,8 @@ pub struct ServiceTable {
     pub(super) resize_timestamps: fn(&mut ErasedService, usize),
     pub(super) settled: fn(&mut ErasedService, &Timestamp),
     pub(super) digest: fn(&ErasedService, &Timestamp) -> Result<Option<ValueDigest>, DataError>,
+    pub(super) tables: fn(&mut ErasedService, &mut Tables<'_>),
+    pub(super) frees_space: fn(&ErasedOp) -> bool,
     pub(super) order: fn(&ErasedOp) -> Order,
     pub(super) decide: fn(&ErasedService, &[ErasedOp], &ErasedOp) -> ErasedOp,
     pub(super) refusal: fn(&ErasedOp) -> Option<String>,
@@ -90,6 +92,19 @@ impl ServiceTable {
         run()
     }
 
+    /// Returns the table of the innermost scope, for work that runs later or in another thread.
+    pub(crate) fn scoped() -> Option<&'static Self> {
+        SCOPED.get()
+    }
+
+    /// Runs code in the scope that [`ServiceTable::scoped`] has returned.
+    pub(crate) fn within<T>(scope: Option<&'static Self>, run: impl FnOnce() -> T) -> T {
+        match scope {
+            Some(table) => table.scope(run),
+            None => run(),
+        }
+    }
+
     /// Returns the table that [`ErasedService`] stands for in this thread.
     #[inline]
     pub(crate) fn current() -> &'static Self {
@@ -121,6 +136,8 @@ impl ServiceTable {
             resize_timestamps: |value, entries| value.get_mut::<S>().resize_timestamps(entries),
             settled: |value, everywhere| value.get_mut::<S>().settled(everywhere),
             digest: |_, _| Ok(None),
+            tables: |value, tables| value.get_mut::<S>().tables(tables),
+            frees_space: |op| S::frees_space(op.get::<S>()),
             order: |op| S::order(op.get::<S>()),
             decide: |value, so_far, op| {
                 let so_far: Vec<_> = so_far.iter().map(|op| op.get::<S>().clone()).collect();

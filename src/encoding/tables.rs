@@ -1,0 +1,125 @@
+//! Encodes the rows of tables, each by itself and in the encoding of its service. `storage/checkpoint.rs`
+//! decides which rows are written.
+
+use super::{decode, encode_checked, erased::ServiceTable};
+use crate::types::{
+    AnyTable, AppliedUpdate, Datum, DetachedTable, EncodedChanges, Encoding, FrozenLayer, Key,
+    ReadFailure, Rows, Service, Stored, Table, Tables,
+};
+use serde::{Deserialize, Serialize};
+use std::{mem, sync::Arc};
+
+impl Tables<'_> {
+    /// Lets the replica keep the rows of a table on disk.
+    ///
+    /// Each table of a service needs its own name, of at most 200 bytes. Stored rows are found by this name,
+    /// so another name needs a new [`Service::VERSION`].
+    pub fn add<K: Key + Datum, V: Datum>(&mut self, name: &str, table: &mut Table<K, V>) {
+        (self.visit)(name, &mut Encoded { table, encoding: self.encoding });
+    }
+}
+
+/// A table with the encoding of its rows.
+struct Encoded<T> {
+    table: T,
+    encoding: Encoding,
+}
+
+impl<K: Key + Datum, V: Datum> AnyTable for Encoded<&mut Table<K, V>> {
+    fn changes(&self) -> (usize, usize) {
+        self.table.changes()
+    }
+
+    fn freeze(&mut self) -> FrozenLayer {
+        self.table.freeze()
+    }
+
+    fn rebase(&mut self, frozen: &FrozenLayer, rows: &Arc<dyn Rows>, prefix: &[u8]) {
+        self.table.rebase(frozen, stored(self.encoding, rows, prefix));
+    }
+
+    fn thaw(&mut self) {
+        self.table.thaw();
+    }
+
+    fn attach(&mut self, rows: &Arc<dyn Rows>, prefix: &[u8], len: usize) {
+        *self.table = Table::stored(stored(self.encoding, rows, prefix), len);
+    }
+
+    fn detach(&mut self) -> Box<dyn DetachedTable> {
+        Box::new(Encoded { table: mem::take(self.table), encoding: self.encoding })
+    }
+}
+
+impl<K: Key + Datum, V: Datum> DetachedTable for Encoded<Table<K, V>> {
+    fn len(&self) -> usize {
+        self.table.len()
+    }
+
+    fn snapshot(&self, prefix: &[u8]) -> Option<&Arc<dyn Rows>> {
+        let stored = self.table.bottom()?;
+        (stored.encoding == Some(self.encoding) && stored.prefix == prefix).then_some(&stored.rows)
+    }
+
+    fn changes<'a>(&'a self, prefix: &'a [u8]) -> EncodedChanges<'a> {
+        let encode = move |key: &K, row: Option<&V>| {
+            let mut bytes = prefix.to_vec();
+            key.encode(&mut bytes);
+            let mut rest = &bytes[prefix.len()..];
+            if K::decode(&mut rest).as_ref() != Some(key) || !rest.is_empty() {
+                return (bytes, Some(Err(format!("the key {} differs after decoding", cut(key)))));
+            }
+            let row = row.map(|row| match self.encoding {
+                Encoding::Compact => encode_checked::<Format<true>, V>(row),
+                Encoding::SelfDescribing => encode_checked::<Format<false>, V>(row),
+            });
+            (bytes, row.map(|row| row.map_err(|why| format!("the row {}: {why}", cut(key)))))
+        };
+        if self.snapshot(prefix).is_some() {
+            Box::new(self.table.differences().map(move |(key, row)| encode(key, row)))
+        } else {
+            Box::new(self.table.iter().map(move |(key, row)| encode(&key, Some(&row))))
+        }
+    }
+}
+
+/// Returns the beginning of a key, for a message.
+fn cut(key: &impl Datum) -> String {
+    format!("{key:?}").chars().take(80).collect()
+}
+
+fn stored<V: Datum>(encoding: Encoding, rows: &Arc<dyn Rows>, prefix: &[u8]) -> Stored<V> {
+    // The log of an earlier version of the service is read while the present one is written.
+    let scope = ServiceTable::scoped();
+    let decode = move |bytes: &[u8]| {
+        let row = ServiceTable::within(scope, || match encoding {
+            Encoding::Compact => decode::<Format<true>, V>(bytes),
+            Encoding::SelfDescribing => decode::<Format<false>, V>(bytes),
+        });
+        row.unwrap_or_else(|why| {
+            ReadFailure(format!(
+                "a stored row is intact, but this service cannot decode it: {why}. If a type was changed, \
+                 undo the change, or increase `Service::VERSION` and write a migration"
+            ))
+            .unwind()
+        })
+    };
+    let rows = Arc::clone(rows);
+    Stored { rows, prefix: prefix.to_vec(), decode: Arc::new(decode), encoding: Some(encoding) }
+}
+
+/// A service that only selects an encoding.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Format<const IS_COMPACT: bool>;
+
+impl<const IS_COMPACT: bool> Service for Format<IS_COMPACT> {
+    const ENCODING: Encoding =
+        if IS_COMPACT { Encoding::Compact } else { Encoding::SelfDescribing };
+    type Op = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _: AppliedUpdate<'_, ()>) {}
+
+    fn answer(&self, (): &()) {}
+}

@@ -1,0 +1,81 @@
+//! Merges two sorted sequences of rows, of which the newer one replaces rows of the older one.
+
+use std::cmp::Ordering;
+
+/// The rows of two sequences in ascending order. Of two rows with one key, it has only the newer one.
+pub(crate) struct Merge<N: Iterator, O: Iterator> {
+    newer: Ends<N>,
+    older: Ends<O>,
+}
+
+/// An iterator whose first and last items can be inspected.
+struct Ends<I: Iterator> {
+    first: Option<I::Item>,
+    middle: I,
+    last: Option<I::Item>,
+}
+
+impl<N: Iterator, O: Iterator> Merge<N, O> {
+    pub fn new(newer: N, older: O) -> Self {
+        Self {
+            newer: Ends { first: None, middle: newer, last: None },
+            older: Ends { first: None, middle: older, last: None },
+        }
+    }
+}
+
+impl<K: Ord, V, N, O> Iterator for Merge<N, O>
+where
+    N: Iterator<Item = (K, V)>,
+    O: Iterator<Item = (K, V)>,
+{
+    type Item = (K, V);
+
+    fn next(&mut self) -> Option<(K, V)> {
+        take(self.newer.first(), self.older.first(), Ordering::Less)
+    }
+}
+
+impl<K: Ord, V, N, O> DoubleEndedIterator for Merge<N, O>
+where
+    N: DoubleEndedIterator<Item = (K, V)>,
+    O: DoubleEndedIterator<Item = (K, V)>,
+{
+    fn next_back(&mut self) -> Option<(K, V)> {
+        take(self.newer.last(), self.older.last(), Ordering::Greater)
+    }
+}
+
+/// Takes the row whose key compares as `sooner` with the other one.
+fn take<K: Ord, V>(
+    newer: &mut Option<(K, V)>,
+    older: &mut Option<(K, V)>,
+    sooner: Ordering,
+) -> Option<(K, V)> {
+    let (Some(new), Some(old)) = (&*newer, &*older) else {
+        return newer.take().or_else(|| older.take());
+    };
+    match old.0.cmp(&new.0) {
+        Ordering::Equal => older.take().and(newer.take()),
+        order if order == sooner => older.take(),
+        _ => newer.take(),
+    }
+}
+
+impl<I: Iterator> Ends<I> {
+    fn first(&mut self) -> &mut Option<I::Item> {
+        if self.first.is_none() {
+            self.first = self.middle.next().or_else(|| self.last.take());
+        }
+        &mut self.first
+    }
+}
+
+impl<I: DoubleEndedIterator> Ends<I> {
+    fn last(&mut self) -> &mut Option<I::Item> {
+        if self.last.is_none() {
+            self.last = self.middle.next_back().or_else(|| self.first.take());
+        }
+        &mut self.last
+    }
+}

@@ -1,0 +1,664 @@
+//! [`Table`]: an ordered map whose older rows are on disk. `encoding/tables.rs` turns its rows into bytes,
+//! and `storage/checkpoint.rs` writes them.
+//!
+//! A table has up to three layers: the recent changes, the changes that a running checkpoint writes, and a
+//! snapshot on disk. The lower two never change, so a table is an ordinary value.
+
+mod key;
+mod merge;
+mod stored;
+
+pub use key::{KEY_BYTES_MAX, Key};
+pub(crate) use merge::Merge;
+pub use stored::{EncodedRows, ReadFailure, Rows};
+pub(crate) use stored::{Stored, keys_with};
+
+use super::Encoding;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::{
+    any::Any,
+    borrow::{Borrow, Cow},
+    cmp::Ordering,
+    collections::{BTreeMap, btree_map::Entry},
+    fmt,
+    hash::{Hash, Hasher},
+    mem,
+    ops::{Bound, RangeBounds, RangeInclusive},
+    sync::Arc,
+};
+
+/// Maximum number of [gaps](Base::gaps) that a table remembers.
+const GAPS_MAX: usize = 1_024;
+
+/// An ordered map for data that need not fit into memory. It replaces a `BTreeMap` in a service.
+///
+/// If [`Service::tables`](super::Service::tables) names a table, a replica keeps only its recent changes in
+/// memory, and all other rows on disk. Everywhere else, such as in the model checker and in tests, all rows
+/// are in memory. Answers, equality and encoding are the same in both cases.
+///
+/// ```
+/// use chinwag::{AppliedUpdate, Service, Table, Tables};
+/// use serde::{Deserialize, Serialize};
+///
+/// #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// struct Views {
+///     pages: Table<String, u64>,
+/// }
+///
+/// impl Service for Views {
+///     type Op = String;
+///     type Query = String;
+///     type Answer = u64;
+///
+///     fn apply(&mut self, update: AppliedUpdate<'_, String>) {
+///         *self.pages.or_default(update.op.clone()) += 1;
+///     }
+///
+///     fn answer(&self, page: &String) -> u64 {
+///         self.pages.get(page).map_or(0, |count| *count)
+///     }
+///
+///     fn tables(&mut self, tables: &mut Tables<'_>) {
+///         tables.add("pages", &mut self.pages);
+///     }
+/// }
+/// ```
+///
+/// Reads return a [`Cow`], because a row from disk is decoded for its reader. A row is always read and
+/// written whole, so give each element of a large collection its own row. If a row cannot be read, the call
+/// does not return, and the replica stops with an error that names the file.
+///
+/// # Panics
+///
+/// A method that adds a row panics if its key exceeds [`KEY_BYTES_MAX`]. Refuse such operations in
+/// [`Service::validate`](super::Service::validate).
+#[derive(Clone)]
+pub struct Table<K, V> {
+    recent: BTreeMap<K, Slot<V>>,
+    /// `None` if `recent` has all rows. No slot is empty then.
+    base: Option<Box<Base<K, V>>>,
+}
+
+/// Receives the tables of a service: see [`Service::tables`](super::Service::tables).
+pub struct Tables<'a> {
+    pub(crate) encoding: Encoding,
+    /// Gets the name of each table, and the table.
+    pub(crate) visit: &'a mut dyn FnMut(&str, &mut dyn AnyTable),
+}
+
+#[derive(Clone)]
+struct Slot<V> {
+    /// `None` for a removed row.
+    row: Option<V>,
+    /// Whether the base has a row with this key. Otherwise, `row` is not `None`.
+    hides: bool,
+}
+
+/// The layers below the recent changes.
+#[derive(Clone)]
+struct Base<K, V> {
+    layer: Arc<Layer<K, V>>,
+    /// The number of rows in `layer` that no slot hides.
+    visible: usize,
+    /// The number of slots with a row.
+    filled: usize,
+    /// The encoded size of the rows that were read from disk to be changed, in bytes.
+    loaded_bytes: usize,
+    /// The starts and the excluded ends of ranges in which slots hide all rows of `layer`. Removed rows
+    /// occupy the disk until a compaction, and each search in such a range would pass all of them.
+    gaps: BTreeMap<K, K>,
+}
+
+enum Layer<K, V> {
+    /// The table at the beginning of a checkpoint.
+    Frozen(Table<K, V>),
+    Stored(Stored<V>),
+}
+
+type Row<'a, K, V> = (Cow<'a, K>, Cow<'a, V>);
+
+impl<K, V> Table<K, V> {
+    /// Creates a table without rows.
+    pub const fn new() -> Self {
+        Self { recent: BTreeMap::new(), base: None }
+    }
+
+    /// Returns the number of rows, in constant time.
+    pub fn len(&self) -> usize {
+        self.base.as_ref().map_or(self.recent.len(), |base| base.visible + base.filled)
+    }
+
+    /// Returns whether the table has no rows.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Removes all rows. The next checkpoint deletes those on disk.
+    pub fn clear(&mut self) {
+        *self = Self::new();
+    }
+}
+
+impl<K: Key + Clone, V: Clone> Table<K, V> {
+    /// Returns the row with this key.
+    pub fn get<Q: Key + ?Sized>(&self, key: &Q) -> Option<Cow<'_, V>>
+    where
+        K: Borrow<Q>,
+    {
+        self.find(key).map(|(row, _)| row)
+    }
+
+    /// Returns whether there is a row with this key.
+    pub fn contains_key<Q: Key + ?Sized>(&self, key: &Q) -> bool
+    where
+        K: Borrow<Q>,
+    {
+        self.find(key).is_some()
+    }
+
+    /// Returns the row with this key for writing.
+    pub fn get_mut<Q: Key + ToOwned<Owned = K> + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
+    where
+        K: Borrow<Q>,
+    {
+        if let Some(base) = &mut self.base
+            && !self.recent.contains_key(key)
+        {
+            let slot = base.load(key)?;
+            return self.recent.entry(key.to_owned()).or_insert(slot).row.as_mut();
+        }
+        self.recent.get_mut(key)?.row.as_mut()
+    }
+
+    /// Returns the row with this key for writing. Adds the default value if there is no such row.
+    pub fn or_default(&mut self, key: K) -> &mut V
+    where
+        V: Default,
+    {
+        self.fill(key).get_or_insert_default()
+    }
+
+    /// Adds or replaces a row. Returns the replaced one.
+    pub fn insert(&mut self, key: K, row: V) -> Option<V> {
+        self.fill(key).replace(row)
+    }
+
+    /// Removes a row, and returns it.
+    pub fn remove<Q: Key + ToOwned<Owned = K> + ?Sized>(&mut self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        let Some(base) = &mut self.base else { return self.recent.remove(key)?.row };
+        let row = match self.recent.get_mut(key) {
+            Some(slot) if slot.hides => slot.row.take()?,
+            Some(_) => self.recent.remove(key)?.row?,
+            None => {
+                let row = base.load(key)?.row?;
+                self.recent.insert(key.to_owned(), Slot { row: None, hides: true });
+                row
+            }
+        };
+        base.filled -= 1;
+        Some(row)
+    }
+
+    /// Returns all keys with their rows, in ascending order.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = Row<'_, K, V>> + ExactSizeIterator {
+        Counted { rows: self.range(..), left: self.len() }
+    }
+
+    /// Returns all keys in ascending order.
+    pub fn keys(&self) -> impl DoubleEndedIterator<Item = Cow<'_, K>> + ExactSizeIterator {
+        self.iter().map(|(key, _)| key)
+    }
+
+    /// Returns all rows in the order of their keys.
+    pub fn values(&self) -> impl DoubleEndedIterator<Item = Cow<'_, V>> + ExactSizeIterator {
+        self.iter().map(|(_, row)| row)
+    }
+
+    /// Returns the keys in a range with their rows, in ascending order. It reads only the rows that the
+    /// caller takes. A range that ends before its start has no rows.
+    pub fn range<R: RangeBounds<K>>(
+        &self,
+        keys: R,
+    ) -> impl DoubleEndedIterator<Item = Row<'_, K, V>> + use<'_, K, V, R> {
+        self.between((keys.start_bound(), keys.end_bound()))
+    }
+
+    /// Converts all rows, for a [migration](super::MigrateFrom). Rows on disk are converted while the new
+    /// table is written, so they need not fit into memory.
+    pub fn map_values<W>(self, convert: impl Fn(V) -> W + Send + Sync + 'static) -> Table<K, W>
+    where
+        V: 'static,
+        W: 'static,
+    {
+        self.converted(Arc::new(convert))
+    }
+
+    fn converted<W: 'static>(self, convert: Arc<dyn Fn(V) -> W + Send + Sync>) -> Table<K, W>
+    where
+        V: 'static,
+    {
+        let slot = |(key, Slot { row, hides }): (K, Slot<V>)| {
+            (key, Slot { row: row.map(&*convert), hides })
+        };
+        let recent = self.recent.into_iter().map(slot).collect();
+        let base = self.base.map(|base| {
+            let Base { layer, visible, filled, loaded_bytes, gaps } = *base;
+            let layer = match &*layer {
+                Layer::Frozen(table) => Layer::Frozen(table.clone().converted(convert)),
+                Layer::Stored(Stored { rows, prefix, decode, .. }) => {
+                    let decode = Arc::clone(decode);
+                    Layer::Stored(Stored {
+                        rows: Arc::clone(rows),
+                        prefix: prefix.clone(),
+                        decode: Arc::new(move |bytes| convert(decode(bytes))),
+                        encoding: None,
+                    })
+                }
+            };
+            Box::new(Base { layer: Arc::new(layer), visible, filled, loaded_bytes, gaps })
+        });
+        Table { recent, base }
+    }
+
+    /// Removes and returns the rows in a range for which `takes` holds.
+    ///
+    /// A caller that searches from the same start again and again names a `horizon` behind all these ranges.
+    /// No search then passes the rows that an earlier one has removed.
+    pub(crate) fn extract_if(
+        &mut self,
+        keys: RangeInclusive<K>,
+        horizon: Option<K>,
+        mut takes: impl FnMut(&K) -> bool,
+    ) -> Vec<(K, V)> {
+        let (first, last) = keys.into_inner();
+        if first > last {
+            return Vec::new();
+        }
+        let Some(base) = &mut self.base else {
+            let taken = self.recent.extract_if(first..=last, |key, _| takes(key));
+            return taken.filter_map(|(key, slot)| Some((key, slot.row?))).collect();
+        };
+        let start = base.gaps.get(&first).unwrap_or(&first);
+        let end = horizon.as_ref().map_or(Bound::Included(&last), Bound::Excluded);
+        let mut stored = Vec::new();
+        let mut first_kept = None;
+        for (key, row) in base.range((Bound::Included(start), end)).into_iter().flatten() {
+            if *key > last {
+                first_kept.get_or_insert(key.into_owned());
+                break;
+            }
+            if self.recent.contains_key(&*key) {
+                continue;
+            }
+            if takes(&key) {
+                stored.push((key.into_owned(), row.into_owned()));
+            } else {
+                first_kept.get_or_insert(key.into_owned());
+            }
+        }
+        base.visible -= stored.len();
+        if let Some(horizon) = horizon.filter(|_| base.visible > 0) {
+            base.gaps.insert(first.clone(), first_kept.unwrap_or(horizon));
+            if base.gaps.len() > GAPS_MAX {
+                base.gaps.clear();
+            }
+        }
+        let mut recent = Vec::new();
+        let unneeded = self.recent.extract_if(first..=last, |key, slot| {
+            recent.extend(slot.row.take_if(|_| takes(key)).map(|row| (key.clone(), row)));
+            slot.row.is_none() && !slot.hides
+        });
+        unneeded.count();
+        base.filled -= recent.len();
+        for (key, _) in &stored {
+            self.recent.insert(key.clone(), Slot { row: None, hides: true });
+        }
+        Merge::new(recent.into_iter(), stored.into_iter()).collect()
+    }
+
+    /// Returns a row, and its size if it was read from disk.
+    fn find<Q: Key + ?Sized>(&self, key: &Q) -> Option<(Cow<'_, V>, usize)>
+    where
+        K: Borrow<Q>,
+    {
+        match self.recent.get(key) {
+            Some(slot) => Some((Cow::Borrowed(slot.row.as_ref()?), 0)),
+            None => self.base.as_ref()?.find(key),
+        }
+    }
+
+    /// Returns the place of a row. The caller leaves a row in it.
+    fn fill(&mut self, key: K) -> &mut Option<V> {
+        match self.recent.entry(key) {
+            Entry::Occupied(entry) => {
+                let row = &mut entry.into_mut().row;
+                if let (None, Some(base)) = (&row, &mut self.base) {
+                    base.filled += 1;
+                }
+                row
+            }
+            Entry::Vacant(entry) => {
+                let bytes = key::size(entry.key());
+                assert!(
+                    bytes <= KEY_BYTES_MAX,
+                    "the key of a table has {bytes} bytes, and {KEY_BYTES_MAX} are allowed"
+                );
+                let stored = self.base.as_mut().and_then(|base| {
+                    let stored = base.load(entry.key());
+                    base.filled += usize::from(stored.is_none());
+                    stored
+                });
+                &mut entry.insert(stored.unwrap_or(Slot { row: None, hides: false })).row
+            }
+        }
+    }
+
+    fn between(
+        &self,
+        keys: (Bound<&K>, Bound<&K>),
+    ) -> impl DoubleEndedIterator<Item = Row<'_, K, V>> + use<'_, K, V> {
+        let recent = if is_empty(keys) { Default::default() } else { self.recent.range(keys) };
+        let recent =
+            recent.map(|(key, slot)| (Cow::Borrowed(key), slot.row.as_ref().map(Cow::Borrowed)));
+        let older = self.base.as_ref().and_then(|base| base.range(keys)).into_iter().flatten();
+        let rows = Merge::new(recent, older.map(|(key, row)| (key, Some(row))));
+        rows.filter_map(|(key, row)| Some((key, row?)))
+    }
+}
+
+impl<K: Key + Clone, V: Clone> Base<K, V> {
+    fn new(layer: Layer<K, V>, len: usize) -> Box<Self> {
+        let layer = Arc::new(layer);
+        Box::new(Self { layer, visible: len, filled: 0, loaded_bytes: 0, gaps: BTreeMap::new() })
+    }
+
+    fn find<Q: Key + ?Sized>(&self, key: &Q) -> Option<(Cow<'_, V>, usize)>
+    where
+        K: Borrow<Q>,
+    {
+        if self.visible == 0 {
+            return None;
+        }
+        match &*self.layer {
+            Layer::Frozen(table) => table.find(key),
+            Layer::Stored(stored) => stored.get(key).map(|(row, bytes)| (Cow::Owned(row), bytes)),
+        }
+    }
+
+    /// Returns the slot for a row that has none yet. The caller adds it to the recent changes.
+    fn load<Q: Key + ?Sized>(&mut self, key: &Q) -> Option<Slot<V>>
+    where
+        K: Borrow<Q>,
+    {
+        let (row, bytes) = self.find(key)?;
+        let row = Some(row.into_owned());
+        self.visible -= 1;
+        self.filled += 1;
+        self.loaded_bytes += bytes;
+        Some(Slot { row, hides: true })
+    }
+
+    /// Returns the rows in a range, or `None` if none of them can be visible.
+    fn range<'a>(
+        &'a self,
+        keys: (Bound<&K>, Bound<&K>),
+    ) -> Option<Box<dyn DoubleEndedIterator<Item = Row<'a, K, V>> + 'a>> {
+        if self.visible == 0 || is_empty(keys) {
+            return None;
+        }
+        Some(match &*self.layer {
+            Layer::Frozen(table) => Box::new(table.between(keys)),
+            Layer::Stored(stored) => {
+                Box::new(stored.range(keys).map(|(key, row)| (Cow::Owned(key), Cow::Owned(row))))
+            }
+        })
+    }
+}
+
+fn is_empty<K: Ord>(keys: (Bound<&K>, Bound<&K>)) -> bool {
+    match keys {
+        (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,
+        (Bound::Included(start), Bound::Included(end)) => start > end,
+        (
+            Bound::Included(start) | Bound::Excluded(start),
+            Bound::Included(end) | Bound::Excluded(end),
+        ) => start >= end,
+    }
+}
+
+// ---- checkpoints ----
+
+/// A table of any type, for checkpoints and backups.
+pub(crate) trait AnyTable {
+    /// Returns the number of changed rows in memory, and the bytes that were read from disk for them.
+    fn changes(&self) -> (usize, usize);
+
+    /// Begins a checkpoint: clones take constant time from now on. Returns the frozen layer.
+    fn freeze(&mut self) -> FrozenLayer;
+
+    /// Ends a checkpoint that has written the layer under this prefix. Does nothing if the service has
+    /// replaced the table since.
+    fn rebase(&mut self, frozen: &FrozenLayer, rows: &Arc<dyn Rows>, prefix: &[u8]);
+
+    /// Ends a checkpoint that has failed.
+    fn thaw(&mut self);
+
+    /// Replaces the table by one whose `len` rows are stored under this prefix.
+    fn attach(&mut self, rows: &Arc<dyn Rows>, prefix: &[u8], len: usize);
+
+    /// Moves the rows out of the table.
+    fn detach(&mut self) -> Box<dyn DetachedTable>;
+}
+
+/// The changes that a checkpoint writes. Dropping the last reference frees their memory.
+pub(crate) type FrozenLayer = Arc<dyn Any + Send + Sync>;
+
+/// Encoded keys in ascending order, each with its new row, or with `None` if the row is removed.
+pub(crate) type EncodedChanges<'a> =
+    Box<dyn Iterator<Item = (Vec<u8>, Option<Result<Vec<u8>, String>>)> + 'a>;
+
+/// The rows of a table of any type, to be written under a prefix.
+pub(crate) trait DetachedTable: Send + Sync {
+    fn len(&self) -> usize;
+
+    /// Returns the snapshot whose rows under this prefix need only [`DetachedTable::changes`].
+    fn snapshot(&self, prefix: &[u8]) -> Option<&Arc<dyn Rows>>;
+
+    /// Returns the differences from the table's snapshot, or all rows if it has none for this prefix.
+    fn changes<'a>(&'a self, prefix: &'a [u8]) -> EncodedChanges<'a>;
+}
+
+impl<K: Key + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> Table<K, V> {
+    pub(crate) fn stored(stored: Stored<V>, len: usize) -> Self {
+        Self {
+            recent: BTreeMap::new(),
+            base: (len > 0).then(|| Base::new(Layer::Stored(stored), len)),
+        }
+    }
+
+    pub(crate) fn changes(&self) -> (usize, usize) {
+        (self.recent.len(), self.base.as_ref().map_or(0, |base| base.loaded_bytes))
+    }
+
+    pub(crate) fn freeze(&mut self) -> FrozenLayer {
+        let mut frozen = mem::take(self);
+        let len = frozen.len();
+        let mut gaps =
+            frozen.base.as_mut().map(|base| mem::take(&mut base.gaps)).unwrap_or_default();
+        for (start, end) in &mut gaps {
+            if *start < *end
+                && let Some((key, _)) =
+                    frozen.recent.range(start..&*end).find(|(_, slot)| slot.row.is_some())
+            {
+                *end = key.clone();
+            }
+        }
+        let base = self.base.insert(Base::new(Layer::Frozen(frozen), len));
+        base.gaps = gaps;
+        Arc::clone(&base.layer) as FrozenLayer
+    }
+
+    pub(crate) fn rebase(&mut self, frozen: &FrozenLayer, stored: Stored<V>) {
+        if let Some(base) = &mut self.base
+            && std::ptr::addr_eq(Arc::as_ptr(&base.layer), Arc::as_ptr(frozen))
+        {
+            base.layer = Arc::new(Layer::Stored(stored));
+        }
+    }
+
+    pub(crate) fn thaw(&mut self) {
+        let Some(base) = self.base.take_if(|base| matches!(*base.layer, Layer::Frozen(_))) else {
+            return;
+        };
+        let mut table = match Arc::try_unwrap(base.layer) {
+            Ok(Layer::Frozen(table)) => table,
+            Err(shared) if let Layer::Frozen(table) = &*shared => table.clone(),
+            _ => unreachable!("the layer is frozen"),
+        };
+        for (key, slot) in mem::take(&mut self.recent) {
+            match slot.row {
+                Some(row) => table.insert(key, row),
+                None => table.remove(&key),
+            };
+        }
+        *self = table;
+    }
+
+    /// Returns the lowest layer, if it is on disk.
+    pub(crate) fn bottom(&self) -> Option<&Stored<V>> {
+        match &*self.base.as_ref()?.layer {
+            Layer::Frozen(table) => table.bottom(),
+            Layer::Stored(stored) => Some(stored),
+        }
+    }
+
+    /// Returns the differences from [`Table::bottom`] in ascending order, with `None` for a removed row.
+    pub(crate) fn differences(&self) -> Box<dyn Iterator<Item = (&K, Option<&V>)> + '_> {
+        let recent = self.recent.iter().map(|(key, slot)| (key, slot.row.as_ref()));
+        match self.base.as_ref().map(|base| &*base.layer) {
+            Some(Layer::Frozen(table)) => Box::new(Merge::new(recent, table.differences())),
+            Some(Layer::Stored(_)) | None => Box::new(recent),
+        }
+    }
+}
+
+// ---- the traits of a map ----
+
+/// An iterator whose length is known.
+struct Counted<I> {
+    rows: I,
+    left: usize,
+}
+
+impl<I: Iterator> Iterator for Counted<I> {
+    type Item = I::Item;
+
+    fn next(&mut self) -> Option<I::Item> {
+        self.left = self.left.checked_sub(1)?;
+        self.rows.next()
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.left, Some(self.left))
+    }
+}
+
+impl<I: DoubleEndedIterator> DoubleEndedIterator for Counted<I> {
+    fn next_back(&mut self) -> Option<I::Item> {
+        self.left = self.left.checked_sub(1)?;
+        self.rows.next_back()
+    }
+}
+
+impl<I: Iterator> ExactSizeIterator for Counted<I> {}
+
+impl<K, V> Default for Table<K, V> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl<K: Key + Clone, V: Clone> Extend<(K, V)> for Table<K, V> {
+    fn extend<I: IntoIterator<Item = (K, V)>>(&mut self, rows: I) {
+        for (key, row) in rows {
+            self.insert(key, row);
+        }
+    }
+}
+
+impl<K: Key + Clone, V: Clone> FromIterator<(K, V)> for Table<K, V> {
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(rows: I) -> Self {
+        let mut table = Self::new();
+        table.extend(rows);
+        table
+    }
+}
+
+impl<K: Key + Clone, V: Clone + PartialEq> PartialEq for Table<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        if self.base.is_none() && other.base.is_none() {
+            // The model checker spends much of its time here.
+            let same = |(a, b): ((&K, &Slot<V>), (&K, &Slot<V>))| a.0 == b.0 && a.1.row == b.1.row;
+            return self.len() == other.len() && self.recent.iter().zip(&other.recent).all(same);
+        }
+        self.len() == other.len() && self.iter().eq(other.iter())
+    }
+}
+
+impl<K: Key + Clone, V: Clone + Eq> Eq for Table<K, V> {}
+
+impl<K: Key + Clone, V: Clone + PartialOrd> PartialOrd for Table<K, V> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        self.iter().partial_cmp(other.iter())
+    }
+}
+
+impl<K: Key + Clone, V: Clone + Ord> Ord for Table<K, V> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.iter().cmp(other.iter())
+    }
+}
+
+impl<K: Key + Clone + Hash, V: Clone + Hash> Hash for Table<K, V> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_usize(self.len());
+        if self.base.is_none() {
+            for row in self.recent.iter().filter_map(|(key, slot)| Some((key, slot.row.as_ref()?)))
+            {
+                row.hash(state);
+            }
+            return;
+        }
+        for row in self.iter() {
+            row.hash(state);
+        }
+    }
+}
+
+impl<K: Key + Clone + fmt::Debug, V: Clone + fmt::Debug> fmt::Debug for Table<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.iter()).finish()
+    }
+}
+
+/// A table has the encoding of a `BTreeMap`.
+impl<K: Key + Clone + Serialize, V: Clone + Serialize> Serialize for Table<K, V> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.iter())
+    }
+}
+
+impl<'de, K: Key + Clone + Deserialize<'de>, V: Clone + Deserialize<'de>> Deserialize<'de>
+    for Table<K, V>
+{
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let rows = BTreeMap::<K, V>::deserialize(deserializer)?;
+        if rows.keys().any(|key| key::size(key) > KEY_BYTES_MAX) {
+            return Err(serde::de::Error::custom("the key of a table is too long"));
+        }
+        Ok(rows.into_iter().collect())
+    }
+}

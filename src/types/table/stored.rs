@@ -1,0 +1,106 @@
+//! The rows of a table that are not in memory. The layer `storage` supplies their bytes.
+
+use super::key::{KEY_BYTES_MAX, Key};
+use crate::types::Encoding;
+use std::{
+    any::Any,
+    ops::{Bound, Range},
+    panic::resume_unwind,
+    sync::Arc,
+};
+
+/// Encoded keys with their rows, in ascending order.
+pub type EncodedRows<'a> = Box<dyn DoubleEndedIterator<Item = (Vec<u8>, Vec<u8>)> + 'a>;
+
+/// The encoded rows of all tables at one moment. They never change.
+///
+/// A read that fails unwinds with a [`ReadFailure`], so that it cannot look like a missing row.
+pub trait Rows: Send + Sync {
+    /// Returns the row with this key.
+    fn get(&self, key: &[u8]) -> Option<Vec<u8>>;
+
+    /// Returns the rows with these keys. The range is not empty.
+    fn range(&self, keys: Range<Vec<u8>>) -> EncodedRows<'_>;
+}
+
+/// The payload with which a read of a table unwinds. The text names the file, the problem and the remedy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ReadFailure(pub String);
+
+impl ReadFailure {
+    /// Unwinds to the code that runs the replica, past all code of the service.
+    pub fn unwind(self) -> ! {
+        resume_unwind(Box::new(self))
+    }
+
+    /// Continues to unwind if a caught panic is a failed read. Otherwise returns the payload.
+    pub fn pass_on(cause: Box<dyn Any + Send>) -> Box<dyn Any + Send> {
+        if cause.is::<Self>() { resume_unwind(cause) } else { cause }
+    }
+}
+
+/// Decodes a row, or unwinds with a [`ReadFailure`].
+pub(crate) type Decode<V> = Arc<dyn Fn(&[u8]) -> V + Send + Sync>;
+
+/// The part of a snapshot that belongs to one table.
+pub(crate) struct Stored<V> {
+    pub rows: Arc<dyn Rows>,
+    /// The beginning of all keys of the table. Its last byte is zero.
+    pub prefix: Vec<u8>,
+    pub decode: Decode<V>,
+    /// The encoding of the rows. `None` if `decode` converts them, so that their bytes are outdated.
+    pub encoding: Option<Encoding>,
+}
+
+impl<V> Stored<V> {
+    /// Returns a row with its encoded size in bytes.
+    pub(super) fn get(&self, key: &(impl Key + ?Sized)) -> Option<(V, usize)> {
+        let bytes = self.rows.get(&self.encode(key))?;
+        Some(((self.decode)(&bytes), bytes.len()))
+    }
+
+    pub(super) fn range<K: Key>(
+        &self,
+        (start, end): (Bound<&K>, Bound<&K>),
+    ) -> impl DoubleEndedIterator<Item = (K, V)> + use<'_, K, V> {
+        let after = |key| [self.encode(key), vec![0]].concat();
+        let all = keys_with(&self.prefix);
+        let start = match start {
+            Bound::Included(key) => self.encode(key),
+            Bound::Excluded(key) => after(key),
+            Bound::Unbounded => all.start,
+        };
+        let end = match end {
+            Bound::Included(key) => after(key),
+            Bound::Excluded(key) => self.encode(key),
+            Bound::Unbounded => all.end,
+        };
+        let rows = (start < end).then(|| self.rows.range(start..end));
+        rows.into_iter().flatten().map(|(key, row)| (self.decode_key(&key), (self.decode)(&row)))
+    }
+
+    /// Encodes a key for a search. A key that is too long is cut, which changes no comparison with a stored
+    /// one.
+    fn encode(&self, key: &(impl Key + ?Sized)) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.prefix.len() + 40);
+        bytes.extend_from_slice(&self.prefix);
+        key.encode(&mut bytes);
+        bytes.truncate(self.prefix.len() + KEY_BYTES_MAX + 1);
+        bytes
+    }
+
+    fn decode_key<K: Key>(&self, bytes: &[u8]) -> K {
+        let mut rest = &bytes[self.prefix.len()..];
+        K::decode(&mut rest).filter(|_| rest.is_empty()).unwrap_or_else(|| {
+            let name = std::any::type_name::<K>();
+            ReadFailure(format!("a stored key is no `{name}`. Undo the change of its encoding"))
+                .unwind()
+        })
+    }
+}
+
+/// Returns the range of all keys with a prefix whose last byte is zero.
+pub(crate) fn keys_with(prefix: &[u8]) -> Range<Vec<u8>> {
+    prefix.to_vec()..[&prefix[..prefix.len() - 1], &[1]].concat()
+}
