@@ -2,78 +2,76 @@
 
 use super::Connection;
 use crate::{
-    config::Config,
     net::{Clock, Transport},
     protocol::{ReplicaId, Sender, Service, Timestamp},
     session::ClientSetup,
-    storage::{Backup, BackupError},
-    wire::{ChunkRequest, IncomingSnapshot, Packet, ValueReport},
+    storage::{BackupError, BackupHeader, BackupWriter},
+    wire::{IncomingSnapshot, Packet, ValueReport},
 };
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, io::Write, time::Duration};
 
 impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
     /// Takes a backup of a replica, which keeps serving. The backup has everything that any client saw there
     /// before this call.
     ///
-    /// `config` describes the cluster. Fails if no chunk arrives for `timeout`, or if the snapshot is not a
-    /// replica of this service.
+    /// `progress` gets the bytes so far and an estimate of all. Fails if no chunk arrives for `timeout`, or
+    /// if this service cannot read the types of the replica.
     pub fn backup(
         &mut self,
-        config: &Config,
-        of: ReplicaId,
+        to: &mut BackupWriter<impl Write>,
         timeout: Duration,
-    ) -> Result<Backup, BackupError> {
-        let snapshot = self.fetch_snapshot(of, timeout).ok_or(BackupError::Silent(of))?;
-        Backup::received::<S>(&config.identity::<S>(of), snapshot)
-    }
-
-    fn fetch_snapshot(&mut self, of: ReplicaId, timeout: Duration) -> Option<Vec<u8>> {
+        mut progress: impl FnMut(u64, u64),
+    ) -> Result<BackupHeader, BackupError> {
+        let of = to.replica();
         let ClientSetup { front_end, codec, replicas, .. } = self.session.setup();
-        let address = replicas[of.index()]?;
-        let me = Sender::FrontEnd(front_end);
-        let mut transfer = IncomingSnapshot::default();
-        let mut had = 0;
+        let address = replicas[of.index()].ok_or(BackupError::Silent(of))?;
+        let ask = |transport: &mut T, request| {
+            let bytes = codec.encode(Sender::FrontEnd(front_end), &Packet::<S>::BackupRequest(request));
+            // After an error, the request counts as lost.
+            let _ = transport.send(address.into(), bytes.expect("the request is short"));
+            let _ = transport.flush();
+        };
+        self.report_rounds = self.report_rounds.wrapping_add(1);
+        let mut transfer = IncomingSnapshot::new(front_end.0, self.report_rounds.into());
         let mut until = self.clock.now() + timeout;
-        while self.clock.now() < until {
+        let result = loop {
             let now = self.clock.now();
-            if let Some(wanted) = transfer.ask(now) {
-                let request = Packet::<S>::BackupRequest(wanted);
-                let _ = self.transport.send(address.into(), codec.encode(me, &request).ok()?);
+            if now >= until {
+                break Err(BackupError::Silent(of));
+            }
+            if let Some(request) = transfer.ask(now) {
+                ask(&mut self.transport, request);
             }
             let wait = transfer.ask_at().min(until).saturating_sub(now);
             let Ok(Some((_, bytes))) = self.transport.receive(wait) else { continue };
             let now = self.clock.now();
-            let part = match codec.decode::<S>(&bytes) {
-                Ok((Sender::Replica(from), Packet::BackupChunk(part))) if from == of => part,
+            let chunk = match codec.decode::<S>(&bytes) {
+                Ok((Sender::Replica(from), Packet::BackupChunk(chunk))) if from == of => chunk,
                 _ => {
                     self.session.handle_message(now, &bytes);
                     continue;
                 }
             };
-            if let Some(snapshot) = transfer.take(now, &part) {
-                // Lets the replica free the snapshot. If this message is lost, a timeout frees it.
-                let over = Packet::<S>::BackupRequest(ChunkRequest {
-                    digest: part.digest,
-                    offset: 0,
-                    length: 0,
-                });
-                let _ = self.transport.send(address.into(), codec.encode(me, &over).ok()?);
-                let _ = self.transport.flush();
-                return Some(snapshot);
+            if !transfer.take(now, &chunk) {
+                continue;
             }
-            let has = transfer.progress();
-            if has > had {
-                had = has;
-                until = now + timeout;
+            if chunk.bytes.is_empty() {
+                break Err(BackupError::BrokenOff(of));
             }
-        }
-        None
+            progress(transfer.progress(), chunk.total);
+            if let Some(result) = to.push::<S>(&chunk.bytes).transpose() {
+                break result;
+            }
+            until = self.clock.now() + timeout;
+        };
+        ask(&mut self.transport, transfer.end());
+        result
     }
 
     /// Asks these replicas for their value timestamps, and for the digests of their values at `at`. Returns
     /// the replies that arrive within `wait`.
     ///
-    /// A replica computes a digest only if `at` is its value timestamp, and serves nobody meanwhile.
+    /// A replica computes a digest only if `at` is its value timestamp.
     pub fn value_reports(
         &mut self,
         of: &[ReplicaId],

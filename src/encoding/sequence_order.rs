@@ -21,7 +21,7 @@ const LISTS: [&str; 7] =
     ["ArrayVec", "LinkedList", "SmallVec", "Timestamp", "Vec", "VecDeque", "Vector"];
 
 /// Sorted collections belong here, so that a program can replace a `HashMap` by a `BTreeMap`.
-const SETS: [&str; 3] = ["BTreeMap", "BTreeSet", "BinaryHeap"];
+const SETS: [&str; 4] = ["BTreeMap", "BTreeSet", "BinaryHeap", "Table"];
 
 impl SequenceOrder {
     /// Classifies a collection, or an iterator over it, by its [`type_name`](std::any::type_name).

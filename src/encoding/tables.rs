@@ -7,7 +7,7 @@ use crate::types::{
     ReadFailure, Rows, Service, Stored, Table, Tables,
 };
 use serde::{Deserialize, Serialize};
-use std::{mem, sync::Arc};
+use std::{any::Any, mem, sync::Arc};
 
 impl Tables<'_> {
     /// Lets the replica keep the rows of a table on disk.
@@ -48,6 +48,15 @@ impl<K: Key + Datum, V: Datum> AnyTable for Encoded<&mut Table<K, V>> {
 
     fn detach(&mut self) -> Box<dyn DetachedTable> {
         Box::new(Encoded { table: mem::take(self.table), encoding: self.encoding })
+    }
+
+    fn put_back(&mut self, detached: &dyn DetachedTable) {
+        let detached = (detached as &dyn Any).downcast_ref::<Encoded<Table<K, V>>>();
+        self.table.clone_from(&detached.expect("a name belongs to one table").table);
+    }
+
+    fn verify(&self) -> bool {
+        self.table.range(..).count() == self.table.len()
     }
 }
 

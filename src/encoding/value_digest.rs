@@ -2,7 +2,7 @@
 //!
 //! The input of SHA-256 is a tag for each item of serde's data model, and then its content. No input is a
 //! prefix of another one. A set or map contributes the sorted digests of its entries, because a sum of
-//! digests would not resist collisions.
+//! digests resists collisions less well. Only a large one contributes the sum, which needs no memory.
 
 use super::{
     DEPTH_MAX, DataError, erased::ErasedService, is_compact, sequence_order::SequenceOrder,
@@ -109,6 +109,9 @@ enum Tag {
     End,
 }
 
+/// Maximum number of entries in a set or map whose digests are sorted.
+const SORTED_ENTRIES_MAX: usize = 1 << 16;
+
 type Written = Result<(), DataError>;
 
 struct Writer {
@@ -203,7 +206,7 @@ impl Writer {
         };
         self.put(if is_set { Tag::Set } else { Tag::List }, &[]);
         let outer = is_set.then(|| mem::take(&mut self.hasher));
-        Ok(Compound { writer: self, outer, entries: Vec::new() })
+        Ok(Compound { writer: self, outer, entries: Vec::new(), sum: None })
     }
 
     fn begin_list(&mut self) -> Result<Compound<'_>, DataError> {
@@ -217,6 +220,8 @@ struct Compound<'a> {
     /// For a set or map, the hasher of the surrounding data. The writer's hasher then has only one entry.
     outer: Option<Sha256>,
     entries: Vec<[u8; 32]>,
+    /// The sum of the digests that have left `entries`, in two halves.
+    sum: Option<[u128; 2]>,
 }
 
 impl Compound<'_> {
@@ -225,6 +230,14 @@ impl Compound<'_> {
         self.writer.write(value)?;
         if self.outer.is_some() {
             self.entries.push(self.writer.hasher.finalize_reset().into());
+        }
+        if self.sum.is_some() || self.entries.len() > SORTED_ENTRIES_MAX {
+            let sum = self.sum.get_or_insert_default();
+            for entry in self.entries.drain(..) {
+                for (sum, half) in sum.iter_mut().zip(entry.as_chunks().0) {
+                    *sum = sum.wrapping_add(u128::from_le_bytes(*half));
+                }
+            }
         }
         Ok(())
     }
@@ -242,6 +255,9 @@ impl Compound<'_> {
             self.writer.hasher = outer;
             self.entries.sort_unstable();
             self.writer.put_with_length(Tag::Bytes, self.entries.as_flattened());
+            for half in self.sum.into_iter().flatten() {
+                self.writer.put(Tag::U128, &half.to_le_bytes());
+            }
         }
         self.writer.put(Tag::End, &[]);
         self.writer.depth -= 1;

@@ -1,9 +1,10 @@
 //! The settings of a host, and how they follow from a configuration file.
 
+use super::CHECKPOINT_BYTES_MIN;
 use crate::{
     config::{Config, MissingDependencies, ReplicaConfig},
     protocol::{ClusterSecret, ReplicaId, ReplicaManager},
-    storage::Durability,
+    storage::{Background, Durability},
     wire::Codec,
 };
 use std::{num::NonZeroU64, time::Duration};
@@ -31,8 +32,7 @@ pub struct HostConfig {
     pub earlier_codecs: Vec<Codec>,
     /// How to handle updates with missing dependencies.
     pub missing_dependencies: MissingDependencies,
-    /// How many records the log may have while updates are accepted. With `None`, the memory decides: see
-    /// [`Host::set_log_capacity`](super::Host::set_log_capacity).
+    /// How many records the log may have while updates are accepted. With `None`, only the disk limits it.
     ///
     /// While members are silent, only the share of the others counts: with three members and one of them
     /// silent, two thirds. A silent member may be taking updates too, and the log must hold those of all when
@@ -43,6 +43,10 @@ pub struct HostConfig {
     /// A random secret, which may become that of a new cluster. With `None`, a replica without a stored
     /// secret does not wait for one, and cannot verify session tokens.
     pub proposed_secret: Option<ClusterSecret>,
+    /// The size of the batches after which a checkpoint begins, in bytes.
+    pub checkpoint_bytes_min: usize,
+    /// Where backups, copies and digests read the tables.
+    pub background: Background,
 }
 
 impl HostConfig {
@@ -67,6 +71,8 @@ impl HostConfig {
             log_records_max: replica.log_records_max.map(NonZeroU64::get),
             process_id,
             proposed_secret: Some(ClusterSecret::new(random_secret)),
+            checkpoint_bytes_min: CHECKPOINT_BYTES_MIN,
+            background: Background::Inline,
         }
     }
 
@@ -85,6 +91,8 @@ impl HostConfig {
             log_records_max: None,
             process_id: 0,
             proposed_secret: None,
+            checkpoint_bytes_min: CHECKPOINT_BYTES_MIN,
+            background: Background::Inline,
         }
     }
 }

@@ -8,7 +8,7 @@ use std::{fmt, net::SocketAddr};
 pub enum HostError {
     /// The storage failed.
     #[error(transparent)]
-    Storage(#[from] StorageError),
+    Storage(StorageError),
     /// The replica cannot be encoded, decoded or replayed.
     #[error(transparent)]
     State(#[from] StateError),
@@ -94,6 +94,15 @@ pub enum HostError {
         /// Other peers accept this data directory.
         accepted: bool,
     },
+}
+
+impl From<StorageError> for HostError {
+    fn from(error: StorageError) -> Self {
+        match error {
+            StorageError::State(error) => Self::State(error),
+            error => Self::Storage(error),
+        }
+    }
 }
 
 fn restored_apart(peer: &ReplicaId, same_backup: &bool, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -10,10 +10,11 @@ use crate::{
         Sender, Serial, Update,
     },
     services::Counter,
-    storage::{MemoryStorage, Saved, Storage, StorageError},
+    storage::{Checkpoint, MemoryStorage, Saved, Storage, StorageError},
+    types::Rows,
     wire::{ClusterId, Codec, Packet},
 };
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 pub const MS: Duration = Duration::from_millis(1);
 pub const SECOND: Duration = Duration::from_secs(1);
@@ -47,6 +48,8 @@ pub fn from_client(now: Duration, client: ClientId) -> Envelope<'static> {
 pub struct TestStorage {
     memory: MemoryStorage,
     pub is_full: bool,
+    /// Whether a checkpoint ends only if the host waits for it.
+    pub is_slow: bool,
     pub syncs: u32,
 }
 
@@ -68,9 +71,13 @@ impl Storage for TestStorage {
         Ok(())
     }
 
-    fn checkpoint(&mut self, snapshot: &[u8]) -> Result<(), StorageError> {
-        self.reserve(snapshot.len())?;
-        self.memory.checkpoint(snapshot)
+    fn begin_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), StorageError> {
+        self.reserve(checkpoint.root_bytes())?;
+        self.memory.begin_checkpoint(checkpoint)
+    }
+
+    fn finish_checkpoint(&mut self, wait: bool) -> Result<Option<Arc<dyn Rows>>, StorageError> {
+        if self.is_slow && !wait { Ok(None) } else { self.memory.finish_checkpoint(wait) }
     }
 }
 
@@ -86,7 +93,7 @@ impl Parts {
     pub fn new(config: &HostConfig) -> Self {
         let mut observer = Counters::default();
         let (journal, saved) =
-            Journal::open(TestStorage::default(), config.durability, Duration::ZERO).unwrap();
+            Journal::open(TestStorage::default(), config, Duration::ZERO).unwrap();
         let (machine, ..) =
             StateMachine::recover(config.node.clone(), saved, &mut observer).unwrap();
         Self { machine, journal, outbox: Outbox::new(config, &[]), observer }

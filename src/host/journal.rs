@@ -1,23 +1,37 @@
 //! Makes the changes of a replica durable: reserves space, appends, syncs, and writes checkpoints. The layer
 //! `storage` has the files and their format.
 
-use super::{HostError, Observer};
+use super::{HostConfig, HostError, Observer};
 use crate::{
     encoding::DataError,
     protocol::{
         Change, ManagerState, Message, Order, Phase, Proposal, Replica, ReplicaId, Sequencing,
-        Service, Update,
+        Service, ServicePanic, Update,
     },
     storage::{
-        CHANGE_BYTES_EXTRA, Durability, Saved, Storage, StorageError, encode_changes, snapshot,
+        Background, CHANGE_BYTES_EXTRA, Checkpoint, Durability, Saved, Storage, StorageError,
+        StreamWriter,
+        checkpoint::{Changes, Frozen},
+        encode_changes,
+        migration::check_sound,
     },
+    types::Rows,
     wire::StateError,
 };
-use std::{mem, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 use tracing::error;
 
-/// A journal shorter than this never causes a checkpoint. With its frames, it nearly fills two extents.
-pub const CHECKPOINT_BYTES_MIN: usize = 3 << 19;
+/// A checkpoint begins when the batches since the last one exceed this size and that of the root, in bytes.
+/// This bounds the replay at a start.
+pub const CHECKPOINT_BYTES_MIN: usize = 8 << 20;
+
+/// A checkpoint also begins after this number of changed rows, or after changes of stored rows with this size
+/// in bytes. This bounds the memory.
+const CHANGED_ROWS_MAX: usize = 50_000;
+const LOADED_BYTES_MAX: usize = 32 << 20;
+
+/// A checkpoint also begins after this time without a batch, so that removed rows free their space.
+pub const CHECKPOINT_WHEN_IDLE_FOR: Duration = Duration::from_secs(20);
 
 /// After a checkpoint found no space, how long to wait before another one is tried.
 pub const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -25,7 +39,7 @@ pub const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between attempts to write to a full disk.
 pub const SPACE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// While the disk is full, a checkpoint is tried when the journal reaches the size of the snapshot divided by
+/// While the disk is full, a checkpoint is tried when the journal reaches the size of the root divided by
 /// this number, because the checkpoint may then free some space.
 const WORTH_A_CHECKPOINT_ONE_IN: usize = 8;
 
@@ -33,8 +47,8 @@ const WORTH_A_CHECKPOINT_ONE_IN: usize = 8;
 /// checkpoint, so that updates are accepted and refused by turns.
 const REPORT_FULL_FOR: Duration = Duration::from_secs(60);
 
-/// A failed snapshot is tried again one second later for each this many stored bytes, because every attempt
-/// stops the replica for a while.
+/// A failed snapshot is tried again one second later for each this many bytes of the root and the batches,
+/// because every attempt encodes about as many.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 4 << 20;
 
 /// The storage of a replica, and the changes that it does not have yet.
@@ -49,18 +63,42 @@ pub(super) struct Journal<S: Service, D> {
     reserved: usize,
     /// The part of these bytes that is for open proposals.
     reserved_for_votes: usize,
-    /// The disk space for updates and for gossip. Only gossip may use the reserve.
+    /// The disk space for updates and for gossip. Only gossip and removals may use the reserve.
     update_space: DiskSpace,
     gossip_space: DiskSpace,
-    /// The size of the last checkpoint, and of the batches after it.
-    snapshot_bytes: usize,
+    background: Background,
+    checkpoint_bytes_min: usize,
+    /// The rows of the last checkpoint.
+    rows: Arc<dyn Rows>,
+    /// The size of the last root, and of the batches after the last checkpoint that has begun.
+    root_bytes: usize,
     batch_bytes: usize,
-    /// The most records that the log has had since the last checkpoint.
-    records_peak: usize,
+    /// The changes in the tables since then. `None` if they must be counted again.
+    changes: Option<Changes>,
+    running: Option<Running>,
+    /// The time of the last batch.
+    written_at: Duration,
     /// When the next checkpoint may be tried.
     checkpoint_from: Duration,
-    /// Why the last snapshot could not be encoded, and the time for the next attempt.
-    snapshot_failure: Option<(String, Duration)>,
+    /// Why the last snapshot could not be encoded.
+    snapshot_failure: Option<String>,
+}
+
+/// A checkpoint that is being written.
+#[derive(Debug)]
+struct Running {
+    frozen: Frozen,
+    root_bytes: usize,
+    /// The size of the batches that it replaces.
+    batch_bytes: usize,
+}
+
+/// The end of a checkpoint. After a failure, the journal and the tables still have all changes.
+#[derive(Debug)]
+pub(super) enum CheckpointEnd {
+    Durable,
+    NoSpace(StorageError),
+    Unencodable(StateError),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,26 +125,41 @@ impl<S: Service, D: Storage> Journal<S, D> {
     /// Opens the storage, and returns its content.
     pub fn open(
         mut storage: D,
-        durability: Durability,
+        config: &HostConfig,
         now: Duration,
     ) -> Result<(Self, Saved), HostError> {
         let saved = storage.load()?;
         let journal = Self {
             storage,
-            durability,
+            durability: config.durability,
             queued: Vec::new(),
             sync: SyncState::Clean,
             reserved: 0,
             reserved_for_votes: 0,
             update_space: DiskSpace::default(),
             gossip_space: DiskSpace::default(),
-            snapshot_bytes: saved.snapshot.as_ref().map_or(0, Vec::len),
+            background: config.background,
+            checkpoint_bytes_min: config.checkpoint_bytes_min,
+            rows: Arc::clone(&saved.rows),
+            root_bytes: saved.snapshot.as_ref().map_or(0, Vec::len),
             batch_bytes: saved.batches.iter().map(Vec::len).sum(),
-            records_peak: 0,
+            changes: None,
+            running: None,
+            written_at: now,
             checkpoint_from: now,
             snapshot_failure: None,
         };
         Ok((journal, saved))
+    }
+
+    /// Returns the content of the storage again, for a replica that replaces the present one.
+    pub fn reload(&mut self) -> Result<Saved, HostError> {
+        let saved = self.storage.load()?;
+        self.rows = Arc::clone(&saved.rows);
+        self.batch_bytes = saved.batches.iter().map(Vec::len).sum();
+        self.changes = None;
+        self.running = None;
+        Ok(saved)
     }
 
     pub fn storage(&self) -> &D {
@@ -153,6 +206,8 @@ impl<S: Service, D: Storage> Journal<S, D> {
                 .map_err(|error| StateError::Unwritable(DataError::new(error)))?;
             self.storage.append(&batch)?;
             self.batch_bytes += batch.len();
+            self.changes = None;
+            self.written_at = now;
             observer.journalled(&changes, batch.len());
             if self.sync == SyncState::Clean {
                 self.sync = SyncState::Dirty { deadline: self.durability.sync_at(now) };
@@ -223,10 +278,12 @@ impl<S: Service, D: Storage> Journal<S, D> {
                 Sequencing::Propose(proposal) | Sequencing::Joined { accepted: Some(proposal), .. },
             ) => self.reserve_for_step(now, state, proposal_bytes_max(proposal)),
             Message::Sequencing(_) => self.reserve_for_step(now, state, bytes),
-            Message::Update(update) => match S::order(&update.op) {
-                Order::Causal => self.reserve_for_update(now, bytes),
-                Order::Forced | Order::Immediate => self.reserve_for_update(now, 2 * bytes),
-            },
+            Message::Update(Update { op, .. }) => {
+                let bytes = if S::order(op) == Order::Causal { bytes } else { 2 * bytes };
+                let frees_space = || ServicePanic::catch("frees_space", op, || S::frees_space(op));
+                Ok(self.reserve_for_update(now, bytes)?
+                    || frees_space() == Ok(true) && self.reserve_for_step(now, state, bytes)?)
+            }
             Message::Query { .. }
             | Message::Pull { .. }
             | Message::Tell { .. }
@@ -289,95 +346,191 @@ impl<S: Service, D: Storage> Journal<S, D> {
 
     // ---- checkpoints ----
 
-    /// Replaces the stored data by this replica.
+    /// Replaces the stored data by this replica, and waits until that is durable. A running checkpoint must
+    /// be one of the same replica.
     pub fn checkpoint(
         &mut self,
-        replica: &Replica<S>,
+        replica: &mut Replica<S>,
         observer: &mut impl Observer<S>,
     ) -> Result<(), HostError> {
-        self.store(&snapshot::encode(replica)?, replica, observer)
+        self.finish_checkpoint(replica, true, observer)?;
+        let end = match self.begin_checkpoint(replica, |checkpoint, _| checkpoint)? {
+            None => self.finish_checkpoint(replica, true, observer)?,
+            failure => failure,
+        };
+        match end.expect("the checkpoint was awaited") {
+            CheckpointEnd::Durable => Ok(()),
+            CheckpointEnd::NoSpace(error) => Err(error.into()),
+            CheckpointEnd::Unencodable(why) => Err(why.into()),
+        }
     }
 
-    /// Writes a checkpoint. Returns false if the disk is full and nothing has changed.
+    /// Does [`Journal::checkpoint`]. Returns false if the disk is full and nothing has changed.
     pub fn try_checkpoint(
         &mut self,
-        replica: &Replica<S>,
+        replica: &mut Replica<S>,
         observer: &mut impl Observer<S>,
     ) -> Result<bool, HostError> {
         had_space(self.checkpoint(replica, observer))
     }
 
-    /// Writes a checkpoint if the journal is longer than the snapshot, or if it may free a full disk.
-    pub fn checkpoint_if_due(
+    /// Begins a checkpoint in the background if one is due, and ends the running one if it is written.
+    pub fn advance_checkpoint(
         &mut self,
         now: Duration,
-        replica: &Replica<S>,
+        replica: &mut Replica<S>,
         observer: &mut impl Observer<S>,
     ) -> Result<(), HostError> {
-        let records = replica.log().len();
-        let is_long = self.batch_bytes > self.snapshot_bytes.max(CHECKPOINT_BYTES_MIN);
-        let has_shrunk = records < self.records_peak / 2;
-        let has_grown = self.batch_bytes > self.snapshot_bytes / WORTH_A_CHECKPOINT_ONE_IN;
-        let may_free_space = self.is_disk_full() && (has_shrunk || has_grown);
-        if (is_long || may_free_space || self.snapshot_failure.is_some())
-            && now >= self.checkpoint_from
-            && let Some(snapshot) = self.encode(now, || snapshot::encode(replica))
-            && !had_space(self.store(&snapshot, replica, observer))?
-        {
-            // The replica keeps appending to the journal.
-            self.checkpoint_from = now + CHECKPOINT_RETRY_INTERVAL;
+        self.changes.get_or_insert_with(|| Changes::of(replica));
+        let mut end = None;
+        if self.running.is_none() && now >= self.checkpoint_from && self.is_checkpoint_due(now) {
+            end = self.begin_checkpoint(replica, |checkpoint, _| checkpoint)?;
         }
-        self.records_peak = self.records_peak.max(records);
+        match end.map_or_else(|| self.finish_checkpoint(replica, false, observer), |end| Ok(Some(end)))? {
+            None => {}
+            Some(CheckpointEnd::Durable) => {
+                self.snapshot_failure = None;
+                if self.is_disk_full() {
+                    self.checkpoint_from = now + SPACE_RETRY_INTERVAL;
+                }
+            }
+            // The replica keeps appending to the journal.
+            Some(CheckpointEnd::NoSpace(_)) => self.checkpoint_from = now + CHECKPOINT_RETRY_INTERVAL,
+            Some(CheckpointEnd::Unencodable(why)) => self.on_unencodable(now, &why),
+        }
         Ok(())
     }
 
-    /// Encodes the replica for a new peer or a backup, unless encoding has failed recently.
-    pub fn encode_for_transfer(&mut self, now: Duration, replica: &Replica<S>) -> Option<Vec<u8>> {
-        self.encode(now, || snapshot::encode_with_types(replica))
+    fn is_checkpoint_due(&self, now: Duration) -> bool {
+        let is_worth_it = self.batch_bytes > self.root_bytes / WORTH_A_CHECKPOINT_ONE_IN;
+        let is_idle = now >= self.written_at + CHECKPOINT_WHEN_IDLE_FOR;
+        let has_changed_rows = self.changes.is_some_and(|changes| changes.rows > 0);
+        self.has_many_changes()
+            || self.is_disk_full() && is_worth_it
+            || is_idle && is_worth_it && has_changed_rows
+            || self.snapshot_failure.is_some()
+    }
+
+    fn has_many_changes(&self) -> bool {
+        let Changes { rows, loaded_bytes } = self.changes.unwrap_or_default();
+        self.batch_bytes > self.root_bytes.max(self.checkpoint_bytes_min)
+            || rows > CHANGED_ROWS_MAX
+            || loaded_bytes > LOADED_BYTES_MAX
+    }
+
+    /// Returns whether further changes must wait, because the next checkpoint is due and the last one is
+    /// still running.
+    pub fn is_behind(&self) -> bool {
+        self.is_checkpoint_running() && self.has_many_changes()
+    }
+
+    /// Returns whether the queued changes make a batch of the largest useful size.
+    pub fn has_full_batch(&self) -> bool {
+        self.reserved > self.checkpoint_bytes_min / 4
+    }
+
+    pub fn is_checkpoint_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Begins the checkpoint of a replica that a peer has sent. Returns its end if it fails at once.
+    pub fn begin_checkpoint_of_copy(
+        &mut self,
+        replica: &mut Replica<S>,
+        writable: u16,
+    ) -> Result<Option<CheckpointEnd>, HostError> {
+        self.begin_checkpoint(replica, |checkpoint, replica| {
+            let replica = replica.clone();
+            checkpoint.after_check(move || check_sound(&replica, writable))
+        })
+    }
+
+    /// Returns the end of the running checkpoint of this replica, if it has come.
+    pub fn finish_checkpoint(
+        &mut self,
+        replica: &mut Replica<S>,
+        wait: bool,
+        observer: &mut impl Observer<S>,
+    ) -> Result<Option<CheckpointEnd>, HostError> {
+        if self.running.is_none() {
+            return Ok(None);
+        }
+        let rows = match self.storage.finish_checkpoint(wait) {
+            Ok(None) => return Ok(None),
+            Ok(Some(rows)) => rows,
+            Err(error) => return self.abandon_checkpoint(replica, error).map(Some),
+        };
+        let Running { frozen, root_bytes, .. } = self.running.take().expect("it is running");
+        frozen.rebase(replica, &rows);
+        let garbage = (frozen, mem::replace(&mut self.rows, rows));
+        // Freeing so much memory is slow, and dropping the last snapshot of a file deletes the file.
+        self.background.start("cleanup", move || {
+            drop(garbage);
+            Ok(())
+        });
+        self.root_bytes = root_bytes;
+        observer.checkpointed(root_bytes);
+        Ok(Some(CheckpointEnd::Durable))
+    }
+
+    /// Freezes the tables, encodes the root, and passes both to the storage. Returns the end of a checkpoint
+    /// that fails at once.
+    fn begin_checkpoint(
+        &mut self,
+        replica: &mut Replica<S>,
+        amend: impl FnOnce(Checkpoint, &Replica<S>) -> Checkpoint,
+    ) -> Result<Option<CheckpointEnd>, HostError> {
+        assert!(self.queued.is_empty(), "a checkpoint would be ahead of its journal");
+        self.sync()?;
+        let batch_bytes = mem::take(&mut self.batch_bytes);
+        let frozen = Frozen::of(replica);
+        let checkpoint = Checkpoint::of(replica);
+        let root_bytes = checkpoint.as_ref().map_or(0, Checkpoint::root_bytes);
+        self.running = Some(Running { frozen, root_bytes, batch_bytes });
+        self.changes = None;
+        let begun = checkpoint.map_err(StorageError::from);
+        let begun = begun.and_then(|checkpoint| self.storage.begin_checkpoint(amend(checkpoint, replica)));
+        begun.err().map(|error| self.abandon_checkpoint(replica, error)).transpose()
+    }
+
+    fn abandon_checkpoint(
+        &mut self,
+        replica: &mut Replica<S>,
+        error: StorageError,
+    ) -> Result<CheckpointEnd, HostError> {
+        let Running { frozen, batch_bytes, .. } = self.running.take().expect("it is running");
+        frozen.thaw(replica);
+        self.batch_bytes += batch_bytes;
+        self.changes = None;
+        match error {
+            StorageError::NoSpace { .. } => Ok(CheckpointEnd::NoSpace(error)),
+            StorageError::State(why) => Ok(CheckpointEnd::Unencodable(why)),
+            error => Err(error.into()),
+        }
+    }
+
+    /// Begins the stream of the replica for a new peer or a backup, unless encoding has failed recently.
+    pub fn stream(&mut self, now: Duration, replica: &mut Replica<S>) -> Option<StreamWriter> {
+        if self.snapshot_failure.is_some() && now < self.checkpoint_from {
+            return None;
+        }
+        StreamWriter::new(replica, &self.rows).inspect_err(|why| self.on_unencodable(now, why)).ok()
+    }
+
+    /// Reports that the replica cannot be encoded, and postpones the next attempt.
+    pub fn on_unencodable(&mut self, now: Duration, why: &StateError) {
+        let text = format!("it makes no checkpoint or backup, and keeps its journal: {why}");
+        if self.snapshot_failure.is_none() {
+            error!("this replica has a problem: {text}");
+        }
+        self.snapshot_failure = Some(text);
+        let seconds = (self.root_bytes + self.batch_bytes) as u64 / SNAPSHOT_BYTES_PER_SECOND;
+        self.checkpoint_from = now + CHECKPOINT_RETRY_INTERVAL + Duration::from_secs(seconds);
     }
 
     /// Returns why the replica cannot be encoded, for the status.
     pub fn snapshot_failure(&self) -> Option<&str> {
-        self.snapshot_failure.as_ref().map(|(text, _)| text.as_str())
-    }
-
-    fn encode(
-        &mut self,
-        now: Duration,
-        encode: impl FnOnce() -> Result<Vec<u8>, StateError>,
-    ) -> Option<Vec<u8>> {
-        if self.snapshot_failure.as_ref().is_some_and(|(_, retry_at)| now < *retry_at) {
-            return None;
-        }
-        let encoded = encode();
-        let has_failed_before = self.snapshot_failure.take().is_some();
-        if let Err(why) = &encoded {
-            let text = format!("it makes no checkpoint or backup, and keeps its journal: {why}");
-            if !has_failed_before {
-                error!("this replica has a problem: {text}");
-            }
-            let seconds =
-                (self.snapshot_bytes + self.batch_bytes) as u64 / SNAPSHOT_BYTES_PER_SECOND;
-            self.snapshot_failure =
-                Some((text, now + CHECKPOINT_RETRY_INTERVAL + Duration::from_secs(seconds)));
-        }
-        encoded.ok()
-    }
-
-    fn store(
-        &mut self,
-        snapshot: &[u8],
-        replica: &Replica<S>,
-        observer: &mut impl Observer<S>,
-    ) -> Result<(), HostError> {
-        assert!(self.queued.is_empty(), "a snapshot would be ahead of its journal");
-        self.storage.checkpoint(snapshot)?;
-        self.snapshot_bytes = snapshot.len();
-        self.batch_bytes = 0;
-        self.sync = SyncState::Clean;
-        self.records_peak = replica.log().len();
-        observer.checkpointed(snapshot.len());
-        Ok(())
+        self.snapshot_failure.as_deref()
     }
 }
 

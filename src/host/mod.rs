@@ -21,6 +21,7 @@
 mod admission;
 mod clients;
 mod config;
+mod deferred;
 mod error;
 #[cfg(test)]
 mod fixtures;
@@ -40,7 +41,7 @@ pub use admission::{Penalties, WAITING_UPDATES_MAX};
 pub use clients::QUERY_TIMEOUT;
 pub use config::{HostConfig, START_GRACE, replica_manager};
 pub use error::HostError;
-pub use journal::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, SPACE_RETRY_INTERVAL};
+pub use journal::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, CHECKPOINT_WHEN_IDLE_FOR, SPACE_RETRY_INTERVAL};
 pub use observer::{Counters, DropReason, Observer, Step, StepInput};
 pub use peers::{
     HEARTBEAT_INTERVAL, LOST_AFTER, PULL_INTERVAL, PULLS_MAX, QUIET_GOSSIP_INTERVAL, SILENT_AFTER,
@@ -58,19 +59,20 @@ use crate::{
         Destination, Effects, Gossip, Input as NodeInput, ManagerState, Message, Phase, Refusal,
         ReplicaId, RequestId, Sender, Sequencing, Service, ServiceTypes, Timer, Update, Votes,
     },
-    storage::Storage,
+    storage::{Storage, catch_read_failure},
     wire::{
-        Chunk, DATA_PROBLEM_BYTES_MAX, DecodeError, InstanceId, LAGS_MAX, LinkError, Packet,
+        ChunkRequest, DATA_PROBLEM_BYTES_MAX, DecodeError, InstanceId, LAGS_MAX, LinkError, Packet,
         Readiness, RestoreOffer, Schema, Status, payload,
     },
 };
 use admission::{Admission, Decision, Denial};
 use clients::Clients;
+use deferred::Deferred;
 use journal::Journal;
 use lifecycle::{CopyProgress, Lifecycle};
 use outbox::Outbox;
 use peers::{Peers, Verdict};
-use snapshots::Snapshots;
+use snapshots::{Receiver, Snapshots};
 use state_machine::{InterruptedStep, StateMachine};
 use status::Statistics;
 use std::{mem, net::SocketAddr, task::Waker, time::Duration};
@@ -80,6 +82,9 @@ use value_digests::ValueDigests;
 
 /// Maximum number of inputs that share one write to the journal.
 pub const BATCH_INPUTS_MAX: usize = 64;
+
+/// How often the host looks for the end of work in the background.
+const BACKGROUND_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// How often the observer gets the measurements of the links.
 const LINK_REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -92,6 +97,7 @@ pub struct Host<S: Service, D, O = ()> {
     peers: Peers,
     clients: Clients,
     admission: Admission,
+    deferred: Deferred,
     journal: Journal<S, D>,
     outbox: Outbox<S>,
     timers: Timers,
@@ -147,11 +153,15 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         observer: O,
         now: Duration,
     ) -> Result<Self, HostError> {
+        catch_read_failure(|| Self::recover(config, storage, observer, now))?
+    }
+
+    fn recover(config: HostConfig, storage: D, observer: O, now: Duration) -> Result<Self, HostError> {
         if let Some(place) = Schema::unprotected::<S>() {
             return Err(HostError::OpaqueType(place));
         }
         let mut observer = (Statistics::new(config.node.id), observer);
-        let (journal, saved) = Journal::open(storage, config.durability, now)?;
+        let (journal, saved) = Journal::open(storage, &config, now)?;
         observer.recovered(&saved);
         let (machine, feed, start_timers) =
             StateMachine::recover(config.node.clone(), saved, &mut observer)?;
@@ -161,16 +171,17 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             peers: Peers::new(&config, &directories, now),
             clients: Clients::new(config.node.id, config.ack_replicas, now),
             admission: Admission::new(&config),
+            deferred: Deferred::default(),
             outbox: Outbox::new(&config, &directories),
             timers: Timers::new(config.node.id, config.gossip_interval),
-            snapshots: Snapshots::default(),
+            snapshots: Snapshots::new(config.background),
             subscribers: Subscribers::new(
                 feed,
                 machine.replica(),
                 config.codec,
                 config.earlier_codecs,
             ),
-            value_digests: ValueDigests::default(),
+            value_digests: ValueDigests::new(config.background),
             report_links_at: now,
             spare_effects: Effects::default(),
             machine,
@@ -205,21 +216,26 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Handles an input. [`Host::commit`] releases its outputs.
     pub fn handle_input(&mut self, now: Duration, input: Input<'_>) -> Result<(), HostError> {
         self.admission.on_time(now);
-        match input {
-            Input::Message { from, bytes } => self.on_bytes(now, from, bytes),
+        catch_read_failure(|| match input {
+            Input::Message { from, bytes } => self.on_bytes(now, from, bytes, !self.deferred.is_empty()),
             Input::Tick => self.handle_timeout(now),
-        }
+        })?
     }
 
     /// Fires a timer before it expires. [`Host::commit`] releases the messages.
     pub fn fire_timer(&mut self, now: Duration, timer: Timer) -> Result<(), HostError> {
-        self.step(now, NodeInput::Timer(timer))
+        catch_read_failure(|| self.step(now, NodeInput::Timer(timer)))?
     }
 
     /// Makes all queued changes as durable as necessary, then releases the messages.
     pub fn commit(&mut self, now: Duration) -> Result<Output, HostError> {
+        catch_read_failure(|| self.write_and_send(now))?
+    }
+
+    fn write_and_send(&mut self, now: Duration) -> Result<Output, HostError> {
         self.observer.about_to_commit();
         self.admission.on_time(now);
+        self.snapshots.advance(now, &mut self.journal, &mut self.outbox)?;
         let replica = self.machine.replica();
         let held = (replica.replica_ts(), replica.votes().view);
         self.peers.pull_missing(now, held, self.outbox.messages_mut());
@@ -237,7 +253,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let released = self.send(now, &mut messages)?;
         *self.outbox.messages_mut() = messages;
 
-        self.journal.checkpoint_if_due(now, self.machine.replica(), &mut self.observer)?;
+        if !self.lifecycle.is_copying() {
+            self.journal.advance_checkpoint(now, self.machine.replica_mut(), &mut self.observer)?;
+        }
         self.admission.measure_log(&self.machine, |peer| self.peers.is_silent(peer, now));
         self.peers.report_lost(now, &mut self.observer);
         let readiness = self.readiness();
@@ -250,10 +268,13 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.journal.sync()
     }
 
-    /// Writes a checkpoint. The cost is proportional to the size of the replica, which is smaller than the
-    /// journal that it replaces. If the checkpoint cannot be read again, this fails and keeps the journal.
+    /// Writes a checkpoint, and waits for its end. If the checkpoint cannot be read again, this fails and
+    /// keeps the journal. Does nothing while the checkpoint of a copy is running.
     pub fn checkpoint(&mut self) -> Result<(), HostError> {
-        self.journal.checkpoint(self.machine.replica(), &mut self.observer)
+        if self.lifecycle.is_installing() {
+            return Ok(());
+        }
+        catch_read_failure(|| self.journal.checkpoint(self.machine.replica_mut(), &mut self.observer))?
     }
 
     // ---- reports of the event loop ----
@@ -282,11 +303,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             let leader_changes = self.observer.0.leader_changes();
             self.observer.links_measured(&links, leader_changes);
         }
-    }
-
-    /// Sets how many log records fit into memory. A host does not measure memory itself.
-    pub fn set_log_capacity(&mut self, records: u64) {
-        self.admission.set_log_capacity(records);
     }
 
     /// Sets how many datagrams the transport has dropped by itself, for the status.
@@ -349,6 +365,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.outbox.messages().iter().any(|(_, sent)| matches!(sent, Message::QueryReply { .. }))
     }
 
+    /// Returns whether further inputs should wait for the next commit, because the write would take long.
+    pub(crate) fn has_full_batch(&self) -> bool {
+        self.journal.has_full_batch()
+    }
+
     /// Returns a handle for subscribers inside this process. A new subscriber calls `waker`, and gets its
     /// first notification with the next commit.
     pub fn subscriptions(&self, waker: Waker) -> Subscriptions<S> {
@@ -382,8 +403,20 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     // ---- decode ----
 
-    fn on_bytes(&mut self, now: Duration, from: Address, bytes: &[u8]) -> Result<(), HostError> {
+    /// `overtakes` tells whether earlier messages are still deferred.
+    fn on_bytes(
+        &mut self,
+        now: Duration,
+        from: Address,
+        bytes: &[u8],
+        overtakes: bool,
+    ) -> Result<(), HostError> {
         let dropped = match self.outbox.codec().decode(bytes) {
+            Ok((_, Packet::Message(Message::Update(_) | Message::Gossip(_))))
+                if overtakes || self.journal.is_behind() =>
+            {
+                (!self.deferred.push(from, bytes)).then_some(DropReason::Overloaded)
+            }
             Ok((sender, packet)) => {
                 self.on_packet(Envelope { now, sender, from, bytes }, packet)?
             }
@@ -391,6 +424,18 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         };
         if let Some(why) = dropped {
             self.observer.dropped(why);
+        }
+        Ok(())
+    }
+
+    /// Handles one batch of the messages that have waited for a checkpoint.
+    fn handle_deferred(&mut self, now: Duration) -> Result<(), HostError> {
+        for _ in 0..BATCH_INPUTS_MAX {
+            if self.journal.is_behind() || self.has_full_batch() {
+                break;
+            }
+            let Some((from, bytes)) = self.deferred.pop() else { break };
+            self.on_bytes(now, from, &bytes, false)?;
         }
         Ok(())
     }
@@ -464,19 +509,14 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 {
                     return Ok(Some(DropReason::Unexpected));
                 }
-                let encode = || self.journal.encode_for_transfer(now, self.machine.replica());
-                return Ok(self.snapshots.on_peer_request(
-                    now,
-                    peer,
-                    request,
-                    encode,
-                    &mut self.outbox,
-                ));
+                return Ok(self.on_chunk_request(now, Receiver::Peer(peer), request));
             }
             (Sender::Replica(peer), Packet::SnapshotChunk(chunk))
                 if self.lifecycle.is_copying() =>
             {
-                self.on_snapshot_chunk(now, peer, &chunk)?;
+                let progress = self.lifecycle.on_chunk(now, peer, &chunk, &self.machine, &mut self.journal)?;
+                self.on_copy_progress(now, progress);
+                self.finish_copy(now)?;
             }
             // The request changes nothing, so every process gets an answer: also one that was restored alone.
             (_, Packet::OfferRequest) => {
@@ -499,14 +539,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                     // The data may be old or incomplete.
                     return Ok(Some(DropReason::Starting));
                 }
-                let encode = || self.journal.encode_for_transfer(now, self.machine.replica());
-                return Ok(self.snapshots.on_backup_request(
-                    now,
-                    (client, from),
-                    request,
-                    encode,
-                    &mut self.outbox,
-                ));
+                return Ok(self.on_chunk_request(now, Receiver::Client(client, from), request));
             }
             (_, Packet::OtherVersion { id, types: client }) => {
                 self.clients.set_address(id.front_end, from, S::version());
@@ -724,6 +757,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     fn handle_timeout(&mut self, now: Duration) -> Result<(), HostError> {
+        self.finish_copy(now)?;
+        self.handle_deferred(now)?;
         self.repeat_early_gossip(now)?;
         // This replica may have an old copy of its data. Its messages would claim that it still has
         // everything.
@@ -798,16 +833,22 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.subscribers.set_issuer(self.machine.replica());
     }
 
-    fn on_snapshot_chunk(
-        &mut self,
-        now: Duration,
-        peer: ReplicaId,
-        chunk: &Chunk,
-    ) -> Result<(), HostError> {
+    fn on_chunk_request(&mut self, now: Duration, to: Receiver, request: ChunkRequest) -> Option<DropReason> {
+        let Self { snapshots, machine, journal, outbox, .. } = self;
+        snapshots.on_request(now, (to, request), machine.replica_mut(), journal, outbox)
+    }
+
+    fn finish_copy(&mut self, now: Duration) -> Result<(), HostError> {
         let Self { lifecycle, machine, journal, observer, .. } = self;
-        match lifecycle.on_chunk(now, peer, chunk, machine, journal, observer)? {
+        let progress = lifecycle.finish_copy(now, machine, journal, observer)?;
+        self.on_copy_progress(now, progress);
+        Ok(())
+    }
+
+    fn on_copy_progress(&mut self, now: Duration, progress: CopyProgress) {
+        match progress {
             CopyProgress::Pending => {}
-            CopyProgress::Unreadable(why) => self.peers.on_unreadable(now, peer, &why),
+            CopyProgress::Unreadable(peer, why) => self.peers.on_unreadable(now, peer, &why),
             CopyProgress::Installed(timers) => {
                 self.subscribers.follow(self.machine.node().rules(), self.machine.replica());
                 self.update_issuer();
@@ -815,7 +856,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.timers.start_due(now, timers);
             }
         }
-        Ok(())
     }
 
     /// Handles the offer of a peer, and records its data directory if it has the same backup and start.
@@ -889,7 +929,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let awaits_data = self.lifecycle.awaits_data();
         for (to, report) in
             self.value_digests
-                .answer(now, self.machine.replica(), awaits_data, || self.journal.sync())?
+                .answer(now, self.machine.replica_mut(), awaits_data, || self.journal.sync())?
         {
             self.outbox.release_to_client(to, &report, &mut self.observer);
         }
@@ -957,7 +997,12 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Returns the earliest time at which any part has work to do.
     fn next_deadline(&self, now: Duration) -> Duration {
+        let is_busy = self.journal.is_checkpoint_running()
+            || self.snapshots.is_busy()
+            || self.value_digests.is_busy();
         let deadlines = [
+            is_busy.then_some(now + BACKGROUND_POLL_INTERVAL),
+            (!self.deferred.is_empty() && !self.journal.is_behind()).then_some(now),
             self.timers.deadline(),
             self.journal.deadline(),
             self.peers.deadline(),

@@ -127,7 +127,7 @@ impl<S: Service> Outbox<S> {
         to: SocketAddr,
         fragment: Gossip<S>,
         flow: Flow,
-        digests: &Digests,
+        digests: &Digests<'_, S>,
         observer: &mut impl Observer<S>,
     ) -> usize {
         let digests = if self.sends_digests { digests.of_gossip(&fragment) } else { Vec::new() };

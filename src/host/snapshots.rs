@@ -1,102 +1,283 @@
-//! Sends snapshots in chunks: to a replacement replica, and to a client as a backup. `lifecycle/copy.rs`
-//! receives a snapshot.
+//! Sends the replica in chunks: to a replacement replica, and to a client as a backup. `storage/stream.rs`
+//! makes the bytes, and `lifecycle/copy.rs` receives them.
 
-use super::{DropReason, outbox::Outbox};
+use super::{DropReason, HostError, journal::Journal, outbox::Outbox};
 use crate::{
     net::Address,
-    protocol::{ClientId, ReplicaId, Service},
-    wire::{ChunkRequest, OutgoingSnapshot, Packet},
+    protocol::{ClientId, Replica, ReplicaId, Service},
+    storage::{Background, Storage, StorageError, StreamWriter, background::Task},
+    wire::{CHUNK_BYTES_MAX, Chunk, ChunkRequest, Packet, SNAPSHOT_IDLE_TIMEOUT, TransferId},
 };
-use std::time::Duration;
+use std::{collections::VecDeque, time::Duration};
 
-/// The snapshots in transfer.
-#[derive(Debug, Default)]
+/// The snapshots in transfer. Each holds up to three chunks in memory.
+#[derive(Debug)]
 pub(super) struct Snapshots {
-    for_peer: Option<OutgoingSnapshot>,
-    backup: Option<(ClientId, OutgoingSnapshot)>,
+    background: Background,
+    for_peer: Option<Transfer>,
+    backup: Option<Transfer>,
+}
+
+/// The receiver of a snapshot.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Receiver {
+    Peer(ReplicaId),
+    Client(ClientId, Address),
+}
+
+#[derive(Debug)]
+struct Transfer {
+    id: TransferId,
+    to: Receiver,
+    asked_at: Duration,
+    /// The estimated size of the stream, in bytes.
+    total: u64,
+    /// The parts of the stream that the receiver may still ask for, and the offset of the first one.
+    parts: VecDeque<Vec<u8>>,
+    start: u64,
+    /// The latest request, and whether it still needs its chunk.
+    request: ChunkRequest,
+    is_unanswered: bool,
+    source: Source,
+}
+
+enum Source {
+    Idle(Box<StreamWriter>),
+    Reading(Task<(Box<StreamWriter>, Vec<u8>)>),
+    Ended,
 }
 
 impl Snapshots {
-    /// Answers a replacement replica with a chunk. `encode` makes a new snapshot if necessary.
-    pub fn on_peer_request<S: Service>(
+    pub fn new(background: Background) -> Self {
+        Self { background, for_peer: None, backup: None }
+    }
+
+    /// Notes a request, which [`Snapshots::advance`] answers. The snapshot is made at the first request of a
+    /// transfer, so it has all that its receiver saw before.
+    ///
+    /// The replica keeps only one backup. Another client waits until this one has all chunks, or is silent
+    /// for [`SNAPSHOT_IDLE_TIMEOUT`].
+    pub fn on_request<S: Service>(
         &mut self,
         now: Duration,
-        peer: ReplicaId,
-        request: ChunkRequest,
-        encode: impl FnOnce() -> Option<Vec<u8>>,
+        (to, request): (Receiver, ChunkRequest),
+        replica: &mut Replica<S>,
+        journal: &mut Journal<S, impl Storage>,
         outbox: &mut Outbox<S>,
     ) -> Option<DropReason> {
-        if !self.for_peer.as_ref().is_some_and(|transfer| transfer.is_kept(now)) {
-            self.for_peer = encode().map(|snapshot| OutgoingSnapshot::new(snapshot, now));
-        }
-        let Some(transfer) = &mut self.for_peer else { return Some(DropReason::Unencodable) };
-        if let Some(chunk) = transfer.answer(now, request) {
-            outbox.queue_packet(peer, Packet::SnapshotChunk(chunk));
+        self.expire(now);
+        let place = match (to, self.backup.as_ref().map(|transfer| transfer.to)) {
+            (Receiver::Peer(_), _) => &mut self.for_peer,
+            (Receiver::Client(client, _), Some(Receiver::Client(owner, _))) if owner != client => {
+                return Some(DropReason::BackupInProgress);
+            }
+            (Receiver::Client(..), _) => &mut self.backup,
+        };
+        match place {
+            Some(transfer) if transfer.id == request.transfer && request.length == 0 => *place = None,
+            Some(transfer) if transfer.id == request.transfer => transfer.on_request(now, to, request),
+            _ if request.length == 0 => {}
+            _ if request.offset > 0 => send(to, Chunk::gone(request), outbox),
+            _ => {
+                let Some(writer) = journal.stream(now, replica) else {
+                    return Some(DropReason::Unencodable);
+                };
+                *place = Some(Transfer::new(now, to, request, writer));
+            }
         }
         None
     }
 
-    /// Answers a client with a chunk. The snapshot is made at its first request, so it has all that the
-    /// client saw before.
-    ///
-    /// The replica keeps only one backup. Another client waits until this one has all chunks, or is silent
-    /// for [`SNAPSHOT_IDLE_TIMEOUT`](crate::wire::SNAPSHOT_IDLE_TIMEOUT).
-    pub fn on_backup_request<S: Service>(
+    /// Queues the chunks that are ready, and begins to read the next ones. Errors: the tables are damaged.
+    pub fn advance<S: Service>(
         &mut self,
         now: Duration,
-        (client, from): (ClientId, Address),
-        request: ChunkRequest,
-        encode: impl FnOnce() -> Option<Vec<u8>>,
+        journal: &mut Journal<S, impl Storage>,
         outbox: &mut Outbox<S>,
-    ) -> Option<DropReason> {
-        self.expire(now);
-        if self.backup.is_none() {
-            self.backup = encode().map(|snapshot| (client, OutgoingSnapshot::new(snapshot, now)));
+    ) -> Result<(), HostError> {
+        for place in [&mut self.for_peer, &mut self.backup] {
+            let Some(transfer) = place else { continue };
+            match transfer.advance(self.background) {
+                Ok(Some(chunk)) => send(transfer.to, chunk, outbox),
+                Ok(None) => {}
+                Err(StorageError::State(why)) => {
+                    journal.on_unencodable(now, &why);
+                    *place = None;
+                }
+                Err(error) => return Err(error.into()),
+            }
         }
-        let Some((_, transfer)) = self.backup.as_mut().filter(|(owner, _)| *owner == client) else {
-            return Some(DropReason::BackupInProgress);
-        };
-        match transfer.answer(now, request) {
-            Some(chunk) => outbox.queue_addressed(from, &Packet::BackupChunk(chunk)),
-            None => self.backup = None,
-        }
-        None
+        Ok(())
+    }
+
+    /// Returns whether a receiver waits for a chunk that is being read.
+    pub fn is_busy(&self) -> bool {
+        self.for_peer.iter().chain(&self.backup).any(|transfer| transfer.is_unanswered)
     }
 
     /// Frees snapshots that nobody asks for.
     pub fn expire(&mut self, now: Duration) {
-        self.for_peer.take_if(|transfer| !transfer.is_kept(now));
-        self.backup.take_if(|(_, transfer)| !transfer.is_kept(now));
+        for place in [&mut self.for_peer, &mut self.backup] {
+            place.take_if(|transfer| now >= transfer.asked_at + SNAPSHOT_IDLE_TIMEOUT);
+        }
+    }
+}
+
+impl Transfer {
+    fn new(now: Duration, to: Receiver, request: ChunkRequest, writer: StreamWriter) -> Self {
+        Self {
+            id: request.transfer,
+            to,
+            asked_at: now,
+            total: writer.bytes(),
+            parts: VecDeque::new(),
+            start: 0,
+            request,
+            is_unanswered: true,
+            source: Source::Idle(Box::new(writer)),
+        }
+    }
+
+    fn on_request(&mut self, now: Duration, to: Receiver, request: ChunkRequest) {
+        // A request for earlier bytes is a late duplicate.
+        if request.offset < self.request.offset {
+            return;
+        }
+        self.asked_at = now;
+        self.to = to;
+        self.request = request;
+        self.is_unanswered = true;
+        let is_passed = |start, part: &Vec<u8>| start + part.len() as u64 <= request.offset;
+        while let Some(part) = self.parts.pop_front_if(|part| is_passed(self.start, part)) {
+            self.start += part.len() as u64;
+        }
+    }
+
+    /// Returns the requested chunk if it is ready. Reads the chunk after it meanwhile.
+    fn advance(&mut self, background: Background) -> Result<Option<Chunk>, StorageError> {
+        let ChunkRequest { transfer, offset, length } = self.request;
+        let length = length.min(CHUNK_BYTES_MAX) as usize;
+        self.collect()?;
+        let Some(ahead) = self.end().checked_sub(offset) else {
+            // The receiver has bytes of another snapshot, from before a restart.
+            return Ok(std::mem::take(&mut self.is_unanswered).then(|| Chunk::gone(self.request)));
+        };
+        if ahead < 2 * length as u64 {
+            self.read(background, length);
+            self.collect()?;
+        }
+        let is_ready = self.end() - offset >= length as u64 || matches!(self.source, Source::Ended);
+        if !self.is_unanswered || !is_ready {
+            return Ok(None);
+        }
+        self.is_unanswered = false;
+        let mut bytes = Vec::with_capacity(length);
+        let mut skipped = usize::try_from(offset - self.start).expect("these bytes are in memory");
+        for part in &self.parts {
+            let rest = part.get(skipped..).unwrap_or_default();
+            bytes.extend_from_slice(&rest[..rest.len().min(length - bytes.len())]);
+            skipped = skipped.saturating_sub(part.len());
+        }
+        Ok(Some(Chunk { transfer, total: self.total.max(self.end()), offset, bytes }))
+    }
+
+    fn read(&mut self, background: Background, bytes_min: usize) {
+        self.source = match std::mem::replace(&mut self.source, Source::Ended) {
+            Source::Idle(mut writer) => Source::Reading(background.start("snapshot", move || {
+                let part = writer.read(bytes_min)?;
+                Ok((writer, part))
+            })),
+            other => other,
+        };
+    }
+
+    fn collect(&mut self) -> Result<(), StorageError> {
+        if let Source::Reading(task) = &mut self.source
+            && let Some((writer, part)) = task.poll().transpose()?
+        {
+            self.parts.push_back(part);
+            self.source = if writer.has_ended() { Source::Ended } else { Source::Idle(writer) };
+        }
+        Ok(())
+    }
+
+    /// Returns the offset after the last byte that was read.
+    fn end(&self) -> u64 {
+        self.start + self.parts.iter().map(|part| part.len() as u64).sum::<u64>()
+    }
+}
+
+impl std::fmt::Debug for Source {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Idle(_) => "idle",
+            Self::Reading(_) => "reading",
+            Self::Ended => "ended",
+        })
+    }
+}
+
+fn send<S: Service>(to: Receiver, chunk: Chunk, outbox: &mut Outbox<S>) {
+    match to {
+        Receiver::Peer(peer) => outbox.queue_packet(peer, Packet::SnapshotChunk(chunk)),
+        Receiver::Client(_, address) => outbox.queue_addressed(address, &Packet::BackupChunk(chunk)),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        host::fixtures::{MS, Parts, address, config},
-        wire::SNAPSHOT_IDLE_TIMEOUT,
-    };
+    use crate::host::fixtures::{MS, Parts, address, config, update};
+
+    struct Fixture(Snapshots, Parts);
+
+    impl Fixture {
+        fn new() -> Self {
+            Self(Snapshots::new(Background::Inline), Parts::new(&config()))
+        }
+
+        /// Returns the bytes of the reply to a request of a client, if there is one.
+        fn ask(&mut self, now: Duration, client: u8, offset: u64) -> Result<Option<Vec<u8>>, DropReason> {
+            let Self(snapshots, parts) = self;
+            let request = ChunkRequest { transfer: [client; 16], offset, length: 8 };
+            let to = Receiver::Client(ClientId(client.into()), address(9).into());
+            let Parts { machine, journal, outbox, .. } = parts;
+            let dropped = snapshots.on_request(now, (to, request), machine.replica_mut(), journal, outbox);
+            snapshots.advance(now, journal, outbox).unwrap();
+            let chunk = parts.sent().pop().map(|(_, packet)| match packet {
+                Packet::BackupChunk(chunk) => chunk.bytes,
+                other => panic!("{other:?}"),
+            });
+            dropped.map_or(Ok(chunk), Err)
+        }
+    }
 
     #[test]
     fn second_backup_waits_until_the_first_is_idle() {
-        let mut parts = Parts::new(&config());
-        let mut snapshots = Snapshots::default();
-        let mut ask = |now, client| {
-            let request = ChunkRequest { digest: Default::default(), offset: 0, length: 1 };
-            let client = (ClientId(client), address(9).into());
-            let dropped = snapshots.on_backup_request(
-                now,
-                client,
-                request,
-                || Some(vec![1]),
-                &mut parts.outbox,
-            );
-            (dropped, parts.sent().len())
-        };
+        let mut host = Fixture::new();
+        let first = host.ask(MS, 1, 0);
 
-        assert_eq!(ask(MS, 1), (None, 1));
-        assert_eq!(ask(MS, 2), (Some(DropReason::BackupInProgress), 0));
-        assert_eq!(ask(2 * MS + SNAPSHOT_IDLE_TIMEOUT, 2), (None, 1));
+        assert_eq!(host.ask(MS, 2, 0), Err(DropReason::BackupInProgress));
+        assert_eq!(host.ask(2 * MS + SNAPSHOT_IDLE_TIMEOUT, 2, 0), first);
+    }
+
+    #[test]
+    fn late_first_request_does_not_restart_the_transfer() {
+        let mut host = Fixture::new();
+        host.ask(MS, 1, 0).unwrap();
+        let second = host.ask(MS, 1, 8);
+        host.1.record(update(1, 0));
+
+        assert_eq!(host.ask(MS, 1, 0), Ok(None));
+        assert_eq!(host.ask(MS, 1, 8), second);
+    }
+
+    #[test]
+    fn lost_transfer_is_reported() {
+        let mut host = Fixture::new();
+        host.ask(MS, 1, 0).unwrap();
+
+        assert_eq!(host.ask(MS, 1, 1 << 40), Ok(Some(Vec::new())));
+        assert_eq!(host.ask(2 * MS + SNAPSHOT_IDLE_TIMEOUT, 1, 8), Ok(Some(Vec::new())));
     }
 }

@@ -18,13 +18,11 @@ use crate::{
 };
 use std::mem;
 
-/// The replica of the protocol: its constants, its variables, and the digests of its records.
+/// The replica of the protocol: its constants and its variables.
 #[derive(Debug)]
 pub(super) struct StateMachine<S: Service> {
     node: ReplicaManager,
     state: ManagerState<S>,
-    /// Invariant: has a digest for each record in the log.
-    digests: Digests,
 }
 
 /// A step that a panic of the service has ended. The state is invalid until [`StateMachine::roll_back`].
@@ -50,15 +48,14 @@ impl<S: Service> StateMachine<S> {
         observer: &mut impl Observer<S>,
     ) -> Result<(Self, Feed<S>, Vec<Timer>), HostError> {
         let (replica, feed) =
-            replay(&node, saved.snapshot.as_deref(), &saved.batches, &[], Vec::new())?;
+            replay(&node, &saved, &[], Vec::new())?;
         observer.started(node.membership);
         for failure in replica.failures() {
             observer.event(&Event::Panicked(failure.panic.clone()));
         }
-        let digests = Digests::of(&replica);
         let mut fx = Effects::default();
         let state = node.start(replica, &mut fx);
-        Ok((Self { node, state, digests }, feed, fx.start_timers))
+        Ok((Self { node, state }, feed, fx.start_timers))
     }
 
     pub fn node(&self) -> &ReplicaManager {
@@ -73,8 +70,13 @@ impl<S: Service> StateMachine<S> {
         &self.state.replica
     }
 
-    pub fn digests(&self) -> &Digests {
-        &self.digests
+    /// Returns the replica for checkpoints, which move the rows of its tables but change none.
+    pub fn replica_mut(&mut self) -> &mut Replica<S> {
+        &mut self.state.replica
+    }
+
+    pub fn digests(&self) -> Digests<'_, S> {
+        Digests::of(&self.state.replica)
     }
 
     /// Returns the secret of the cluster, if the replica has stored it.
@@ -103,7 +105,7 @@ impl<S: Service> StateMachine<S> {
             observer.event(&Event::Panicked(interruption.panic.clone()));
             return Ok(Some(InterruptedStep { interruption, update }));
         }
-        self.digests.add(&mut self.state.replica, &fx.journal);
+        Digests::add(&mut self.state.replica, &fx.journal);
         if let Some(input) = &traced {
             self.trace(StepInput::Handled(input), fx, observer);
         }
@@ -144,7 +146,7 @@ impl<S: Service> StateMachine<S> {
 
     /// Forgets the digests of discarded records.
     pub fn discard_digests(&mut self) {
-        self.digests.discard(self.state.replica.discarded());
+        Digests::discard(&mut self.state.replica);
     }
 
     /// Replaces the replica by the stored one, with the changes that wait for the next commit.
@@ -163,11 +165,10 @@ impl<S: Service> StateMachine<S> {
         // The damaged value is dropped first, so that both need not fit into memory.
         let empty = Replica::empty(self.node.membership.writable.into());
         drop(mem::replace(&mut self.state.replica, empty));
-        let saved = journal.storage_mut().load()?;
+        let saved = journal.reload()?;
         let (replica, _) = replay(
             &self.node,
-            saved.snapshot.as_deref(),
-            &saved.batches,
+            &saved,
             journal.queued(),
             failures,
         )?;
@@ -186,14 +187,14 @@ impl<S: Service> StateMachine<S> {
     /// the disk is full and nothing has changed.
     pub fn install(
         &mut self,
-        replica: Replica<S>,
+        mut replica: Replica<S>,
         journal: &mut Journal<S, impl Storage>,
         observer: &mut impl Observer<S>,
     ) -> Result<Option<Vec<Timer>>, HostError> {
-        if !journal.try_checkpoint(&replica, observer)? {
+        journal.finish_checkpoint(&mut self.state.replica, true, observer)?;
+        if !journal.try_checkpoint(&mut replica, observer)? {
             return Ok(None);
         }
-        self.digests = Digests::of(&replica);
         Ok(Some(self.restart(replica)))
     }
 
@@ -205,14 +206,15 @@ impl<S: Service> StateMachine<S> {
         observer: &mut impl Observer<S>,
     ) -> Result<bool, HostError> {
         self.state.replica.lineage.secret = Some(secret);
-        let is_stored = journal.try_checkpoint(&self.state.replica, observer)?;
+        let is_stored = journal.try_checkpoint(&mut self.state.replica, observer)?;
         if !is_stored {
             self.state.replica.lineage.secret = None;
         }
         Ok(is_stored)
     }
 
-    fn restart(&mut self, replica: Replica<S>) -> Vec<Timer> {
+    /// Continues with a replica that is durable. Returns the timers to start.
+    pub fn restart(&mut self, replica: Replica<S>) -> Vec<Timer> {
         let mut fx = Effects::default();
         self.state = self.node.start(replica, &mut fx);
         fx.start_timers

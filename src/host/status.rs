@@ -63,7 +63,7 @@ impl Statistics {
             replica_ts: replica.replica_ts().clone(),
             value_ts: replica.value_ts().clone(),
             discarded: replica.discarded().clone(),
-            log: replica.log().len() as u64,
+            log: replica.log_len() as u64,
             pending: replica.pending_count() as u64,
             waiting: waiting.len() as u64,
             dedup_entries: replica.executed().len() as u64,

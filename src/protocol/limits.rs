@@ -22,6 +22,17 @@ pub const GOSSIP_LOG_MAX: usize = 16_384;
 /// many are in flight to one peer, so a lower number would slow down a long link.
 pub const GOSSIP_ANSWER_MAX: usize = GOSSIP_LOG_MAX;
 
+/// Maximum size of the operations in a gossip message, in bytes, apart from the last one of each origin.
+const GOSSIP_BYTES_MAX: usize = 16 << 20;
+
+/// A peer that lacks more records gets gossip only from the timer or on request. Otherwise, each full batch
+/// would read the backlog of an absent peer from disk.
+const BATCH_LAG_MAX: u64 = 1_024;
+
+/// Maximum number of records that one step discards, and the size of their operations in bytes.
+const DISCARD_RECORDS_MAX: u64 = 2_048;
+const DISCARD_BYTES_MAX: usize = 8 << 20;
+
 /// The limits of a replica or client. Deployed ones use [`Limits::STANDARD`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
@@ -35,6 +46,15 @@ pub struct Limits {
     pub gossip_records: usize,
     /// Records in the answer to one [`Message::Pull`](super::Message::Pull).
     pub answer_records: usize,
+    /// Bytes of the operations in gossip, or in the answer to a pull. The last record of each origin can
+    /// exceed them.
+    pub gossip_bytes: usize,
+    /// Records that a peer may lack and still get gossip with each full batch.
+    pub batch_lag: u64,
+    /// Records that one step discards. The following steps discard the others.
+    pub discard_records: u64,
+    /// Bytes of the operations that one step discards. The last record can exceed them.
+    pub discard_bytes: usize,
     /// Ordered updates in one proposal.
     pub ordered_batch: usize,
     /// Bytes in a proposal with several updates.
@@ -51,6 +71,10 @@ impl Limits {
         waiting_queries: WAITING_QUERIES_MAX,
         gossip_records: GOSSIP_LOG_MAX,
         answer_records: GOSSIP_ANSWER_MAX,
+        gossip_bytes: GOSSIP_BYTES_MAX,
+        batch_lag: BATCH_LAG_MAX,
+        discard_records: DISCARD_RECORDS_MAX,
+        discard_bytes: DISCARD_BYTES_MAX,
         ordered_batch: ORDERED_BATCH_MAX,
         ordered_batch_bytes: ORDERED_BATCH_BYTES_MAX,
         barrier_tries: BARRIER_TRIES_MAX,

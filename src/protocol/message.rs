@@ -193,7 +193,7 @@ impl<S: Service> Message<S> {
         if replica.is_void(id) {
             return Self::Refused { id, reason: Refusal::DecisionFailed };
         }
-        Self::UpdateReply { id, ts, decided: replica.decided(id).cloned() }
+        Self::UpdateReply { id, ts, decided: replica.decided(id) }
     }
 
     /// Returns the kind of the message, for counters and diagrams.

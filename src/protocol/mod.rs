@@ -38,7 +38,7 @@ pub use limits::{
     GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, Limits, PENDING_UPDATES_MAX, WAITING_QUERIES_MAX,
 };
 pub use membership::{Membership, REPLACEABLE_MAX};
-pub use message::{Gossip, Message, Refusal, Watermarks};
+pub use message::{Gossip, Message, Refusal};
 pub use node::{Input, Node, NodeState};
 pub use phase::{Barrier, OrderedRequest, Phase, Sequencer};
 pub use record::{LogRecord, ProcessedRecord, Update};

@@ -3,7 +3,7 @@
 use super::{ClientId, RecordKey, ReplicaId, RequestId, Serial, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::Arc,
 };
 
@@ -28,12 +28,12 @@ impl Pending {
     /// Returns whether the index fits the log and the value timestamp.
     pub fn is_sound<S: super::Service>(
         &self,
-        log: &BTreeMap<RecordKey, Arc<super::LogRecord<S>>>,
+        record_of: impl Fn(RecordKey) -> Option<Arc<super::LogRecord<S>>>,
         value_ts: &Timestamp,
     ) -> bool {
         let mut expected = Self { keys: self.keys.clone(), ..Self::default() };
         for key in &self.keys {
-            let Some(record) = log.get(key) else { return false };
+            let Some(record) = record_of(*key) else { return false };
             let missing = super::rules::first_beyond(&record.update.prev, value_ts);
             let awaited = missing.or_else(|| record.awaited_barrier(value_ts));
             if awaited.is_none() && value_ts.covers(&record.ts) {

@@ -59,6 +59,19 @@ impl<S: Service> LogRecord<S> {
         is_behind.then(|| RecordKey { origin, seq: self.ts.ordered() })
     }
 
+    /// Returns the size of the encoded operation in bytes, or zero if it cannot be encoded.
+    pub(super) fn op_bytes(&self) -> usize {
+        crate::encoding::size::<S, _>(&self.update.op).unwrap_or(0)
+    }
+
+    /// Subtracts the size of the operation from `room`. Returns whether any room was left before, so that a
+    /// record of any size can be the first one.
+    pub(super) fn takes_room(&self, room: &mut usize) -> bool {
+        let has_room = *room > 0;
+        *room = room.saturating_sub(self.op_bytes());
+        has_room
+    }
+
     /// Returns whether the timestamp follows from the dependencies.
     pub fn is_stamped(&self) -> bool {
         let prev = &self.update.prev;

@@ -13,7 +13,7 @@ pub use restoring::{RESTORES_MAX, Restore};
 
 use super::{
     AppliedUpdate, ClientId, Datum, Interruption, LogRecord, ProcessedRecord, Proposal, RecordKey,
-    ReplicaId, RequestId, Rules, Serial, Service, ServicePanic, Timestamp, View, Votes, Watermarks,
+    ReplicaId, RequestId, Rules, Serial, Service, ServicePanic, Table, Tables, Timestamp, View, Votes,
     pending::Pending,
     rules::{Forgetting, Known},
 };
@@ -21,7 +21,8 @@ use crate::protocol::Hashable;
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
     panic::resume_unwind,
     sync::Arc,
 };
@@ -76,7 +77,11 @@ pub struct Replica<S: Service, V = S> {
     /// For each origin, the number of its records that have arrived, without gaps.
     replica_ts: Timestamp,
     /// Exactly the records with `discarded < seq <= replica_ts`, and those in `pending` or `applied_late`.
-    log: BTreeMap<RecordKey, Arc<LogRecord<S>>>,
+    ///
+    /// A record from before a replacement has shorter timestamps here, so read it with [`Replica::record`].
+    log: Table<RecordKey, Arc<LogRecord<S>>>,
+    /// The size of the encoded operations in the log, in bytes.
+    log_bytes: usize,
     /// The records in the log that are blocked, with their missing dependencies.
     pending: Pending,
     /// The records in the log that were applied after `discarded` had passed them.
@@ -84,9 +89,9 @@ pub struct Replica<S: Service, V = S> {
     /// The deduplication table: applied updates, each with the merged timestamps of its applied records.
     ///
     /// A repeated update is answered with this timestamp.
-    executed: BTreeMap<RequestId, Timestamp>,
+    executed: Table<RequestId, Timestamp>,
     /// For each client, the number below which all requests are finished. New requests below it are refused.
-    finished: Watermarks,
+    finished: Table<ClientId, Serial>,
     /// The records that every replica is known to have, so this is a lower bound for the replica timestamp of
     /// every member. They have left the log, except for those in `pending` or `applied_late`.
     discarded: Timestamp,
@@ -98,7 +103,7 @@ pub struct Replica<S: Service, V = S> {
     votes: Votes<S>,
     /// The decided operations of the ordered updates in `executed`, for replies to repeated requests.
     /// `None` for a void record.
-    decided: BTreeMap<RequestId, Option<S::Op>>,
+    decided: Table<RequestId, Option<S::Op>>,
     /// The calls of the service that have panicked in this process, and are not repeated.
     #[serde(skip)]
     failures: Vec<Interruption>,
@@ -112,16 +117,17 @@ impl<S: Service> Replica<S> {
             value: S::default(),
             value_ts: zero.clone(),
             replica_ts: zero.clone(),
-            log: BTreeMap::new(),
+            log: Table::new(),
+            log_bytes: 0,
             pending: Pending::default(),
             applied_late: BTreeSet::new(),
-            executed: BTreeMap::new(),
-            finished: Watermarks::new(),
+            executed: Table::new(),
+            finished: Table::new(),
             discarded: zero,
             restores: Vec::new(),
             lineage: lineage::Lineage::default(),
             votes: Votes::default(),
-            decided: BTreeMap::new(),
+            decided: Table::new(),
             failures: Vec::new(),
         }
     }
@@ -161,11 +167,12 @@ impl<S: Service> Replica<S> {
     }
 
     fn add(&mut self, rules: &Rules, record: &Arc<LogRecord<S>>) {
-        let finished = self.finished.entry(record.update.id.front_end).or_default();
+        let finished = self.finished.or_default(record.update.id.front_end);
         *finished = (*finished).max(record.update.acknowledged);
+        self.log_bytes += record.op_bytes();
         self.log.insert(record.key(), Arc::clone(record));
         self.pending.add(record.key());
-        self.forget(rules, record, false);
+        self.forget(rules, record.update.id, record.update.acknowledged, false);
     }
 
     /// Applies all updates whose dependencies are met, in causal order, until none is left.
@@ -183,13 +190,13 @@ impl<S: Service> Replica<S> {
         let mut ready = BTreeMap::new();
         loop {
             for key in candidates.drain(..) {
-                let Some(record) = self.log.get(&key) else { continue };
+                let Some(record) = self.record(key) else { continue };
                 let prev = &record.update.prev;
                 let behind_barrier = || record.awaited_barrier(&self.value_ts);
                 let awaited = rules.awaits(prev, &self.value_ts, &self.replica_ts);
                 match awaited.or_else(behind_barrier) {
                     Some(awaited) => self.pending.wait(key, record.update.id, awaited),
-                    None => drop(ready.insert((rules.rank(prev, key), key), Arc::clone(record))),
+                    None => drop(ready.insert((rules.rank(prev, key), key), record)),
                 }
             }
             let Some((_, record)) = ready.pop_first() else { return };
@@ -211,8 +218,8 @@ impl<S: Service> Replica<S> {
         let id = *id;
         let ts = &record.ts;
         self.pending.remove(key, id);
-        let executed = self.executed.entry(id);
-        let fresh = rules.is_fresh(matches!(executed, Entry::Occupied(_)), ts, &self.value_ts);
+        let earlier = self.executed.insert(id, ts.clone());
+        let fresh = rules.is_fresh(earlier.is_some(), ts, &self.value_ts);
         let update = AppliedUpdate { op, id, prev, ts };
         let value = &mut self.value;
         let called = if record.is_void {
@@ -225,7 +232,11 @@ impl<S: Service> Replica<S> {
         if let Err(panic) = called {
             resume_unwind(Box::new(Interruption { record: Some((key, id)), panic }));
         }
-        executed.and_modify(|merged| merged.merge(ts)).or_insert_with(|| ts.clone());
+        if let Some(earlier) = earlier
+            && let Some(merged) = self.executed.get_mut(&id)
+        {
+            merged.merge(&earlier.widened(ts.len()));
+        }
         if key.origin == ReplicaId::SEQUENCER {
             self.decided.insert(id, (!record.is_void).then(|| op.clone()));
         }
@@ -239,16 +250,24 @@ impl<S: Service> Replica<S> {
     fn discard(&mut self, rules: &Rules, upto: &Timestamp) {
         let late = std::mem::take(&mut self.applied_late);
         let mut removed: Vec<_> =
-            late.iter().filter_map(|key| self.log.remove_entry(key)).collect();
+            late.iter().filter_map(|key| Some((*key, self.log.remove(key)?))).collect();
         for (origin, last) in upto.entries() {
             let first = RecordKey { origin, seq: self.discarded.get(origin) + 1 };
             let keys = first..=RecordKey { origin, seq: last };
             let leaves = |key: &RecordKey| rules.leaves_log(self.pending.contains(*key));
-            removed.extend(self.log.extract_if(keys, |key, _| leaves(key)));
+            removed.extend(self.log.extract_if(keys, None, leaves));
         }
+        // One search for each client is enough, because a later acknowledgement includes the earlier ones.
+        let mut latest = BTreeMap::<ClientId, (Serial, Serial)>::new();
         for (key, record) in removed {
-            self.pending.remove(key, record.update.id);
-            self.forget(rules, &record, true);
+            let super::Update { id, acknowledged, .. } = record.update;
+            self.log_bytes = self.log_bytes.saturating_sub(record.op_bytes());
+            self.pending.remove(key, id);
+            let highest = latest.entry(id.front_end).or_default();
+            *highest = (highest.0.max(id.serial), highest.1.max(acknowledged));
+        }
+        for (front_end, (serial, acknowledged)) in latest {
+            self.forget(rules, RequestId { front_end, serial }, acknowledged, true);
         }
         self.discarded.merge(upto);
         self.settle(&rules.settled(&self.discarded, &self.value_ts));
@@ -265,20 +284,20 @@ impl<S: Service> Replica<S> {
 
     /// Removes identifiers from the deduplication table that no replica will ever record again.
     ///
-    /// Every replica has `record`, so every replica refuses the requests that it acknowledges. Records that a
-    /// replica made before it had `record` have arrived here, because its gossip claimed them and left no gap
-    /// (see `Rules::learn`). Therefore no further record of these identifiers can arrive. The proof is
-    /// `egc_safe` in `proofs/coq`.
+    /// Every replica has a record with this acknowledgement, so every replica refuses the requests before it.
+    /// Records that a replica made before it had that record have arrived here, because its gossip claimed
+    /// them and left no gap (see `Rules::learn`). Therefore no further record of these identifiers can
+    /// arrive. The proof is `egc_safe` in `proofs/coq`.
     ///
     /// Differs from the paper: Ladin et al. use clocks and a maximum message delay instead.
-    fn forget(&mut self, rules: &Rules, record: &LogRecord<S>, everywhere: bool) {
+    fn forget(&mut self, rules: &Rules, id: RequestId, acknowledged: Serial, everywhere: bool) {
         if !rules.collects_on_arrival(everywhere) {
             return;
         }
-        let super::Update { id, acknowledged, .. } = record.update;
         let first = RequestId { serial: Serial::default(), ..id };
         let last = RequestId { serial: id.serial.max(acknowledged), ..id };
-        let forgotten = self.executed.extract_if(first..=last, |candidate, _| {
+        let end = RequestId { serial: Serial { incarnation: u128::MAX, number: u64::MAX }, ..id };
+        let forgotten = self.executed.extract_if(first..=last, Some(end), |candidate| {
             rules.forgets(Forgetting {
                 candidate: candidate.serial,
                 record: id.serial,
@@ -303,15 +322,16 @@ impl<S: Service> Replica<S> {
 
     /// Returns the merged timestamps of all received records of an update, if the update is known.
     pub fn timestamp_of(&self, id: RequestId) -> Option<Timestamp> {
-        let waiting = self.pending.of(id).map(|key| &self.log[&key].ts);
-        waiting.chain(self.executed.get(&id)).cloned().reduce(|mut ts, other| {
+        let waiting = self.pending.of(id).map(|key| self.blocked(key).ts.clone());
+        let executed = self.executed.get(&id).map(|ts| ts.widened(self.replica_ts.len()));
+        waiting.chain(executed).reduce(|mut ts, other| {
             ts.merge(&other);
             ts
         })
     }
 
     /// Returns the decided operation of an ordered update, if the update is known and not void.
-    pub fn decided(&self, id: RequestId) -> Option<&S::Op> {
+    pub fn decided(&self, id: RequestId) -> Option<S::Op> {
         self.decision(id).flatten()
     }
 
@@ -320,13 +340,13 @@ impl<S: Service> Replica<S> {
         matches!(self.decision(id), Some(None))
     }
 
-    fn decision(&self, id: RequestId) -> Option<Option<&S::Op>> {
+    fn decision(&self, id: RequestId) -> Option<Option<S::Op>> {
         if let Some(decided) = self.decided.get(&id) {
-            return Some(decided.as_ref());
+            return Some(decided.into_owned());
         }
         let record =
-            &self.log[&self.pending.of(id).find(|key| key.origin == ReplicaId::SEQUENCER)?];
-        Some((!record.is_void).then_some(&record.update.op))
+            self.blocked(self.pending.of(id).find(|key| key.origin == ReplicaId::SEQUENCER)?);
+        Some((!record.is_void).then(|| record.update.op.clone()))
     }
 
     /// Returns the promises in the vote on ordered updates.
@@ -340,23 +360,37 @@ impl<S: Service> Replica<S> {
         !self.applied_late.is_empty()
     }
 
-    /// Returns the records that a peer lacks if it has the records in `known`, in ascending order. No peer
-    /// lacks a blocked record that [`Replica::discarded`] counts.
+    /// Returns the records of one origin after the number `known`, in ascending order. It leaves out the
+    /// blocked records that [`Replica::discarded`] counts, because no peer lacks them.
     ///
-    /// The cost depends on the number of returned records, not on the length of the log.
-    pub fn records_beyond(
+    /// The cost depends on the number of records that the caller takes, not on the length of the log.
+    pub fn records_after(
         &self,
-        known: &Timestamp,
-    ) -> impl Iterator<Item = &Arc<LogRecord<S>>> + use<'_, S> {
-        let ordered = (ReplicaId::SEQUENCER, known.ordered());
-        let starts: Vec<_> =
-            known.entries().filter(|start| *start != ordered).chain([ordered]).collect();
-        starts.into_iter().flat_map(|(origin, seq)| {
-            let seq = seq.max(self.discarded.get(origin));
-            let first = RecordKey { origin, seq: seq.saturating_add(1) };
-            let last = RecordKey { origin, seq: u64::MAX };
-            self.log.range(first..=last).map(|(_, record)| record)
-        })
+        origin: ReplicaId,
+        known: u64,
+    ) -> impl Iterator<Item = Arc<LogRecord<S>>> {
+        let seq = known.max(self.discarded.get(origin));
+        let first = RecordKey { origin, seq: seq.saturating_add(1) };
+        let last = RecordKey { origin, seq: self.replica_ts.get(origin) };
+        self.log.range(first..=last).map(|(_, record)| self.widen(record))
+    }
+
+    /// Returns the largest part of `upto` that one change may discard, because it reads each record. It has
+    /// at most `records` further ones, and ends with the one that reaches `bytes`.
+    pub(super) fn limit_discard(&self, upto: &Timestamp, mut records: u64, bytes: usize) -> Timestamp {
+        let mut limited = upto.clone();
+        let mut room = bytes;
+        for (origin, last) in upto.entries() {
+            let discarded = self.discarded.get(origin);
+            let mut count = last.saturating_sub(discarded).min(records);
+            if self.log_bytes > bytes && count > 0 {
+                let taken = self.records_after(origin, discarded).take(count as usize);
+                count = taken.take_while(|record| record.takes_room(&mut room)).count() as u64;
+            }
+            records -= count;
+            limited.set(origin, last.min(discarded + count));
+        }
+        limited
     }
 
     /// Returns the data.
@@ -381,18 +415,43 @@ impl<S: Service> Replica<S> {
     }
 
     /// Returns the log in ascending order of its keys.
-    pub fn log(&self) -> impl ExactSizeIterator<Item = &Arc<LogRecord<S>>> {
-        self.log.values()
+    pub fn log(&self) -> impl ExactSizeIterator<Item = Arc<LogRecord<S>>> {
+        self.log.values().map(|record| self.widen(record))
+    }
+
+    /// Returns the number of records in the log.
+    pub fn log_len(&self) -> usize {
+        self.log.len()
+    }
+
+    /// Returns the size of the encoded operations in the log, in bytes.
+    pub fn log_bytes(&self) -> usize {
+        self.log_bytes
     }
 
     /// Returns one record of the log.
-    pub fn record(&self, key: RecordKey) -> Option<&Arc<LogRecord<S>>> {
-        self.log.get(&key)
+    pub fn record(&self, key: RecordKey) -> Option<Arc<LogRecord<S>>> {
+        self.log.get(&key).map(|record| self.widen(record))
+    }
+
+    fn blocked(&self, key: RecordKey) -> Arc<LogRecord<S>> {
+        self.record(key).expect("a blocked record is in the log")
+    }
+
+    /// Gives the timestamps of a stored record the length that messages need.
+    fn widen(&self, record: Cow<'_, Arc<LogRecord<S>>>) -> Arc<LogRecord<S>> {
+        let entries = self.replica_ts.len();
+        if record.ts.len() < entries { Arc::new(record.widened(entries)) } else { record.into_owned() }
     }
 
     /// Returns the records that are blocked on missing dependencies.
-    pub fn pending(&self) -> impl Iterator<Item = &Arc<LogRecord<S>>> {
-        self.pending.keys().map(|key| &self.log[&key])
+    pub fn pending(&self) -> impl Iterator<Item = Arc<LogRecord<S>>> {
+        self.pending.keys().map(|key| self.blocked(key))
+    }
+
+    /// Returns the first blocked record.
+    pub(super) fn first_pending(&self) -> Option<RecordKey> {
+        self.pending.keys().next()
     }
 
     /// Returns the number of blocked records.
@@ -406,18 +465,32 @@ impl<S: Service> Replica<S> {
     }
 
     /// Returns the deduplication table.
-    pub fn executed(&self) -> &BTreeMap<RequestId, Timestamp> {
+    pub fn executed(&self) -> &Table<RequestId, Timestamp> {
         &self.executed
     }
 
     /// Returns the number below which all requests of a client are finished.
     pub fn finished(&self, front_end: ClientId) -> Serial {
-        self.finished.get(&front_end).copied().unwrap_or_default()
+        self.finished.get(&front_end).as_deref().copied().unwrap_or_default()
     }
 
     /// Returns, for each known client, the number below which all of its requests are finished.
-    pub fn watermarks(&self) -> &Watermarks {
+    pub fn watermarks(&self) -> &Table<ClientId, Serial> {
         &self.finished
+    }
+
+    /// Names the tables of the protocol, for checkpoints.
+    pub(crate) fn own_tables(&mut self, tables: &mut Tables<'_>) {
+        tables.add("decided", &mut self.decided);
+        tables.add("digests", &mut self.lineage.earlier_digests);
+        tables.add("executed", &mut self.executed);
+        tables.add("finished", &mut self.finished);
+        tables.add("log", &mut self.log);
+    }
+
+    /// Names the tables of the service, for checkpoints.
+    pub(crate) fn value_tables(&mut self, tables: &mut Tables<'_>) {
+        self.value.tables(tables);
     }
 
     /// Returns the number of updates that this replica has recorded itself. It is zero for a read-only

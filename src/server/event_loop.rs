@@ -5,8 +5,7 @@ use crate::{
     host::{BATCH_INPUTS_MAX, DropReason, Host, HostConfig, HostError, Input, Observer},
     net::{Clock, ReplicaTransport, STOP_POLL, Transport, lookup},
     protocol::{ReplicaId, Service},
-    server::{MEMORY_LOOK_INTERVAL, Memory},
-    storage::{Storage, StorageError},
+    storage::{Background, Storage, StorageError},
     telemetry::Warnings,
 };
 use std::{
@@ -64,7 +63,7 @@ pub fn open<S: Service, D: Storage, O: Observer<S>>(
     })?;
     let [low, high, secret @ ..] = random;
     let config = HostConfig::new(config, u16::from_le_bytes([low, high]), secret);
-    Host::open(config, storage, observer, clock.now())
+    Host::open(HostConfig { background: Background::Threads, ..config }, storage, observer, clock.now())
 }
 
 /// Serves until `stop` is set. All acknowledged updates are durable when this function returns.
@@ -80,8 +79,6 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
     let mut wake_at = clock.now();
     let mut failures = 0;
     let mut warnings = Warnings::default();
-    let mut memory = Memory::of_this_process();
-    let mut look_at = clock.now();
     let mut measure_at = clock.now();
     while !stop.load(Ordering::Relaxed) {
         let mut wait = wake_at.saturating_sub(clock.now()).min(STOP_POLL);
@@ -104,9 +101,8 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
             };
             let now = clock.now();
             host.handle_input(now, Input::Message { from, bytes: &bytes })?;
-            if now > *batch_began.get_or_insert(now) + ANSWER_BATCH_DURATION_MAX
-                && host.has_queued_answer()
-            {
+            let is_long = now > *batch_began.get_or_insert(now) + ANSWER_BATCH_DURATION_MAX;
+            if is_long && host.has_queued_answer() || host.has_full_batch() {
                 break;
             }
             wait = Duration::ZERO;
@@ -123,10 +119,6 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
             while let Some((from, link_error)) = transport.link_error() {
                 host.record_link_error(now, from, link_error);
             }
-        }
-        if clock.now() >= look_at {
-            host.set_log_capacity(memory.log_records_max(&host.state().replica));
-            look_at = clock.now() + MEMORY_LOOK_INTERVAL;
         }
         host.handle_input(clock.now(), Input::Tick)?;
         let output = host.commit(clock.now())?;

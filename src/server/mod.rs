@@ -6,12 +6,9 @@
 pub(crate) mod event_loop;
 #[cfg(feature = "http")]
 mod http;
-mod memory;
 pub mod replacement;
 
 pub use event_loop::{RECEIVE_FAILURES_MAX, ServerError, listen, open, serve};
-pub use memory::MEMORY_LOOK_INTERVAL;
-pub(crate) use memory::Memory;
 
 #[cfg(feature = "http")]
 use self::http::HttpServers;

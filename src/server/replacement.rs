@@ -7,10 +7,11 @@ use crate::{
     host::{HostError, replica_manager},
     protocol::{ReplicaId, ReplicaManager, Service},
     storage::{
-        Disk, FileStorage, Identity, Storage, StorageError, migration::recover_from, snapshot,
+        Checkpoint, Disk, FileStorage, Identity, Storage, background::catch_panic, migration::recover_from,
     },
 };
-use std::path::Path;
+
+use tracing::info;
 
 /// The changes in a data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,7 +28,7 @@ pub fn record<S: Service>(config: &Config) -> Result<Recorded, HostError> {
     let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
     let directory = &replica.data_dir;
     let id = ReplicaId(replica.id);
-    let Some(found) = Identity::of(directory)? else { return Ok(Recorded::default()) };
+    let Some(found) = FileStorage::identity_in(directory)? else { return Ok(Recorded::default()) };
     let types = &found.types;
     let all: Vec<_> = config.earlier().into_iter().chain([config.clone()]).collect();
     let is_found =
@@ -38,6 +39,9 @@ pub fn record<S: Service>(config: &Config) -> Result<Recorded, HostError> {
         Some(types.types().version).filter(|version| Earlier::find::<S>(*version).is_some());
     if replaced == 0 && version.is_none() {
         return Ok(Recorded::default());
+    }
+    if let Some(version) = version {
+        info!("{id:?}: migrating its data from {} {version}; this reads all rows that change", S::name());
     }
     let storage = FileStorage::open(directory, &found, false)?;
     let node = replica_manager(&all[epoch], replica);
@@ -53,18 +57,7 @@ pub fn record_in<S: Service, D: Disk>(
     next: &Identity,
 ) -> Result<D, HostError> {
     let saved = storage.load()?;
-    let held = recover_from::<S>(storage.types(), node, saved.snapshot.as_deref(), &saved.batches)?;
-    let wide = held.widened(next.membership.writable.into());
-    let snapshot = snapshot::encode(&wide)?;
-    Ok(storage.change_identity(next, &snapshot)?)
-}
-
-impl Identity {
-    /// Reads the identity of a data directory, if it has one.
-    fn of(directory: &Path) -> Result<Option<Self>, StorageError> {
-        let path = directory.join(crate::storage::IDENTITY);
-        let found = crate::storage::disk::read_if_there(&path);
-        let found = found.map_err(crate::storage::disk::io_error("read it", &path))?;
-        found.map(|bytes| Identity::read(&path, &bytes).map(|(identity, _)| identity)).transpose()
-    }
+    let held = recover_from::<S>(storage.types(), node, &saved)?;
+    let wide = || Ok(Checkpoint::of(&mut held.widened(next.membership.writable.into()))?);
+    Ok(storage.change_identity(next, catch_panic(wide)?)?)
 }

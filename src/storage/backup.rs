@@ -1,33 +1,45 @@
 //! Backup files: the state of one replica at one moment, from which a new cluster can start.
 //!
-//! The file begins with some lines of text, so that `head` describes it. The schema and the snapshot follow,
-//! and a checksum of the complete file.
+//! The file begins with some lines of text, so that `head` describes it. Their checksum follows, and then the
+//! stream of `stream.rs`.
 
 use crate::{
     protocol::{Replica, ReplicaId, ReplicaManager, Service, Timestamp},
     storage::{
-        Disk, FileStorage, Identity, StorageError, inspect, migration::recover_snapshot,
-        recovery::catch_interruption, snapshot,
+        Checkpoint, DirectoryDisk, Disk, FileStorage, Identity, Inspection, Progress, ReadAt, Storage,
+        StorageError, StreamReader,
+        background::catch_panic,
+        checkpoint::{Changes, Frozen, root_of},
+        file_storage::random_number,
+        inspect, is_empty, journal_name,
+        migration::{check_sound, conversion, recover_rows},
+        no_progress,
+        progress::counted,
+        recovery::catch_interruption,
     },
-    wire::{SNAPSHOT_BYTES_MAX, Schema, StateError},
+    types::Rows,
+    wire::{Schema, StateError},
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::{
-    fs,
-    io::{self, Read, Write},
+    fmt, fs,
+    io::{self, Write},
     path::{Path, PathBuf},
+    sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
 };
 
 /// The version of the file format. A file of another version is refused.
-pub const BACKUP_VERSION: u16 = 2;
+pub const BACKUP_VERSION: u16 = 3;
 
 const TITLE: &str = "chinwag backup\n";
-const CHECKSUM_BYTES: usize = 32;
 
-/// Maximum size of the text header and the schema, in bytes.
-const TEXT_BYTES_MAX: usize = 64 << 20;
+/// The number of bytes that are read at a time. The text at the beginning is shorter.
+const READ_BYTES: u64 = 1 << 20;
+
+/// A restore writes a checkpoint whenever discarding the log has changed this number of rows.
+const CHANGED_ROWS_MAX: usize = 200_000;
 
 /// The origin of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,17 +63,26 @@ pub struct BackupHeader {
     pub replica: u16,
     /// The number of updates in the backup, for each origin.
     pub holds: Timestamp,
-    /// The size of the snapshot, in bytes.
-    pub bytes: u64,
 }
 
-/// A backup that was read, or is to be written.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A backup whose checksums are correct. Its rows stay in the file.
 pub struct Backup {
     /// The origin of the backup.
     pub header: BackupHeader,
-    schema: Schema,
-    snapshot: Vec<u8>,
+    source: Source,
+    /// Gets the size of the rows that are read.
+    progress: Progress,
+}
+
+enum Source {
+    Stream(Schema, Arc<dyn Rows>),
+    Directory(Box<Inspection>),
+}
+
+impl fmt::Debug for Backup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.header.fmt(f)
+    }
 }
 
 /// The reason why a backup or a restore failed.
@@ -102,134 +123,222 @@ pub enum BackupError {
          asks another one"
     )]
     Silent(ReplicaId),
+    /// The replica has lost the backup while it was sent, or has sent invalid data.
+    #[error(
+        "the backup of {0:?} broke off: the replica has restarted, or the output has blocked for too \
+         long. Try again"
+    )]
+    BrokenOff(ReplicaId),
 }
 
-impl Backup {
-    /// Creates a backup from a snapshot that a replica sent.
-    pub fn received<S: Service>(
-        source: &Identity,
-        mut snapshot: Vec<u8>,
-    ) -> Result<Self, BackupError> {
-        let types = snapshot::pop_types(&mut snapshot)?;
-        let replica = recover_snapshot::<S>(&types.into(), &snapshot, source.membership.writable)?;
-        if types.version != S::version() {
-            snapshot = snapshot::encode(&replica)?;
+impl From<StorageError> for BackupError {
+    fn from(error: StorageError) -> Self {
+        match error {
+            StorageError::State(error) => Self::State(error),
+            error => Self::Storage(error),
         }
-        Ok(Self::of(source, &replica, snapshot, SystemTime::now()))
+    }
+}
+
+/// Writes the stream that a replica sends as a backup file, and verifies it.
+#[derive(Debug)]
+pub struct BackupWriter<W> {
+    source: Identity,
+    out: W,
+    /// The name of the output, for messages.
+    path: PathBuf,
+    reader: StreamReader,
+    /// The beginning of the stream, which waits until the header is known.
+    first: Vec<u8>,
+    header: Option<BackupHeader>,
+}
+
+impl<W: Write> BackupWriter<W> {
+    /// Prepares the backup of the replica with this identity. `path` names the output in errors.
+    pub fn new(source: Identity, out: W, path: &Path) -> Self {
+        let reader = StreamReader::default();
+        Self { source, out, path: path.into(), reader, first: Vec::new(), header: None }
     }
 
-    fn of<S: Service>(
-        identity: &Identity,
-        replica: &Replica<S>,
-        snapshot: Vec<u8>,
-        made: SystemTime,
-    ) -> Self {
-        let header = BackupHeader {
+    /// Returns the replica that provides the backup.
+    pub fn replica(&self) -> ReplicaId {
+        self.source.replica
+    }
+
+    /// Writes the next bytes of the stream. Returns the header after the last ones. Fails if `S` could not
+    /// restore the backup.
+    pub fn push<S: Service>(&mut self, bytes: &[u8]) -> Result<Option<BackupHeader>, BackupError> {
+        self.reader.push(bytes).map_err(|_| BackupError::BrokenOff(self.source.replica))?;
+        let failed = |error| BackupError::Io(self.path.clone(), error);
+        if self.header.is_some() {
+            self.out.write_all(bytes).map_err(failed)?;
+        } else {
+            self.first.extend_from_slice(bytes);
+            let Some(preamble) = self.reader.preamble() else { return Ok(None) };
+            conversion::<S>(&preamble.types())?;
+            let source = Identity { types: preamble.types(), ..self.source.clone() };
+            let header = BackupHeader::of(&source, &preamble.holds, SystemTime::now());
+            let text = toml::to_string(&header).expect("it has only text and numbers");
+            let text = format!("{TITLE}{text}\n");
+            let checksum = crc32fast::hash(text.as_bytes()).to_le_bytes();
+            self.out.write_all(&[text.as_bytes(), &checksum, &self.first].concat()).map_err(failed)?;
+            self.header = Some(header);
+        }
+        if !self.reader.is_complete() {
+            return Ok(None);
+        }
+        self.out.flush().map_err(failed)?;
+        Ok(self.header.clone())
+    }
+
+    /// Returns the output.
+    pub fn into_inner(self) -> W {
+        self.out
+    }
+}
+
+/// A file that gets its name only when it is complete. Only its owner can read it.
+#[derive(Debug)]
+pub struct BackupFile {
+    file: tempfile::NamedTempFile,
+    path: PathBuf,
+}
+
+impl BackupFile {
+    /// Creates a temporary file beside this path.
+    pub fn create(path: &Path) -> Result<Self, BackupError> {
+        let file = tempfile::Builder::new().prefix(".chinwag-backup-").tempfile_in(directory_of(path));
+        Ok(Self { file: file.map_err(|error| BackupError::Io(path.into(), error))?, path: path.into() })
+    }
+
+    /// Makes the file durable under its name. Fails if the name exists.
+    pub fn commit(self) -> Result<(), BackupError> {
+        let commit = || {
+            self.file.as_file().sync_all()?;
+            self.file.persist_noclobber(&self.path)?;
+            fs::File::open(directory_of(&self.path))?.sync_all()
+        };
+        commit().map_err(|error| BackupError::Io(self.path.clone(), error))
+    }
+}
+
+impl Write for BackupFile {
+    /// Each piece is synced, because one sync of the whole file would block a replica on the same disk.
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let mut file = self.file.as_file();
+        file.write_all(bytes).and_then(|()| file.sync_data()).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+impl BackupHeader {
+    fn of(identity: &Identity, holds: &Timestamp, made: SystemTime) -> Self {
+        Self {
             format: BACKUP_VERSION,
-            made: httpdate::fmt_http_date(made.max(std::time::UNIX_EPOCH)),
+            made: httpdate::fmt_http_date(made.max(UNIX_EPOCH)),
             service: identity.service.clone(),
-            service_version: S::version(),
+            service_version: identity.types.types().version,
             cluster: identity.cluster.clone(),
             cluster_id: identity.cluster_id.to_string(),
             writable: identity.membership.writable,
             replica: identity.replica.0,
-            holds: replica.replica_ts().clone(),
-            bytes: snapshot.len() as u64,
-        };
-        Self { header, schema: Schema::of::<S>(), snapshot }
-    }
-
-    /// Creates a backup from a data directory that is not in use, or from a copy of one.
-    pub fn of_directory<S: Service>(path: &Path) -> Result<Self, BackupError> {
-        let found = inspect(path).map_err(BackupError::Storage)?;
-        let replica = found.replica::<S>()?;
-        if let Some(damage) = found.damage {
-            return Err(BackupError::Storage(damage));
+            holds: holds.clone(),
         }
-        let snapshot = snapshot::encode(&replica)?;
-        let changed = fs::metadata(path.join("journal")).and_then(|file| file.modified());
+    }
+}
+
+impl Backup {
+    /// Uses a data directory that is not in use, or a copy of one, as a backup. Verifies all of its files.
+    pub fn of_directory<S: Service>(path: &Path, progress: &Progress) -> Result<Self, BackupError> {
+        let mut found = inspect(path)?;
+        if let Some(damage) = found.damage.take() {
+            return Err(damage.into());
+        }
+        found.verify_files(progress)?;
+        let replica = found.replica::<S>(&no_progress())?;
+        let last = found.batches.last().map_or(super::TABLES.into(), |batch| journal_name(batch.file));
+        let changed = fs::metadata(path.join(last)).and_then(|file| file.modified());
         let made = changed.unwrap_or_else(|_| SystemTime::now());
-        Ok(Self::of(&found.identity, &replica, snapshot, made))
+        let header = BackupHeader::of(&found.identity, replica.replica_ts(), made);
+        Ok(Self { header, source: Source::Directory(Box::new(found)), progress: Arc::clone(progress) })
     }
 
-    /// Reads a file and checks it.
-    pub fn read(path: &Path) -> Result<Self, BackupError> {
+    /// Opens a file, and verifies its checksums.
+    pub fn read(path: &Path, progress: &Progress) -> Result<Self, BackupError> {
         let unreadable = |error| BackupError::Io(path.into(), error);
         let file = fs::File::open(path).map_err(unreadable)?;
-        let mut bytes = Vec::new();
-        let most = SNAPSHOT_BYTES_MAX + (TEXT_BYTES_MAX + CHECKSUM_BYTES) as u64;
-        file.take(most + 1).read_to_end(&mut bytes).map_err(unreadable)?;
-        Self::parse(path, &bytes)
+        let metadata = file.metadata().map_err(unreadable)?;
+        if !metadata.is_file() {
+            return Err(unreadable(io::Error::other("not a regular file; save the backup in one first")));
+        }
+        Self::open(path, Arc::new(file), metadata.len(), progress)
     }
 
-    /// Checks the bytes of a file; the path is for errors.
+    /// Verifies the bytes of a file; the path is for errors.
     pub fn parse(path: &Path, bytes: &[u8]) -> Result<Self, BackupError> {
-        let damaged = |why: &str| BackupError::Damaged(path.into(), why.into());
-        let start = &bytes[..bytes.len().min(TEXT_BYTES_MAX)];
-        if !start.starts_with(TITLE.as_bytes()) {
-            return Err(damaged("not a backup of chinwag"));
-        }
-        let text = paragraph(start, TITLE.len());
-        let (text, end) = text.ok_or_else(|| damaged("damaged in its first lines"))?;
-        let found = text.lines().find_map(|line| line.strip_prefix("format = "));
-        if let Some(found) =
-            found.and_then(|found| found.parse().ok()).filter(|found| *found != BACKUP_VERSION)
-        {
-            return Err(BackupError::Version(path.into(), found));
-        }
-        let header: BackupHeader =
-            toml::from_str(text).map_err(|_| damaged("damaged in its first lines"))?;
-        let (schema, end) =
-            paragraph(start, end).ok_or_else(|| damaged("damaged in its schema"))?;
-        let schema = Schema::new(header.service_version, schema);
-        let expected =
-            (end as u64).saturating_add(header.bytes).saturating_add(CHECKSUM_BYTES as u64);
-        if bytes.len() as u64 != expected {
-            let found = bytes.len();
-            return Err(damaged(&format!(
-                "damaged: it has {found} bytes and should have {expected}"
-            )));
-        }
-        let (content, checksum) = bytes.split_at(bytes.len() - CHECKSUM_BYTES);
-        if Sha256::digest(content)[..] != *checksum {
-            return Err(damaged("damaged: its checksum is wrong"));
-        }
-        Ok(Self { header, schema, snapshot: content[end..].to_vec() })
+        Self::open(path, Arc::new(bytes.to_vec()), bytes.len() as u64, &no_progress())
     }
 
-    /// Writes the backup in its file format.
-    pub fn write(&self, to: &mut impl Write) -> io::Result<()> {
-        let text = toml::to_string(&self.header).expect("it has only text and numbers");
-        let text = format!("{TITLE}{text}\n{}\n", self.schema);
-        let checksum = Sha256::new().chain_update(&text).chain_update(&self.snapshot).finalize();
-        to.write_all(text.as_bytes())?;
-        to.write_all(&self.snapshot)?;
-        to.write_all(&checksum)
-    }
-
-    /// Creates the file atomically. Only its owner can read it. Fails if the file exists.
-    pub fn save(&self, path: &Path) -> Result<(), BackupError> {
-        let failed = |error| BackupError::Io(path.into(), error);
-        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        let directory = directory.unwrap_or(Path::new("."));
-        let mut file = tempfile_in(directory).map_err(failed)?;
-        let mut write = || {
-            self.write(&mut file.file)?;
-            file.file.sync_all()?;
-            // Unlike a rename, a link never replaces a file.
-            fs::hard_link(&file.path, path)?;
-            fs::File::open(directory)?.sync_all()
+    fn open(
+        path: &Path,
+        file: Arc<dyn ReadAt>,
+        length: u64,
+        progress: &Progress,
+    ) -> Result<Self, BackupError> {
+        let read = |offset: u64| {
+            let count = usize::try_from(READ_BYTES.min(length - offset)).expect("it is at most 1 MiB");
+            let mut bytes = vec![0; count];
+            file.read_at(offset, &mut bytes).map_err(|error| BackupError::Io(path.into(), error))?;
+            Ok::<_, BackupError>(bytes)
         };
-        write().map_err(failed)
+        let (header, start) = parse_header(path, &read(0)?)?;
+        let mut reader = StreamReader::default();
+        let mut offset = start;
+        while offset < length {
+            let bytes = read(offset)?;
+            reader.push(&bytes).map_err(|why| BackupError::Damaged(path.into(), why))?;
+            offset += bytes.len() as u64;
+            progress(bytes.len() as u64);
+        }
+        if !reader.is_complete() {
+            let why = format!("damaged: its end is missing after {length} bytes");
+            return Err(BackupError::Damaged(path.into(), why));
+        }
+        let (schema, rows) = reader.into_rows(file, start, path.into());
+        Ok(Self { header, source: Source::Stream(schema, rows), progress: Arc::clone(progress) })
     }
 
-    /// Decodes the replica in the backup. Fails if `S` cannot read its types. The name of the service is
-    /// not compared: see [`Backup::check_service`].
+    /// Returns the size of the rows, in bytes.
+    pub fn bytes(&self) -> u64 {
+        match &self.source {
+            Source::Stream(_, rows) => rows.bytes(),
+            Source::Directory(found) => found.table_bytes(),
+        }
+    }
+
+    /// Decodes the replica in the backup. Its tables read the backup. Fails if `S` cannot read its types. The
+    /// name of the service is not compared: see [`Backup::check_service`].
     pub fn replica<S: Service>(&self) -> Result<Replica<S>, BackupError> {
-        Ok(recover_snapshot(&self.schema, &self.snapshot, self.header.writable)?)
+        let writable = self.header.writable;
+        let replica = match &self.source {
+            Source::Stream(schema, rows) => {
+                recover_rows(schema, counted(Arc::clone(rows), &self.progress), writable)?
+            }
+            Source::Directory(found) => found.replica(&self.progress)?,
+        };
+        catch_panic(|| Ok(check_sound(&replica, writable)?))?;
+        Ok(replica)
     }
 
-    /// Makes the data directory of a replica of a new cluster, which starts with this backup.
+    /// Makes the data directory of a replica of a new cluster, which starts with this backup. An existing
+    /// directory must be empty, and stays as it is if not.
     ///
     /// All replicas of the cluster must be restored from the same backup. Then they agree on the
     /// number after which updates are counted: the greatest `start` of all. [`restore_start`] gives one.
@@ -239,8 +348,10 @@ impl Backup {
         directory: &Path,
         start: u64,
     ) -> Result<(), BackupError> {
-        let snapshot = self.first_snapshot::<S>(identity, start)?;
-        FileStorage::restore(directory, identity, &snapshot).map_err(BackupError::Storage)
+        self.check_service(&identity.service)?;
+        is_empty(directory)?;
+        let disk = DirectoryDisk::open(directory, true)?;
+        self.restore_on::<S, _>(disk, identity, random_number(directory)?, start).map(drop)
     }
 
     /// Does [`Backup::restore`] on any empty disk, and returns the disk. No other directory has this
@@ -252,25 +363,26 @@ impl Backup {
         number: u64,
         start: u64,
     ) -> Result<D, BackupError> {
-        let snapshot = self.first_snapshot::<S>(identity, start)?;
-        FileStorage::restore_on(disk, identity, number, &snapshot).map_err(BackupError::Storage)
-    }
-
-    /// Returns the snapshot with which a restored replica starts.
-    fn first_snapshot<S: Service>(
-        &self,
-        identity: &Identity,
-        start: u64,
-    ) -> Result<Vec<u8>, BackupError> {
         self.check_service(&identity.service)?;
-        let saved = self.replica::<S>()?;
+        let mut saved = self.replica::<S>()?;
         let same_cluster = identity.cluster_id.to_string() == self.header.cluster_id;
-        let rules = ReplicaManager::new(identity.replica, identity.membership);
+        let rules = ReplicaManager::new(identity.replica, identity.membership).rules();
         let entries = identity.membership.writable.into();
-        let restore = || saved.restored(rules.rules(), entries, same_cluster, (self.name(), start));
-        let new = catch_interruption(restore)?;
-        let new = new.map_err(|interruption| StateError::ServiceFailed(interruption.panic))?;
-        Ok(snapshot::encode(&new)?)
+        let fill = |storage: &mut FileStorage<D>| {
+            // Blocked updates read single rows, which the engine finds faster than the file.
+            write_rows(storage, &mut saved)?;
+            let mut written = Ok(());
+            let pause = |replica: &mut Replica<S>| {
+                if written.is_ok() && Changes::of(replica).rows >= CHANGED_ROWS_MAX {
+                    written = write_rows(storage, replica);
+                }
+            };
+            let restore = || saved.restored_in_steps(rules, entries, same_cluster, (self.name(), start), pause);
+            let new = catch_interruption(restore)?;
+            written?;
+            write_rows(storage, &mut new.map_err(|stop| StateError::ServiceFailed(stop.panic))?)
+        };
+        Ok(FileStorage::restore_on(disk, identity, number, |storage| catch_panic(|| fill(storage)))?)
     }
 
     /// Checks that the backup is of the service with this name.
@@ -280,17 +392,46 @@ impl Backup {
         if found == expected { Ok(()) } else { Err(BackupError::Service { found, expected }) }
     }
 
-    /// Returns an identifier that is equal for all backups with the same content.
+    /// Returns an identifier that is equal for all copies of this backup. The root has the digests of all
+    /// updates, so it stands for the rows too.
     fn name(&self) -> u64 {
-        let digest = Sha256::digest(&self.snapshot);
-        u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))
+        let mut digest = Sha256::new();
+        match &self.source {
+            Source::Stream(_, rows) => digest.update(root_of(&**rows).unwrap_or_default()),
+            Source::Directory(found) => {
+                let root = found.snapshot.iter().map(|(_, root)| root);
+                for part in root.chain(found.batches.iter().map(|batch| &batch.bytes)) {
+                    digest.update(part);
+                }
+            }
+        }
+        u64::from_le_bytes(*digest.finalize().first_chunk().expect("a digest has 32 bytes"))
     }
 }
 
-/// Returns the text from `start` to the next empty line, and the position after that line.
-fn paragraph(bytes: &[u8], start: usize) -> Option<(&str, usize)> {
-    let end = start + bytes[start..].windows(2).position(|two| two == b"\n\n")?;
-    Some((std::str::from_utf8(&bytes[start..=end]).ok()?, end + 2))
+/// Writes a checkpoint of a replica, and frees the memory of its changes.
+fn write_rows<S: Service>(storage: &mut impl Storage, replica: &mut Replica<S>) -> Result<(), StorageError> {
+    let frozen = Frozen::of(replica);
+    let rows = storage.checkpoint(Checkpoint::of(replica)?)?;
+    frozen.rebase(replica, &rows);
+    Ok(())
+}
+
+/// Returns the header in the first bytes of a file, and the place at which the stream begins.
+fn parse_header(path: &Path, bytes: &[u8]) -> Result<(BackupHeader, u64), BackupError> {
+    if !bytes.starts_with(TITLE.as_bytes()) {
+        return Err(BackupError::Damaged(path.into(), "not a backup of chinwag".into()));
+    }
+    let damaged = || BackupError::Damaged(path.into(), "damaged in its first lines".into());
+    let end = bytes.windows(2).position(|two| two == b"\n\n").ok_or_else(damaged)? + 2;
+    let text = std::str::from_utf8(&bytes[TITLE.len()..end]).map_err(|_| damaged())?;
+    let found = text.lines().find_map(|line| line.strip_prefix("format = ")?.parse().ok());
+    if let Some(found) = found.filter(|found| *found != BACKUP_VERSION) {
+        return Err(BackupError::Version(path.into(), found));
+    }
+    let checksum = crc32fast::hash(&bytes[..end]).to_le_bytes();
+    let header = toml::from_str(text).ok().filter(|_| bytes[end..].starts_with(&checksum));
+    Ok((header.ok_or_else(damaged)?, (end + checksum.len()) as u64))
 }
 
 /// The number after which a cluster that is restored now counts its updates: microseconds since 1970.
@@ -300,24 +441,4 @@ fn paragraph(bytes: &[u8], start: usize) -> Option<(&str, usize)> {
 pub fn restore_start() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     now.as_micros().try_into().unwrap_or(0)
-}
-
-/// A file that is removed when this is dropped.
-struct Temporary {
-    path: PathBuf,
-    file: fs::File,
-}
-
-impl Drop for Temporary {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.path);
-    }
-}
-
-fn tempfile_in(directory: &Path) -> io::Result<Temporary> {
-    use std::os::unix::fs::OpenOptionsExt;
-    let number = getrandom::u64().map_err(io::Error::other)?;
-    let path = directory.join(format!(".chinwag-backup-{number:016x}"));
-    let file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
-    Ok(Temporary { path, file })
 }

@@ -12,87 +12,70 @@ use crate::protocol::{
     Change, Gossip, LogRecord, RecordKey, Replica, ReplicaId, Service, Timestamp,
 };
 use sha2::{Digest, Sha256};
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
-};
+use std::sync::Arc;
 
-/// The digest up to each record in the log, and up to the last discarded record of each origin.
-#[derive(Debug, Default)]
-pub struct Digests(BTreeMap<ReplicaId, Run>);
-
-/// The digests up to consecutive records of one origin.
+/// The digest up to each record in the log of a replica, and up to the last discarded record of each origin.
 #[derive(Debug)]
-struct Run {
-    last: u64,
-    /// The digest up to record `last`, then up to the record before it, and so on. Never empty.
-    newest_first: VecDeque<u64>,
-}
+pub struct Digests<'a, S: Service>(&'a Replica<S>);
 
-impl Digests {
-    /// Computes the earlier digests of a replica from its latest ones and its log.
-    pub fn of<S: Service>(replica: &Replica<S>) -> Self {
-        let run = |(origin, last)| {
-            let mut digest = replica.lineage.digests.get(slot(origin)).copied().unwrap_or_default();
-            let mut newest_first = VecDeque::from([digest]);
-            let numbers = (replica.discarded().get(origin) + 1..=last).rev();
-            for record in numbers.map_while(|seq| replica.record(RecordKey { origin, seq })) {
-                digest = digest.wrapping_sub(hash(record));
-                newest_first.push_back(digest);
-            }
-            (origin, Run { last, newest_first })
-        };
-        Self(replica.replica_ts().entries().map(run).collect())
+impl<'a, S: Service> Digests<'a, S> {
+    /// Returns the digests of a replica.
+    pub fn of(replica: &'a Replica<S>) -> Self {
+        Self(replica)
     }
 
-    /// Adds the records in these changes, here and to the durable digests of the replica that made them.
-    pub fn add<S: Service>(&mut self, replica: &mut Replica<S>, changes: &[Change<S>]) {
+    /// Adds the records in these changes to the digests of the replica that made them.
+    pub fn add(replica: &mut Replica<S>, changes: &[Change<S>]) {
         for change in changes {
             let Change::Log { records, .. } = change else { continue };
             for record in records {
                 let latest = &mut replica.lineage.digests;
                 let slot = slot(record.origin);
                 latest.resize(latest.len().max(slot + 1), 0);
-                let first = || Run { last: 0, newest_first: [latest[slot]].into() };
-                let run = self.0.entry(record.origin).or_insert_with(first);
+                replica.lineage.earlier_digests.insert(record.key(), latest[slot]);
                 latest[slot] = latest[slot].wrapping_add(hash(record));
-                run.last = record.key().seq;
-                run.newest_first.push_front(latest[slot]);
             }
         }
     }
 
     /// Forgets the digests before the last discarded record of each origin.
-    pub fn discard(&mut self, discarded: &Timestamp) {
-        for (origin, run) in &mut self.0 {
-            let kept = run.last.saturating_sub(discarded.get(*origin)) + 1;
-            run.newest_first.truncate(usize::try_from(kept).unwrap_or(usize::MAX));
+    pub fn discard(replica: &mut Replica<S>) {
+        if replica.lineage.earlier_digests.is_empty() {
+            return;
+        }
+        for (origin, seq) in replica.discarded().clone().entries() {
+            let key = |seq| RecordKey { origin, seq };
+            replica.lineage.earlier_digests.extract_if(key(0)..=key(seq), Some(key(u64::MAX)), |_| true);
         }
     }
 
     /// Returns the digest up to a record, unless the record has not arrived or a later one is discarded.
     pub fn get(&self, key: RecordKey) -> Option<u64> {
-        let run = self.0.get(&key.origin)?;
-        run.newest_first.get(usize::try_from(run.last.checked_sub(key.seq)?).ok()?).copied()
+        let lineage = &self.0.lineage;
+        if key.seq == self.0.replica_ts().get(key.origin) {
+            return Some(lineage.digests.get(slot(key.origin)).copied().unwrap_or_default());
+        }
+        let next = RecordKey { seq: key.seq.checked_add(1)?, ..key };
+        lineage.earlier_digests.get(&next).as_deref().copied()
     }
 
     /// Returns the digest up to the last record of each origin that a peer with this timestamp has too.
     pub fn shared_with(&self, replica_ts: &Timestamp) -> Vec<(RecordKey, u64)> {
-        let shared = |(&origin, run): (&ReplicaId, &Run)| {
-            let key = RecordKey { origin, seq: run.last.min(replica_ts.get(origin)) };
+        let shared = |(origin, last): (ReplicaId, u64)| {
+            let key = RecordKey { origin, seq: last.min(replica_ts.get(origin)) };
             Some((key, self.get(key).filter(|_| key.seq > 0)?))
         };
-        self.0.iter().filter_map(shared).collect()
+        self.0.replica_ts().entries().filter_map(shared).collect()
     }
 
     /// Returns the digests that accompany one fragment of this replica's gossip.
-    pub fn of_gossip<S: Service>(&self, gossip: &Gossip<S>) -> Vec<u64> {
+    pub fn of_gossip(&self, gossip: &Gossip<S>) -> Vec<u64> {
         claims(gossip).map_while(|key| self.get(key)).collect()
     }
 
     /// Returns the records up to which a peer has other digests. `arriving` are the records in the peer's
     /// message, in ascending order.
-    pub fn differences<S: Service>(
+    pub fn differences(
         &self,
         theirs: impl IntoIterator<Item = (RecordKey, u64)>,
         arriving: &[Arc<LogRecord<S>>],
@@ -108,9 +91,9 @@ impl Digests {
     }
 
     /// Returns the digest up to an arriving record, if the replica would take it because there is no gap.
-    fn predict<S: Service>(&self, key: RecordKey, arriving: &[Arc<LogRecord<S>>]) -> Option<u64> {
-        let run = self.0.get(&key.origin);
-        let (mut last, mut digest) = run.map_or((0, 0), |run| (run.last, run.newest_first[0]));
+    fn predict(&self, key: RecordKey, arriving: &[Arc<LogRecord<S>>]) -> Option<u64> {
+        let mut last = self.0.replica_ts().get(key.origin);
+        let mut digest = self.get(RecordKey { seq: last, ..key })?;
         for record in arriving.iter().filter(|record| record.origin == key.origin) {
             if last < key.seq && record.key().seq == last + 1 {
                 last += 1;

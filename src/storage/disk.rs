@@ -1,11 +1,12 @@
 //! The interface through which [`FileStorage`](crate::storage::FileStorage) uses the files of one directory.
 
-use crate::storage::StorageError;
+use crate::storage::{Engine, ReadAt, StorageError, TABLES, engine::FileEngine, lsm::LsmEngine};
 use std::{
     collections::BTreeMap,
     fs::{self, File, OpenOptions, TryLockError},
     io::{self, Write},
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 /// A directory with a few files. Synced data survives a power failure, and so does a file name after the
@@ -35,6 +36,53 @@ pub trait Disk {
 
     /// Returns the path of a file for messages.
     fn path(&self, name: &str) -> PathBuf;
+
+    /// Returns the names of all files.
+    fn names(&self) -> io::Result<Vec<String>>;
+
+    /// Returns the free space in bytes, if it is known.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    /// Opens a file for reading. The result stays valid after the removal of the file.
+    fn reader(&mut self, name: &str) -> io::Result<Arc<dyn ReadAt>> {
+        Ok(Arc::new(self.read(name)?.ok_or(io::ErrorKind::NotFound)?))
+    }
+
+    /// Opens the engine that keeps the checkpoints. With `may_create`, missing data count as empty ones.
+    fn engine(&mut self, may_create: bool) -> Result<Box<dyn Engine>, StorageError> {
+        let _ = may_create;
+        Ok(Box::new(FileEngine::open(self)?))
+    }
+}
+
+/// Replaces a file atomically: after power loss, it has the old or the new content. Nothing has changed after
+/// [`StorageError::NoSpace`]. After any other error, the content of the disk is unknown.
+pub(super) fn replace_on(disk: &mut dyn Disk, name: &str, content: &[&[u8]]) -> Result<(), StorageError> {
+    let temporary = format!("{name}.new");
+    let path = disk.path(&temporary);
+    let mut write = || {
+        disk.create(&temporary)?;
+        let mut offset = 0;
+        for part in content {
+            disk.write_at(&temporary, offset, part)?;
+            offset += part.len() as u64;
+        }
+        Ok(())
+    };
+    if let Err(error) = write() {
+        // This file may be the reason for the full disk. It is not needed, so errors do not matter.
+        let _ = disk.remove(&temporary);
+        return Err(io_error("write it", &path)(error));
+    }
+    let failed = |doing| {
+        let path = path.clone();
+        move |error| StorageError::Io { doing, path, error }
+    };
+    disk.sync(&temporary).map_err(failed("sync it"))?;
+    disk.rename(&temporary, name).map_err(failed("rename it"))?;
+    disk.sync_directory().map_err(failed("sync its directory"))
 }
 
 impl<D: Disk> Disk for &mut D {
@@ -68,6 +116,22 @@ impl<D: Disk> Disk for &mut D {
 
     fn path(&self, name: &str) -> PathBuf {
         (**self).path(name)
+    }
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        (**self).names()
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        (**self).free_bytes()
+    }
+
+    fn reader(&mut self, name: &str) -> io::Result<Arc<dyn ReadAt>> {
+        (**self).reader(name)
+    }
+
+    fn engine(&mut self, may_create: bool) -> Result<Box<dyn Engine>, StorageError> {
+        (**self).engine(may_create)
     }
 }
 
@@ -135,7 +199,7 @@ impl Disk for DirectoryDisk {
 
     fn remove(&mut self, name: &str) -> io::Result<()> {
         self.open.remove(name);
-        fs::remove_file(self.path(name))
+        if name == TABLES { fs::remove_dir_all(self.path(name)) } else { fs::remove_file(self.path(name)) }
     }
 
     fn sync_directory(&mut self) -> io::Result<()> {
@@ -145,6 +209,33 @@ impl Disk for DirectoryDisk {
     fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        names_in(&self.directory)
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        free_bytes(&self.directory)
+    }
+
+    fn reader(&mut self, name: &str) -> io::Result<Arc<dyn ReadAt>> {
+        Ok(Arc::new(File::open(self.path(name))?))
+    }
+
+    fn engine(&mut self, may_create: bool) -> Result<Box<dyn Engine>, StorageError> {
+        Ok(Box::new(LsmEngine::open(&self.path(TABLES), may_create)?))
+    }
+}
+
+pub(super) fn names_in(directory: &Path) -> io::Result<Vec<String>> {
+    fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into())).collect()
+}
+
+/// Returns the space that is left for a user's files on the file system of a path, in bytes.
+pub(super) fn free_bytes(path: &Path) -> Option<u64> {
+    // Some network file systems report no blocks at all.
+    let found = rustix::fs::statvfs(path).ok().filter(|found| found.f_blocks > 0)?;
+    Some(found.f_bavail.saturating_mul(found.f_frsize))
 }
 
 /// Options to create a file that only its owner can read, independent of the umask. The mode of an existing

@@ -110,7 +110,8 @@ impl FaultyDisk {
         self.outcome()
     }
 
-    fn used(&self) -> usize {
+    /// Returns the size of all files, in bytes.
+    pub fn used(&self) -> usize {
         self.names.values().map(|at| self.inodes[*at].content.len()).sum()
     }
 }
@@ -181,6 +182,10 @@ impl Disk for FaultyDisk {
 
     fn path(&self, name: &str) -> PathBuf {
         PathBuf::from("disk").join(name)
+    }
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        Ok(self.names.keys().cloned().collect())
     }
 }
 

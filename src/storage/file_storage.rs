@@ -1,38 +1,42 @@
-//! One replica in a directory: identity, lock, journal.
+//! One replica in a directory: identity, lock, checkpoint, journal.
 //!
 //! | file | holds | written |
 //! |---|---|---|
 //! | `identity` | whose directory this is, as text | last of all at the first start, and when a peer is met |
 //! | `lock` | nothing; locked while a process serves | once |
-//! | `journal` | the last checkpoint, the batches since, zeros | written on; replaced by a checkpoint |
-//! | `image` | a second copy of the journal's header and checkpoint | after a checkpoint, if there is room |
+//! | `tables` | the last checkpoint, with its position in the journal | by the [`Engine`], in the background |
+//! | `journal.N` | batches, and zeros | appended to; a checkpoint begins the next one |
 //! | `reserve` | zeros; see [`RESERVE`] | before an update, if it is missing |
 //!
-//! `journal` alone contains the complete replica. It is only appended to, or replaced as a whole. So a copy
-//! of a live directory is valid in whichever order its files are copied, and ends with the last complete
-//! batch.
+//! A checkpoint becomes durable in one step, together with its position. Only then are the earlier files of
+//! the journal removed. So the checkpoint and at most two of these files always contain the whole replica.
 //!
 //! The journal is filled with zeros ahead of the last frame, so that an append changes no length and no map
 //! of blocks, and so that a full disk is detected before a batch is written.
-//!
-//! `image` is a second copy of the checkpoint, to repair damage in the largest part of most journals.
 
 use crate::{
     protocol::ReplicaId,
     storage::{
-        Chain, DirectoryDisk, DirectoryIds, Disk, FRAME_OVERHEAD, Frames, HEADER_BYTES, Header,
-        Identity, Saved, Storage, StorageError,
-        disk::io_error,
+        Chain, Checkpoint, DirectoryDisk, DirectoryIds, Disk, Engine, FRAME_OVERHEAD, HEADER_BYTES,
+        Header, Identity, Saved, Storage, StorageError, TABLES,
+        checkpoint::POSITION,
+        disk::{io_error, names_in, read_if_there, replace_on},
         frames::frame_length,
-        journal_file::{beginning, corrupt, read_journal, repair},
+        journal_file::{Journal, JournalFile, Owner, Position, corrupt},
+        journal_name, journal_number,
     },
+    types::Rows,
     wire::Schema,
 };
-use std::path::Path;
+use std::{io, path::Path, sync::Arc};
 
-pub(crate) const IDENTITY: &str = "identity";
-pub(crate) const SPARE_SNAPSHOT: &str = "image";
-pub(crate) const JOURNAL: &str = "journal";
+pub(super) const IDENTITY: &str = "identity";
+
+/// The identity that a directory is about to have. It counts as soon as a checkpoint names it.
+pub(super) const NEXT_IDENTITY: &str = "identity.next";
+
+/// The temporary file in which a new replica collects the copy of a peer.
+pub(crate) const COPY: &str = "copy.new";
 
 /// The number of bytes by which the journal grows at a time.
 pub const JOURNAL_EXTENT: usize = 1 << 20;
@@ -40,11 +44,20 @@ pub const JOURNAL_EXTENT: usize = 1 << 20;
 /// A replica in a directory.
 #[derive(Debug)]
 pub struct FileStorage<D = DirectoryDisk> {
+    /// Comes before `disk`, so that its threads end before the directory is unlocked.
+    engine: Box<dyn Engine>,
     disk: D,
     identity: Identity,
     numbers: DirectoryIds,
-    /// The header of the files. `base` belongs to the current journal.
-    header: Header,
+    /// The number of the first file of the journal that a start would read.
+    first_file: u64,
+    /// The number and the name of the file that gets the next batch.
+    file: u64,
+    name: String,
+    /// The size of the files from `first_file` on, without the last one, in bytes.
+    earlier_bytes: usize,
+    /// The position of the running checkpoint.
+    running: Option<Position>,
     chain: Chain,
     /// The last frame that is known to be synced.
     synced: u64,
@@ -55,6 +68,8 @@ pub struct FileStorage<D = DirectoryDisk> {
     extent: usize,
     /// This process has written the reserve, and has not used it.
     has_reserve: bool,
+    /// Whether the last update found too little free space for checkpoints and compactions.
+    is_short_of_space: bool,
     /// A write or sync failed. The content of the disk is unknown, so this process must not write again.
     failed: bool,
 }
@@ -63,46 +78,40 @@ impl FileStorage {
     /// Opens the directory. With `init`, creates it. Without `init`, a missing or empty directory is an
     /// error.
     pub fn open(directory: &Path, identity: &Identity, init: bool) -> Result<Self, StorageError> {
-        let number = getrandom::u64();
-        let number = number.map_err(|error| {
-            io_error("choose its number", directory)(std::io::Error::other(error))
-        })?;
-        let disk = DirectoryDisk::open(directory, init)?;
-        Self::on(disk, identity, init.then_some(number))
+        let number = init.then(|| random_number(directory)).transpose()?;
+        Self::on(DirectoryDisk::open(directory, init)?, identity, number)
     }
 
-    /// Makes a directory that begins with this snapshot. An existing one must be empty, and stays as it is if
-    /// not.
-    pub(crate) fn restore(
-        directory: &Path,
-        identity: &Identity,
-        snapshot: &[u8],
-    ) -> Result<(), StorageError> {
-        is_empty(directory)?;
-        let number = getrandom::u64().map_err(std::io::Error::other);
-        let number = number.map_err(io_error("choose its number", directory))?;
-        Self::restore_on(DirectoryDisk::open(directory, true)?, identity, number, snapshot)
-            .map(drop)
+    /// Reads the identity of a data directory, if it has one.
+    pub(crate) fn identity_in(directory: &Path) -> Result<Option<Identity>, StorageError> {
+        if directory.join(NEXT_IDENTITY).exists() {
+            finish_identity_change(&mut DirectoryDisk::open(directory, false)?)?;
+        }
+        let path = directory.join(IDENTITY);
+        let found = read_if_there(&path).map_err(io_error("read it", &path))?;
+        found.map(|bytes| Identity::read(&path, &bytes).map(|(identity, _)| identity)).transpose()
     }
+}
+
+/// Returns a number for a new directory, which no other one has.
+pub(super) fn random_number(directory: &Path) -> Result<u64, StorageError> {
+    getrandom::u64().map_err(io::Error::other).map_err(io_error("choose its number", directory))
 }
 
 impl<D: Disk> FileStorage<D> {
     /// Opens the storage on any disk. `first` is given at the first start only: a number that no other
     /// directory has.
     pub fn on(mut disk: D, identity: &Identity, first: Option<u64>) -> Result<Self, StorageError> {
+        finish_identity_change(&mut disk)?;
         let path = disk.path(IDENTITY);
         let found = disk.read(IDENTITY).map_err(io_error("read it", &path))?;
+        let directory = || path.parent().unwrap_or(Path::new(".")).into();
         let Some(bytes) = found else {
-            let directory = path.parent().unwrap_or(Path::new(".")).into();
-            let first = first.ok_or(StorageError::Uninitialised { path: directory })?;
-            let numbers = DirectoryIds { own: first, peers: Vec::new() };
-            let mut storage = Self::new(disk, identity, numbers);
-            storage.initialise(identity)?;
-            return Ok(storage);
+            let first = first.ok_or(StorageError::Uninitialised { path: directory() })?;
+            return Self::initialise(disk, identity, first);
         };
         if first.is_some() {
-            let directory = path.parent().unwrap_or(Path::new(".")).into();
-            return Err(StorageError::Initialised { path: directory });
+            return Err(StorageError::Initialised { path: directory() });
         }
         let (found, numbers) = Identity::read(&path, &bytes)?;
         if (Identity { types: identity.types.clone(), ..found.clone() }) != *identity {
@@ -119,40 +128,48 @@ impl<D: Disk> FileStorage<D> {
                 change: found.types.change_to(&identity.types),
             });
         }
-        let mut storage = Self::new(disk, identity, numbers);
-        storage.finish_identity_change()?;
-        Ok(storage)
+        let engine = disk.engine(false)?;
+        Ok(Self::new(engine, disk, identity, numbers))
     }
 
-    /// Writes a directory with this number, which begins with this snapshot, to an empty disk.
+    /// Writes a directory with this number to a disk that is empty, or has the leftovers of a failed attempt.
+    /// `fill` writes its checkpoints. No replica starts there before the last one is durable.
     pub(crate) fn restore_on(
-        disk: D,
+        mut disk: D,
         identity: &Identity,
         number: u64,
-        snapshot: &[u8],
+        fill: impl FnOnce(&mut Self) -> Result<(), StorageError>,
     ) -> Result<D, StorageError> {
         let numbers = DirectoryIds { own: number, peers: Vec::new() };
-        Self::new(disk, identity, numbers).change_identity(identity, snapshot)
+        replace_on(&mut disk, NEXT_IDENTITY, &[identity.text(&numbers).as_bytes()])?;
+        for name in names_on(&disk)?.iter().filter(|name| is_data(name)) {
+            disk.remove(name).map_err(io_error("remove it", &disk.path(name)))?;
+        }
+        let mut storage = Self::new(disk.engine(true)?, disk, identity, numbers);
+        storage.begin_file(1, 0)?;
+        fill(&mut storage)?;
+        take_next_identity(&mut storage.disk)?;
+        Ok(storage.into_disk())
     }
 
-    fn new(disk: D, identity: &Identity, numbers: DirectoryIds) -> Self {
-        let Identity { replica, cluster_id: cluster, .. } = *identity;
-        let header = Header { replica, cluster, directory: numbers.own, base: 0 };
-        let chain = Chain::new(header.seed(), 0);
-        let end = HEADER_BYTES;
-        let extent = JOURNAL_EXTENT;
-        let identity = identity.clone();
+    fn new(engine: Box<dyn Engine>, disk: D, identity: &Identity, numbers: DirectoryIds) -> Self {
         Self {
+            engine,
             disk,
-            identity,
+            identity: identity.clone(),
             numbers,
-            header,
-            chain,
+            first_file: 1,
+            file: 1,
+            name: journal_name(1),
+            earlier_bytes: 0,
+            running: None,
+            chain: Chain::new(0, 0),
             synced: 0,
-            end,
+            end: HEADER_BYTES,
             capacity: 0,
-            extent,
+            extent: JOURNAL_EXTENT,
             has_reserve: false,
+            is_short_of_space: false,
             failed: false,
         }
     }
@@ -172,132 +189,142 @@ impl<D: Disk> FileStorage<D> {
         &mut self.disk
     }
 
+    fn into_disk(self) -> D {
+        drop(self.engine);
+        self.disk
+    }
+
     /// The identity is written last, so a directory without one has never acknowledged an update.
-    fn initialise(&mut self, identity: &Identity) -> Result<(), StorageError> {
-        for (name, unused) in [(SPARE_SNAPSHOT, 0), (JOURNAL, HEADER_BYTES + FRAME_OVERHEAD)] {
-            let path = self.disk.path(name);
-            let found = self.disk.read(name).map_err(io_error("read it", &path))?;
-            let used = found.is_some_and(|bytes| {
-                name == SPARE_SNAPSHOT || bytes.iter().skip(unused).any(|byte| *byte != 0)
-            });
-            if used {
+    fn initialise(mut disk: D, identity: &Identity, number: u64) -> Result<Self, StorageError> {
+        for name in names_on(&disk)?.iter().filter(|name| journal_number(name).is_some()) {
+            let path = disk.path(name);
+            let bytes = disk.read(name).map_err(io_error("read it", &path))?.unwrap_or_default();
+            if *name != journal_name(1) || bytes.iter().skip(HEADER_BYTES).any(|byte| *byte != 0) {
                 return Err(StorageError::Initialised { path });
             }
         }
-        self.replace(JOURNAL, &[&beginning(&self.header, &[])?.0])?;
-        let text = identity.text(&self.numbers);
-        self.replace(IDENTITY, &[text.as_bytes()])
+        let engine = disk.engine(true)?;
+        if engine.rows().bytes() > 0 {
+            return Err(StorageError::Initialised { path: disk.path(TABLES) });
+        }
+        let numbers = DirectoryIds { own: number, peers: Vec::new() };
+        let text = identity.text(&numbers);
+        let mut storage = Self::new(engine, disk, identity, numbers);
+        storage.begin_file(1, 0)?;
+        storage.replace(IDENTITY, &[text.as_bytes()])?;
+        Ok(storage)
     }
 
-    /// Gives the directory another identity, with this snapshot and no batches. If it is interrupted before
-    /// the new identity is in place, nothing changes; otherwise the next start completes it.
+    /// Gives a loaded directory another identity, with this checkpoint and no batches. If it is interrupted
+    /// before the checkpoint is durable, nothing changes; otherwise the next start completes it.
     pub(crate) fn change_identity(
         mut self,
         identity: &Identity,
-        snapshot: &[u8],
+        checkpoint: Checkpoint,
     ) -> Result<D, StorageError> {
-        let replica = identity.replica;
-        let cluster = identity.cluster_id;
-        let header = Header { replica, cluster, base: self.chain.sequence, ..self.header };
-        self.replace(&next_journal(identity), &[&beginning(&header, snapshot)?.0])?;
-        let text = identity.text(&self.numbers);
-        self.replace(IDENTITY, &[text.as_bytes()])?;
-        self.header = header;
         self.identity = identity.clone();
-        self.finish_identity_change()?;
-        Ok(self.disk)
+        self.replace(NEXT_IDENTITY, &[identity.text(&self.numbers).as_bytes()])?;
+        // The earlier file gets no seal, because it stays the last one if the change fails.
+        self.begin_file(self.file + 1, 0)?;
+        self.checkpoint(checkpoint)?;
+        take_next_identity(&mut self.disk)?;
+        Ok(self.into_disk())
     }
 
-    fn finish_identity_change(&mut self) -> Result<(), StorageError> {
-        let next = &next_journal(&self.identity);
-        let path = self.disk.path(next);
-        let found = self.disk.read(next).map_err(io_error("read it", &path))?;
-        // A file that a failed attempt left behind was written for another identity.
-        if found.is_some_and(|bytes| Header::read(&self.header, &bytes).is_ok()) {
-            self.poison_on_error("rename it", next, |disk| disk.rename(next, JOURNAL))?;
-            self.poison_on_error("sync its directory", JOURNAL, D::sync_directory)?;
-        }
+    /// Writes an empty file of the journal with room for this many bytes, and continues there.
+    fn begin_file(&mut self, number: u64, room: usize) -> Result<(), StorageError> {
+        let header = self.create_file(number, self.chain.sequence, room)?;
+        self.continue_in(number, &header, room);
         Ok(())
     }
 
-    /// Replaces a file atomically: after power loss, it has the old or the new content.
-    fn replace(&mut self, name: &str, content: &[&[u8]]) -> Result<(), StorageError> {
-        let temporary = format!("{name}.new");
-        let path = self.disk.path(&temporary);
-        let mut write = || {
-            self.disk.create(&temporary)?;
-            let mut offset = 0;
-            for part in content {
-                self.disk.write_at(&temporary, offset, part)?;
-                offset += part.len() as u64;
-            }
-            Ok(())
-        };
-        if let Err(error) = write() {
-            // This file may be the reason for the full disk. It is not needed, so errors do not matter.
-            let _ = self.disk.remove(&temporary);
-            return Err(io_error("write it", &path)(error));
-        }
-        self.poison_on_error("sync it", &temporary, |disk| disk.sync(&temporary))?;
-        self.poison_on_error("rename it", &temporary, |disk| disk.rename(&temporary, name))?;
-        self.poison_on_error("sync its directory", name, D::sync_directory)
+    fn create_file(&mut self, number: u64, base: u64, room: usize) -> Result<Header, StorageError> {
+        let header = Header { base, ..self.identity.header(self.numbers.own) };
+        self.replace(&journal_name(number), &[&header.bytes(), &vec![0; room]]).map(|()| header)
     }
 
-    /// Runs a disk operation whose failure leaves the content of the disk unknown. A failure blocks all
-    /// further writes.
-    fn poison_on_error(
+    fn continue_in(&mut self, number: u64, header: &Header, room: usize) {
+        self.earlier_bytes += self.capacity;
+        self.file = number;
+        self.name = journal_name(number);
+        self.chain = Chain::new(header.seed(), header.base);
+        self.synced = header.base;
+        self.end = HEADER_BYTES;
+        self.capacity = HEADER_BYTES + room;
+    }
+
+    /// Continues the journal in the next file.
+    fn rotate(&mut self) -> Result<(), StorageError> {
+        let next = self.file + 1;
+        let seal = self.chain.sequence + 1;
+        let (header, room) = self.or_without_reserve(|storage| {
+            storage.by_extent(|storage, room| Ok((storage.create_file(next, seal, room)?, room)))
+        })?;
+        self.write_frame(&[])?;
+        self.sync()?;
+        self.continue_in(next, &header, room);
+        Ok(())
+    }
+
+    fn write_frame(&mut self, payload: &[u8]) -> Result<(), StorageError> {
+        let unsynced = u32::try_from(self.chain.sequence - self.synced).unwrap_or(u32::MAX);
+        let frame = self.chain.frame(unsynced, payload)?;
+        let at = self.end as u64;
+        self.on_journal("append to it", |disk, name| disk.write_at(name, at, &frame))?;
+        self.end += frame.len();
+        Ok(())
+    }
+
+    /// Removes the files of the journal that a durable checkpoint has replaced. Errors cost only space.
+    fn remove_files_before(&mut self, first: u64) {
+        for name in self.disk.names().unwrap_or_default() {
+            if journal_number(&name).is_some_and(|number| number < first) {
+                let _ = self.disk.remove(&name);
+            }
+        }
+        self.first_file = first;
+        self.earlier_bytes = 0;
+    }
+
+    fn replace(&mut self, name: &str, content: &[&[u8]]) -> Result<(), StorageError> {
+        self.refuse_after_failure(name)?;
+        let result = replace_on(&mut self.disk, name, content);
+        self.failed = matches!(result, Err(StorageError::Io { .. }));
+        result
+    }
+
+    /// Runs an operation on the last file of the journal. A failure blocks all further writes, because it
+    /// leaves the content of the disk unknown.
+    fn on_journal(
         &mut self,
         doing: &'static str,
-        name: &str,
-        what: impl FnOnce(&mut D) -> std::io::Result<()>,
+        operation: impl FnOnce(&mut D, &str) -> io::Result<()>,
     ) -> Result<(), StorageError> {
-        if self.failed {
-            return Err(StorageError::FailedBefore { path: self.disk.path(name) });
-        }
-        what(&mut self.disk).map_err(|error| {
+        self.refuse_after_failure(&self.name)?;
+        operation(&mut self.disk, &self.name).map_err(|error| {
             self.failed = true;
-            StorageError::Io { doing, path: self.disk.path(name), error }
+            StorageError::Io { doing, path: self.disk.path(&self.name), error }
         })
     }
 
-    /// Continues after the last frame. All read data is written again, because the system may return data
-    /// that never reached the disk, for example after a failed sync. The incomplete end is erased.
-    ///
-    /// The first `synced` bytes are left as they are: the journal got its name only after they were synced.
-    fn resume_journal(
-        &mut self,
-        bytes: &[u8],
-        synced: usize,
-        found: &Frames<'_>,
-    ) -> Result<(), StorageError> {
-        self.chain = found.chain;
-        self.end = HEADER_BYTES + found.end;
-        self.capacity = bytes.len();
-        let zeros = vec![0; self.capacity - self.end];
-        let start = synced as u64;
-        let end = self.end as u64;
-        self.poison_on_error("write it", JOURNAL, |disk| {
-            disk.write_at(JOURNAL, start, &bytes[synced..HEADER_BYTES + found.end])
-        })?;
-        self.poison_on_error("erase its torn end", JOURNAL, |disk| {
-            disk.write_at(JOURNAL, end, &zeros)
-        })?;
-        self.sync()
+    fn refuse_after_failure(&self, name: &str) -> Result<(), StorageError> {
+        if self.failed { Err(StorageError::FailedBefore { path: self.disk.path(name) }) } else { Ok(()) }
     }
 
-    /// Keeps a second copy of the journal's beginning. The copy is optional, so errors are ignored and an
-    /// incomplete copy is removed.
-    fn write_spare_snapshot(&mut self, beginning: &[u8]) {
-        let next = format!("{SPARE_SNAPSHOT}.new");
-        let mut write = || {
-            self.disk.create(&next)?;
-            self.disk.write_at(&next, 0, beginning)?;
-            self.disk.sync(&next)?;
-            self.disk.rename(&next, SPARE_SNAPSHOT)
-        };
-        if write().is_err() {
-            let _ = self.disk.remove(&next);
-        }
+    /// Continues after the last frame of a file. All read data is written again, because the system may
+    /// return data that never reached the disk, for example after a failed sync. The incomplete end is
+    /// erased.
+    fn resume(&mut self, file: &JournalFile) -> Result<(), StorageError> {
+        self.continue_in(file.number, &file.header, file.bytes.len() - HEADER_BYTES);
+        self.chain = file.chain;
+        self.end = file.end;
+        self.on_journal("write it", |disk, name| {
+            disk.write_at(name, HEADER_BYTES as u64, &file.bytes[HEADER_BYTES..file.end])
+        })?;
+        self.on_journal("erase its torn end", |disk, name| {
+            disk.write_at(name, file.end as u64, &vec![0; file.bytes.len() - file.end])
+        })?;
+        self.sync()
     }
 }
 
@@ -325,98 +352,167 @@ impl<D: Disk> Storage for FileStorage<D> {
     }
 
     fn load(&mut self) -> Result<Saved, StorageError> {
-        let path = self.disk.path(JOURNAL);
-        let found = self.disk.read(JOURNAL).map_err(io_error("read it", &path))?;
-        let mut bytes = found.ok_or_else(|| corrupt(&path, 0, "the file is missing"))?;
-        let mut repaired = false;
-        if read_journal(&path, &self.header, &bytes).is_err()
-            && let Ok(Some(spare)) = self.disk.read(SPARE_SNAPSHOT)
-        {
-            repaired = repair(&mut bytes, &spare);
+        match self.finish_checkpoint(true) {
+            Ok(_) | Err(StorageError::NoSpace { .. } | StorageError::State(_)) => {}
+            Err(error) => return Err(error),
         }
-        let (base, found) = read_journal(&path, &self.header, &bytes)?;
-        let (snapshot, batches) = found.frames.split_first().expect("a journal has a first frame");
-        let snapshot = snapshot.2.to_vec();
-        let batches = batches.iter().map(|(_, _, batch)| batch.to_vec()).collect();
-        self.header.base = base;
-        let synced = HEADER_BYTES + FRAME_OVERHEAD + snapshot.len();
-        self.resume_journal(&bytes, if repaired { 0 } else { synced }, &found)?;
-        let torn_bytes = found.torn as u64;
+        let rows = self.engine.rows();
+        let tables = self.disk.path(TABLES);
+        let position = Position::of(&*rows, &tables)?;
+        check_owner(position, &self.identity, self.numbers.own, &tables)?;
+        let mut journal = Journal::default();
+        journal.read(&self.identity.header(self.numbers.own), position, &mut |name| {
+            let path = self.disk.path(name);
+            self.disk.read(name).map_err(io_error("read it", &path)).map(|bytes| (path, bytes))
+        })?;
+        // A killed process may have left the checkpoint or the next file visible, but not durable.
+        self.on_journal("sync its directory", |disk, _| disk.sync_directory())?;
+        self.remove_files_before(position.file);
+        if names_on(&self.disk)?.iter().any(|name| name == COPY) {
+            let _ = self.disk.remove(COPY);
+        }
+        self.capacity = 0;
+        for file in &journal.files {
+            self.resume(file)?;
+        }
         Ok(Saved {
-            snapshot: Some(snapshot).filter(|snapshot| !snapshot.is_empty()),
-            batches,
-            torn_bytes,
+            batches: journal.batches.into_iter().map(|batch| batch.bytes).collect(),
+            torn_bytes: journal.files.last().map_or(0, |file| file.torn_bytes as u64),
+            ..Saved::of(rows)?
         })
     }
 
     fn reserve(&mut self, bytes: usize) -> Result<(), StorageError> {
-        self.allocate(bytes)
+        self.or_without_reserve(|storage| storage.lengthen(bytes))
     }
 
     fn reserve_for_update(&mut self, bytes: usize) -> Result<(), StorageError> {
-        self.allocate_for_update(bytes)
+        if self.is_short_of_space || self.end + bytes + 2 * FRAME_OVERHEAD > self.capacity {
+            self.measure_space(bytes)?;
+        }
+        self.keep_reserve()?;
+        self.lengthen(bytes)
     }
 
     fn append(&mut self, batch: &[u8]) -> Result<(), StorageError> {
-        frame_length(batch)?;
+        assert!(frame_length(batch)? > 0, "an empty frame would seal the file");
         self.reserve(batch.len())?;
-        let unsynced = u32::try_from(self.chain.sequence - self.synced).unwrap_or(u32::MAX);
-        let frame = self.chain.frame(unsynced, batch)?;
-        let at = self.end as u64;
-        self.poison_on_error("append to it", JOURNAL, |disk| disk.write_at(JOURNAL, at, &frame))?;
-        self.end += frame.len();
-        Ok(())
+        self.write_frame(batch)
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
-        self.poison_on_error("sync it", JOURNAL, |disk| disk.sync(JOURNAL))?;
+        self.on_journal("sync it", D::sync)?;
         self.synced = self.chain.sequence;
         Ok(())
     }
 
-    fn checkpoint(&mut self, snapshot: &[u8]) -> Result<(), StorageError> {
-        let header = Header { base: self.chain.sequence, ..self.header };
-        let (beginning, chain) = beginning(&header, snapshot)?;
-        let extent = self.or_without_reserve(|storage| {
-            storage.by_extent(|storage, extent| {
-                let zeros = vec![0; extent];
-                storage.replace(JOURNAL, &[&beginning, &zeros]).map(|()| extent)
-            })
-        })?;
-        self.header = header;
-        self.chain = chain;
-        self.synced = chain.sequence;
-        self.end = beginning.len();
-        self.capacity = beginning.len() + extent;
-        self.write_spare_snapshot(&beginning);
+    fn begin_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), StorageError> {
+        assert!(self.running.is_none(), "a checkpoint is running");
+        self.refuse_after_failure(TABLES)?;
+        if self.synced < self.chain.sequence {
+            self.sync()?;
+        }
+        // After a failed checkpoint there are two files already, and the position is inside the second one.
+        if self.file == self.first_file && self.end > HEADER_BYTES {
+            self.rotate()?;
+        }
+        let owner = Some(owner_of(&self.identity, self.numbers.own));
+        let position = Position { file: self.file, sequence: self.chain.sequence, owner };
+        self.running = Some(position);
+        self.engine.begin(Box::new(move |base, out| {
+            checkpoint.write(base, out)?;
+            out(POSITION.to_vec(), Some(postcard::to_allocvec(&position).expect("it has only numbers")))
+        }));
         Ok(())
+    }
+
+    fn finish_checkpoint(&mut self, wait: bool) -> Result<Option<Arc<dyn Rows>>, StorageError> {
+        let Some(position) = self.running else { return Ok(None) };
+        let Some(result) = self.engine.finish(&mut self.disk, wait) else { return Ok(None) };
+        self.running = None;
+        match result {
+            Ok(()) => self.remove_files_before(position.file),
+            Err(StorageError::NoSpace { .. }) => self.free_reserve(),
+            Err(StorageError::State(_)) => {}
+            Err(_) => self.failed = true,
+        }
+        result.map(|()| Some(self.engine.rows()))
+    }
+
+    fn scratch(&mut self) -> Option<&mut dyn Disk> {
+        Some(&mut self.disk)
     }
 }
 
-/// Returns the name of the journal for the identity that a directory is about to have. The name contains the
-/// version of the service, so that the result of an interrupted migration is never read with the old types.
-pub(super) fn next_journal(identity: &Identity) -> String {
-    format!("{JOURNAL}.{}.next", identity.types.types().version)
+/// Completes or abandons a change of the identity that was interrupted.
+fn finish_identity_change(disk: &mut impl Disk) -> Result<(), StorageError> {
+    let names = names_on(disk)?;
+    // Without an identity, the file marks a restore that has failed.
+    if ![IDENTITY, NEXT_IDENTITY].iter().all(|needed| names.iter().any(|name| name == needed)) {
+        return Ok(());
+    }
+    let path = disk.path(NEXT_IDENTITY);
+    let next = disk.read(NEXT_IDENTITY).map_err(io_error("read it", &path))?.unwrap_or_default();
+    let position = Position::of(&*disk.engine(false)?.rows(), &disk.path(TABLES))?;
+    if completed_change(&path, &next, position).is_none() {
+        return disk.remove(NEXT_IDENTITY).map_err(io_error("remove it", &path));
+    }
+    disk.sync_directory().map_err(io_error("sync its directory", &path))?;
+    take_next_identity(disk)
+}
+
+/// Returns the identity in the text of [`NEXT_IDENTITY`], if the checkpoint at this position names it.
+pub(super) fn completed_change(path: &Path, text: &[u8], position: Position) -> Option<Identity> {
+    let (next, numbers) = Identity::read(path, text).ok()?;
+    (position.owner == Some(owner_of(&next, numbers.own))).then_some(next)
+}
+
+fn take_next_identity(disk: &mut impl Disk) -> Result<(), StorageError> {
+    let renamed = disk.rename(NEXT_IDENTITY, IDENTITY).and_then(|()| disk.sync_directory());
+    renamed.map_err(io_error("rename it", &disk.path(NEXT_IDENTITY)))
+}
+
+/// Fails if a checkpoint was written for another identity, or for a directory with another number.
+pub(super) fn check_owner(
+    position: Position,
+    identity: &Identity,
+    number: u64,
+    path: &Path,
+) -> Result<(), StorageError> {
+    if position.owner.is_some_and(|owner| owner != owner_of(identity, number)) {
+        return Err(corrupt(path, 0, "the checkpoint was written for another directory or identity"));
+    }
+    Ok(())
+}
+
+fn owner_of(identity: &Identity, directory: u64) -> Owner {
+    let service_version = identity.types.types().version;
+    Owner { directory, cluster: identity.cluster_id.0, service_version }
+}
+
+fn names_on(disk: &impl Disk) -> Result<Vec<String>, StorageError> {
+    disk.names().map_err(io_error("read it", &disk.path("")))
+}
+
+/// Returns whether a name is that of the checkpoint or of a file of the journal.
+fn is_data(name: &str) -> bool {
+    name == TABLES || journal_number(name).is_some()
 }
 
 /// Fails if the directory contains files. Leftovers of a failed restore and of the file system do not
 /// count.
 pub fn is_empty(directory: &Path) -> Result<(), StorageError> {
-    let problem = io_error("read it", directory);
-    let entries = match std::fs::read_dir(directory) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        entries => {
-            entries.and_then(Iterator::collect::<std::io::Result<Vec<_>>>).map_err(problem)?
-        }
+    let names = match names_in(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        names => names.map_err(io_error("read it", directory))?,
     };
-    let names = entries.iter().map(std::fs::DirEntry::file_name);
-    let leftover = |name: &std::ffi::OsStr| {
-        let name = name.to_string_lossy();
-        ["lock", "lost+found"].contains(&&*name)
+    let was_restoring = names.iter().any(|name| name == NEXT_IDENTITY);
+    let is_leftover = |name: &str| {
+        ["lock", "lost+found", NEXT_IDENTITY].contains(&name)
             || name.ends_with(".new")
-            || name.ends_with(".next")
+            || was_restoring && is_data(name)
     };
-    match names.into_iter().find(|name| !leftover(name)) {
+    match names.iter().find(|name| !is_leftover(name)) {
         Some(name) => Err(StorageError::NotEmpty { path: directory.join(name) }),
         None => Ok(()),
     }
@@ -424,7 +520,7 @@ pub fn is_empty(directory: &Path) -> Result<(), StorageError> {
 
 /// The file that keeps space on a disk that is nearly full. Its size is one extent of the journal.
 ///
-/// Gossip and checkpoints free a disk that the log has filled, but both write first. So a file of zeros keeps
+/// Gossip, removals and checkpoints free a full disk, but all of them write first. So a file of zeros keeps
 /// some space that updates cannot use. It is removed when one of them finds no other space, and written again
 /// before the next update is taken.
 pub const RESERVE: &str = "reserve";
@@ -433,24 +529,17 @@ pub const RESERVE: &str = "reserve";
 const SMALL_EXTENT_ONE_IN: usize = 16;
 
 impl<D: Disk> FileStorage<D> {
-    /// Makes room for an update. Fails if the reserve cannot be kept as well.
-    fn allocate_for_update(&mut self, bytes: usize) -> Result<(), StorageError> {
-        let attempt = |storage: &mut Self| {
-            storage.keep_reserve()?;
-            storage.lengthen(bytes)
-        };
-        match attempt(self) {
-            // The second copy of the checkpoint may take the last space. It is not needed.
-            Err(StorageError::NoSpace { .. }) if self.disk.remove(SPARE_SNAPSHOT).is_ok() => {
-                attempt(self)
-            }
-            done => done,
+    /// Fails if an update of this size would leave too little space for the next checkpoint and for a
+    /// compaction. Without these, removing data would not free any space.
+    fn measure_space(&mut self, bytes: usize) -> Result<(), StorageError> {
+        let journal = self.earlier_bytes + self.end + bytes;
+        let needed = self.engine.reserve_bytes() + (self.extent + bytes + journal) as u64;
+        self.is_short_of_space = self.disk.free_bytes().is_some_and(|free| free < needed);
+        self.engine.set_short_of_space(self.is_short_of_space);
+        if self.is_short_of_space {
+            return Err(StorageError::NoSpace { path: self.disk.path(&self.name) });
         }
-    }
-
-    /// Makes room for other changes than updates, and uses the reserve if necessary.
-    fn allocate(&mut self, bytes: usize) -> Result<(), StorageError> {
-        self.or_without_reserve(|storage| storage.lengthen(bytes))
+        Ok(())
     }
 
     /// Runs an operation. If the disk is full, removes the reserve and runs the operation again.
@@ -460,14 +549,19 @@ impl<D: Disk> FileStorage<D> {
     ) -> Result<T, StorageError> {
         match attempt(self) {
             Err(StorageError::NoSpace { .. }) => {
-                self.has_reserve = false;
-                // An error means that the reserve does not exist.
-                let _ = self.disk.remove(RESERVE);
-                let _ = self.disk.remove(SPARE_SNAPSHOT);
+                self.free_reserve();
                 attempt(self)
             }
             done => done,
         }
+    }
+
+    fn free_reserve(&mut self) {
+        self.has_reserve = false;
+        // The next update must not write the reserve again without a look at the free space.
+        self.is_short_of_space = true;
+        // An error means that the reserve does not exist.
+        let _ = self.disk.remove(RESERVE);
     }
 
     /// Runs an operation that extends the journal by an extent, or by a small one if there is no space.
@@ -496,21 +590,20 @@ impl<D: Disk> FileStorage<D> {
     }
 
     fn lengthen(&mut self, bytes: usize) -> Result<(), StorageError> {
-        let needed = self.end + bytes + FRAME_OVERHEAD;
+        // The second frame is the seal.
+        let needed = self.end + bytes + 2 * FRAME_OVERHEAD;
         if needed <= self.capacity {
             return Ok(());
         }
-        let path = self.disk.path(JOURNAL);
+        let path = self.disk.path(&self.name);
         let at = self.capacity as u64;
         let length = self.by_extent(|storage, extent| {
             let zeros = vec![0; extent.max(needed - storage.capacity)];
             // This part of the file has no data yet, so a failed write loses nothing.
-            let written = storage.disk.write_at(JOURNAL, at, &zeros);
+            let written = storage.disk.write_at(&storage.name, at, &zeros);
             written.map(|()| zeros.len()).map_err(io_error("lengthen it", &path))
         })?;
         self.capacity += length;
-        self.poison_on_error("sync it", JOURNAL, |disk| disk.sync(JOURNAL))?;
-        self.synced = self.chain.sequence;
-        Ok(())
+        self.sync()
     }
 }

@@ -13,7 +13,7 @@
 
 use crate::storage::StorageError;
 
-/// Maximum size of a checkpoint or a batch, in bytes.
+/// Maximum size of a batch, in bytes.
 pub const FRAME_BYTES_MAX: usize = u32::MAX as usize;
 
 /// Bytes before a frame's payload.
@@ -146,7 +146,7 @@ impl FrameHeader {
     }
 }
 
-fn crc(seed: u32, bytes: &[u8]) -> u32 {
+pub(super) fn crc(seed: u32, bytes: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new_with_initial(seed);
     hasher.update(bytes);
     hasher.finalize()

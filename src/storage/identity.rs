@@ -119,6 +119,11 @@ impl Identity {
         Ok((identity, DirectoryIds { own: directory, peers: written.peers }))
     }
 
+    /// Returns the header of a journal without earlier batches, in the directory with this number.
+    pub(crate) fn header(&self, directory: u64) -> Header {
+        Header { replica: self.replica, cluster: self.cluster_id, directory, base: 0 }
+    }
+
     /// Returns a short description for messages.
     pub fn describe(&self) -> String {
         let Self { cluster, service, cluster_id, membership, replica, types } = self;

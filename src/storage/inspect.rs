@@ -1,31 +1,35 @@
-//! Reads a data directory without changing it, for `chinwag verify` and `chinwag dump`.
+//! Reads a data directory without changing it, for `chinwag verify`, `dump` and `restore`.
 
 use crate::{
     protocol::{Change, Replica, ReplicaManager, Service},
     storage::{
-        Chain, HEADER_BYTES, Header, IDENTITY, Identity, JOURNAL, Locked, SPARE_SNAPSHOT,
-        StorageError,
+        FoundBatch, Identity, Locked, Progress, Saved, StorageError, TABLES, catch_read_failure,
+        checkpoint::root_of,
         disk::{io_error, read_if_there},
-        file_storage::next_journal,
-        frames::read_frames,
+        engine::MemoryRows,
+        file_storage::{IDENTITY, NEXT_IDENTITY, check_owner, completed_change},
         journal::read_batch,
-        journal_file::{corrupt, read_journal, repair},
+        journal_file::{Journal, Position},
+        lsm::ReadOnlyTree,
         migration::{conversion, recover_from},
+        progress::counted,
     },
+    types::Rows,
     wire::StateError,
 };
 use std::{
+    fmt,
     fs::{File, TryLockError},
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
-/// The readable content of a data directory.
-#[derive(Debug)]
+/// The readable content of a data directory. No replica can start there while this value exists.
 pub struct Inspection {
     /// The identity of the directory.
     pub identity: Identity,
-    /// The last checkpoint and its number among the batches, as far as it can be read. Empty: there was
-    /// none yet.
+    /// The number of the last batch in the checkpoint, and the root. `None` if there was no checkpoint yet,
+    /// or if it is damaged.
     pub snapshot: Option<(u64, Vec<u8>)>,
     /// The batches after the checkpoint.
     pub batches: Vec<FoundBatch>,
@@ -33,81 +37,77 @@ pub struct Inspection {
     pub torn_bytes: u64,
     /// The first damage. Data after it was not read.
     pub damage: Option<StorageError>,
+    tree: Option<Arc<ReadOnlyTree>>,
+    _lock: Option<Locked>,
 }
 
-/// A batch of the journal.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FoundBatch {
-    /// The sequence number of the batch.
-    pub sequence: u64,
-    /// Where its frame starts in the file.
-    pub offset: u64,
-    /// The encoded changes of the batch.
-    pub bytes: Vec<u8>,
-}
-
-/// Reads a directory that no process serves.
+/// Reads the identity, the root and the journal of a directory that no process serves.
 pub fn inspect(directory: &Path) -> Result<Inspection, StorageError> {
     let _lock = lock(directory)?;
-    let path = |name: &str| directory.join(name);
-    let read = |name: &str| read_if_there(&path(name)).map_err(io_error("read it", &path(name)));
-    let Some(identity) = read(IDENTITY)? else {
+    let path = directory.join(IDENTITY);
+    let Some(identity) = read_if_there(&path).map_err(io_error("read it", &path))? else {
         return Err(StorageError::NoReplica { path: directory.into() });
     };
-    let (identity, numbers) = Identity::read(&path(IDENTITY), &identity)?;
-    let replica = identity.replica;
-    let cluster = identity.cluster_id;
-    let owner = Header { replica, cluster, directory: numbers.own, base: 0 };
-    let mut found =
-        Inspection { identity, snapshot: None, batches: Vec::new(), torn_bytes: 0, damage: None };
-    // After an interrupted change of the identity, the new journal does not have its final name yet.
-    let next =
-        read(&next_journal(&found.identity))?.filter(|bytes| Header::read(&owner, bytes).is_ok());
-    let journal = if next.is_some() { next } else { read(JOURNAL)? };
-    let Some(mut bytes) = journal else {
-        found.damage = Some(corrupt(&path(JOURNAL), 0, "the file is missing"));
-        return Ok(found);
+    let (identity, numbers) = Identity::read(&path, &identity)?;
+    let mut found = Inspection {
+        identity,
+        snapshot: None,
+        batches: Vec::new(),
+        torn_bytes: 0,
+        damage: None,
+        tree: None,
+        _lock,
     };
-    if read_journal(&path(JOURNAL), &owner, &bytes).is_err()
-        && let Some(spare) = read(SPARE_SNAPSHOT)?
-    {
-        repair(&mut bytes, &spare);
-    }
-    found.read_journal(&path(JOURNAL), &owner, &bytes);
+    found.damage = found.read(directory, numbers.own).err();
     Ok(found)
 }
 
 impl Inspection {
-    fn read_journal(&mut self, path: &Path, owner: &Header, bytes: &[u8]) {
-        self.damage = read_journal(path, owner, bytes).err();
-        let whole = match &self.damage {
-            Some(StorageError::Corrupt { offset, .. }) => {
-                usize::try_from(*offset).expect("the file is in memory")
-            }
-            _ => bytes.len(),
+    fn read(&mut self, directory: &Path, number: u64) -> Result<(), StorageError> {
+        let mut read = |name: &str| {
+            let path = directory.join(name);
+            read_if_there(&path).map_err(io_error("read it", &path)).map(|bytes| (path, bytes))
         };
-        // If the header is intact, read up to the first damage.
-        let Ok(header) = Header::read(owner, bytes) else { return };
-        let body = &bytes[HEADER_BYTES..whole.max(HEADER_BYTES)];
-        let Ok(found) = read_frames(body, Chain::new(header.seed(), header.base)) else { return };
-        let Some(((number, _, snapshot), batches)) = found.frames.split_first() else { return };
-        let batch = |(sequence, offset, bytes): &(u64, usize, &[u8])| FoundBatch {
-            sequence: *sequence,
-            offset: (HEADER_BYTES + offset) as u64,
-            bytes: bytes.to_vec(),
-        };
-        self.snapshot = Some((*number, snapshot.to_vec()));
-        self.batches = batches.iter().map(batch).collect();
-        self.torn_bytes = found.torn as u64;
+        let tables = directory.join(TABLES);
+        let tree = self.tree.insert(Arc::new(ReadOnlyTree::open(&tables)?));
+        let position = Position::of(&**tree, &tables)?;
+        if let (path, Some(next)) = read(NEXT_IDENTITY)?
+            && let Some(next) = completed_change(&path, &next, position)
+        {
+            self.identity = next;
+        }
+        check_owner(position, &self.identity, number, &tables)?;
+        self.snapshot = catch_read_failure(|| root_of(&**tree))?.map(|root| (position.sequence, root));
+        let mut journal = Journal::default();
+        let result = journal.read(&self.identity.header(number), position, &mut read);
+        self.batches = journal.batches;
+        self.torn_bytes = journal.files.last().map_or(0, |file| file.torn_bytes as u64);
+        result
     }
 
-    /// Returns the replica that a start would recover.
-    pub fn replica<S: Service>(&self) -> Result<Replica<S>, StateError> {
+    /// Returns the size of the files with the rows, in bytes.
+    pub fn table_bytes(&self) -> u64 {
+        self.tree.as_ref().map_or(0, |tree| tree.bytes())
+    }
+
+    /// Compares the files with the rows with their checksums. A start finds such damage only when it reads
+    /// the damaged block.
+    pub fn verify_files(&self, progress: &Progress) -> Result<(), StorageError> {
+        Ok(self.tree.as_ref().map_or(Ok(()), |tree| tree.verify(&**progress))?)
+    }
+
+    /// Returns the replica that a start would recover. `progress` gets the size of the rows that its tables
+    /// read later.
+    pub fn replica<S: Service>(&self, progress: &Progress) -> Result<Replica<S>, StorageError> {
         let Identity { replica, membership, ref types, .. } = self.identity;
-        let node = ReplicaManager::new(replica, membership);
-        let snapshot = self.snapshot.as_ref().map(|(_, snapshot)| snapshot.as_slice());
-        let batches: Vec<_> = self.batches.iter().map(|batch| batch.bytes.clone()).collect();
-        recover_from(types, &node, snapshot.filter(|snapshot| !snapshot.is_empty()), &batches)
+        let rows = self.tree.clone().map_or_else(MemoryRows::none, |tree| counted(tree, progress));
+        let saved = Saved {
+            snapshot: self.snapshot.as_ref().map(|(_, root)| root.clone()),
+            rows,
+            batches: self.batches.iter().map(|batch| batch.bytes.clone()).collect(),
+            torn_bytes: 0,
+        };
+        recover_from(types, &ReplicaManager::new(replica, membership), &saved)
     }
 
     /// The changes of one batch.
@@ -115,6 +115,13 @@ impl Inspection {
         let Identity { membership, types, .. } = &self.identity;
         conversion::<S>(types)?;
         read_batch(*membership, types.types().version, &batch.bytes)
+    }
+}
+
+impl fmt::Debug for Inspection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { identity, batches, damage, .. } = self;
+        write!(f, "{}: {} batches, damage {damage:?}", identity.describe(), batches.len())
     }
 }
 

@@ -3,29 +3,36 @@
 
 use crate::{
     protocol::{ReplicaId, ServiceTypes},
+    storage::{Checkpoint, Disk, engine::MemoryRows, checkpoint::root_of},
+    types::{ReadFailure, Rows},
     wire::StateError,
 };
-use std::{cmp::Ordering, io, path::PathBuf};
+use std::{cmp::Ordering, io, path::PathBuf, sync::Arc};
 
 /// The version of the disk format. A directory of another version is refused.
-pub const FORMAT_VERSION: u16 = 4;
+pub const FORMAT_VERSION: u16 = 5;
+
+/// The advice for a damaged data directory.
+pub(super) const REMEDY: &str = "This replica cannot run with damaged data. Give its place to a new \
+    replica with `chinwag replace`, or, if it has no peers, use `chinwag restore` with a backup. \
+    `chinwag dump` shows the readable part";
 
 /// Durable storage of one replica.
 pub trait Storage {
-    /// The last checkpoint and every whole batch after it, oldest first.
+    /// Returns the last checkpoint and every whole batch after it. Ends a running checkpoint before.
     fn load(&mut self) -> Result<Saved, StorageError>;
 
     /// Reserves space for another batch of this size, in bytes. [`StorageError::NoSpace`] changes nothing,
     /// and a later call can succeed. A batch that fits never finds a full disk.
     fn reserve(&mut self, bytes: usize) -> Result<(), StorageError>;
 
-    /// Reserves space for a batch with client updates. It leaves a reserve for gossip and checkpoints,
-    /// because these can free space. Errors are the same as for [`Storage::reserve`].
+    /// Reserves space for a batch with client updates. It leaves a reserve for gossip, removals and
+    /// checkpoints, because these can free space. Errors are the same as for [`Storage::reserve`].
     fn reserve_for_update(&mut self, bytes: usize) -> Result<(), StorageError> {
         self.reserve(bytes)
     }
 
-    /// Adds a batch, durable once [`Storage::sync`] has returned. On error the node must stop: whether the
+    /// Adds a batch that is not empty, durable once [`Storage::sync`] has returned. On error the node must stop: whether the
     /// batch is there is unknown.
     fn append(&mut self, batch: &[u8]) -> Result<(), StorageError>;
 
@@ -33,9 +40,29 @@ pub trait Storage {
     /// failed sync is never repeated, because the system may have discarded the data.
     fn sync(&mut self) -> Result<(), StorageError>;
 
-    /// Replaces everything by `snapshot`, atomically and durably. After [`StorageError::NoSpace`] the stored
-    /// state is still complete.
-    fn checkpoint(&mut self, snapshot: &[u8]) -> Result<(), StorageError>;
+    /// Syncs all batches, and begins to replace them and the last checkpoint by this one. No other checkpoint
+    /// is running. Further batches can be added meanwhile.
+    ///
+    /// After [`StorageError::NoSpace`] the stored state is still complete, and no checkpoint is running.
+    fn begin_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), StorageError>;
+
+    /// Returns the rows of the running checkpoint as soon as it is durable, and else `None`. With `wait`, the
+    /// call returns only after its end.
+    ///
+    /// After [`StorageError::NoSpace`] and [`StorageError::State`] the stored state is still complete, and no
+    /// checkpoint is running.
+    fn finish_checkpoint(&mut self, wait: bool) -> Result<Option<Arc<dyn Rows>>, StorageError>;
+
+    /// Writes a checkpoint, and returns its rows when it is durable.
+    fn checkpoint(&mut self, checkpoint: impl Into<Checkpoint>) -> Result<Arc<dyn Rows>, StorageError> {
+        self.begin_checkpoint(checkpoint.into())?;
+        Ok(self.finish_checkpoint(true)?.expect("a checkpoint is running"))
+    }
+
+    /// Returns a place for temporary files that need not fit into memory.
+    fn scratch(&mut self) -> Option<&mut dyn Disk> {
+        None
+    }
 
     /// The random numbers of the replicas' data directories, by replica number, this one included; zero if it
     /// is not known. Empty: this storage is no data directory.
@@ -51,14 +78,30 @@ pub trait Storage {
 }
 
 /// The recovered data.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Saved {
-    /// The last checkpoint; none at first.
+    /// The root of the last checkpoint; none at first.
     pub snapshot: Option<Vec<u8>>,
+    /// All rows of the last checkpoint.
+    pub rows: Arc<dyn Rows>,
     /// The batches after the checkpoint.
     pub batches: Vec<Vec<u8>>,
     /// The size of an incomplete last batch that was discarded, in bytes.
     pub torn_bytes: u64,
+}
+
+impl Saved {
+    /// Returns the checkpoint in these rows, without later batches.
+    pub(crate) fn of(rows: Arc<dyn Rows>) -> Result<Self, StorageError> {
+        let snapshot = super::catch_read_failure(|| root_of(&*rows))?;
+        Ok(Self { snapshot, rows, batches: Vec::new(), torn_bytes: 0 })
+    }
+}
+
+impl Default for Saved {
+    fn default() -> Self {
+        Self { snapshot: None, rows: MemoryRows::none(), batches: Vec::new(), torn_bytes: 0 }
+    }
 }
 
 /// Why a replica cannot be read or written. The node must not continue.
@@ -75,11 +118,7 @@ pub enum StorageError {
         error: io::Error,
     },
     /// The content of a file is damaged.
-    #[error(
-        "{path}: corrupt at byte {offset}: {problem}. This replica cannot run with damaged data. Put \
-         back the newest undamaged copy of the whole directory; its peers refuse it if that is too \
-         old. `chinwag dump` shows the readable part"
-    )]
+    #[error("{path}: corrupt at byte {offset}: {problem}. {REMEDY}")]
     Corrupt {
         /// The damaged file.
         path: PathBuf,
@@ -162,8 +201,14 @@ pub enum StorageError {
         /// The file that could not grow.
         path: PathBuf,
     },
-    /// A checkpoint or a batch exceeds [`FRAME_BYTES_MAX`](super::FRAME_BYTES_MAX). Nothing was changed.
-    #[error("{}", StateError::TooLarge { bytes: *bytes })]
+    /// The rows of a table cannot be read.
+    #[error(transparent)]
+    Unreadable(#[from] ReadFailure),
+    /// The service cannot encode or decode its data. Nothing was changed.
+    #[error(transparent)]
+    State(#[from] StateError),
+    /// A row or a batch exceeds [`FRAME_BYTES_MAX`](super::FRAME_BYTES_MAX). Nothing was changed.
+    #[error("a row or a batch takes {bytes} bytes, and must be smaller than 4 GiB. Split the row")]
     TooLarge {
         /// The size of the data, in bytes.
         bytes: usize,
@@ -198,13 +243,16 @@ fn describe_types(service: &str, written: u32, now: u32, change: &str) -> String
 }
 
 /// Storage in memory, for tests and simulations.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct MemoryStorage {
     saved: Saved,
+    /// Whether `saved` has a checkpoint whose end was not reported yet.
+    is_running: bool,
 }
 
 impl Storage for MemoryStorage {
     fn load(&mut self) -> Result<Saved, StorageError> {
+        self.is_running = false;
         Ok(self.saved.clone())
     }
 
@@ -221,8 +269,14 @@ impl Storage for MemoryStorage {
         Ok(())
     }
 
-    fn checkpoint(&mut self, snapshot: &[u8]) -> Result<(), StorageError> {
-        self.saved = Saved { snapshot: Some(snapshot.to_vec()), ..Saved::default() };
+    fn begin_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), StorageError> {
+        let rows = MemoryRows::after(&self.saved.rows, checkpoint.into_ingestion())?;
+        self.saved = Saved::of(Arc::new(rows))?;
+        self.is_running = true;
         Ok(())
+    }
+
+    fn finish_checkpoint(&mut self, _wait: bool) -> Result<Option<Arc<dyn Rows>>, StorageError> {
+        Ok(std::mem::take(&mut self.is_running).then(|| Arc::clone(&self.saved.rows)))
     }
 }

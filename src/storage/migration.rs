@@ -4,24 +4,26 @@
 use crate::{
     encoding::erased::{Earlier, ErasedOp, ErasedService},
     protocol::{Membership, Replica, ReplicaId, ReplicaManager, Service},
-    storage::recovery::recover,
+    storage::{Saved, StorageError, background::catch_panic, recovery::recover},
+    types::Rows,
     wire::{Schema, StateError},
 };
+use std::sync::Arc;
 
-/// Recovers a replica from a snapshot and its later batches, written by any supported version of the service.
+/// Recovers a replica from a checkpoint and its later batches, written by any supported version of the
+/// service. The rows of an earlier version are converted when they are read.
 pub(crate) fn recover_from<S: Service>(
     stored: &Schema,
     node: &ReplicaManager,
-    snapshot: Option<&[u8]>,
-    batches: &[Vec<u8>],
-) -> Result<Replica<S>, StateError> {
-    match conversion::<S>(stored)? {
-        None => recover(node, snapshot, batches),
+    saved: &Saved,
+) -> Result<Replica<S>, StorageError> {
+    catch_panic(|| match conversion::<S>(stored)? {
+        None => Ok(recover(node, saved)?),
         Some(earlier) => {
-            let replica = recover_earlier(&earlier, node, snapshot, batches)?;
+            let replica = recover_earlier(&earlier, node, saved)?;
             Ok(replica.migrated(ErasedService::into_data::<S, _>, ErasedOp::into_data::<S, _>))
         }
-    }
+    })
 }
 
 /// Replays the journal with the earlier version, and migrates the result. One compiled copy of this function
@@ -29,29 +31,37 @@ pub(crate) fn recover_from<S: Service>(
 fn recover_earlier(
     earlier: &Earlier,
     node: &ReplicaManager,
-    snapshot: Option<&[u8]>,
-    batches: &[Vec<u8>],
+    saved: &Saved,
 ) -> Result<Replica<ErasedService>, StateError> {
-    let mut replica = earlier.table().scope(|| recover(node, snapshot, batches))?;
+    let mut replica = earlier.table().scope(|| recover(node, saved))?;
     for (value, op) in earlier.migrations() {
         replica = replica.migrated(value, op);
     }
     Ok(replica)
 }
 
-/// Recovers a replica from a backup or a copy, for a cluster with this number of writable replicas.
-pub(crate) fn recover_snapshot<S: Service>(
+/// Recovers a replica from the rows of a backup or a copy, for a cluster with this number of writable
+/// replicas. The caller must use [`check_sound`] before it handles any input.
+pub(crate) fn recover_rows<S: Service>(
     stored: &Schema,
-    snapshot: &[u8],
+    rows: Arc<dyn Rows>,
     writable: u16,
-) -> Result<Replica<S>, StateError> {
+) -> Result<Replica<S>, StorageError> {
     let node = ReplicaManager::new(ReplicaId(0), Membership::of(writable));
-    let replica = recover_from::<S>(stored, &node, Some(snapshot), &[])?;
+    let saved = Saved::of(rows)?;
+    if saved.snapshot.is_none() {
+        return Err(StateError::Unreadable { what: "checkpoint", why: "it has no root".into() }.into());
+    }
+    recover_from(stored, &node, &saved)
+}
+
+/// Checks a replica that another process has made. This reads its whole log.
+pub(crate) fn check_sound<S: Service>(replica: &Replica<S>, writable: u16) -> Result<(), StateError> {
     if !replica.is_sound(writable.into()) {
         let why = "its log and timestamps do not fit the cluster".into();
-        return Err(StateError::Unreadable { what: "image", why });
+        return Err(StateError::Unreadable { what: "checkpoint", why });
     }
-    Ok(replica)
+    Ok(())
 }
 
 /// Decides how a service reads data with this schema: directly (`None`), with a migration, or not at all.

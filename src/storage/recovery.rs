@@ -2,18 +2,15 @@
 
 use crate::{
     protocol::{Change, Feed, Interruption, Replica, ReplicaManager, Service, panic_message},
-    storage::{digests::Digests, journal::read_batch, snapshot},
+    storage::{Saved, checkpoint::attach, digests::Digests, journal::read_batch, snapshot},
+    types::ReadFailure,
     wire::StateError,
 };
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// Recovers a replica from a snapshot and the batches after it.
-pub(crate) fn recover<S: Service>(
-    node: &ReplicaManager,
-    snapshot: Option<&[u8]>,
-    batches: &[impl AsRef<[u8]>],
-) -> Result<Replica<S>, StateError> {
-    replay(node, snapshot, batches, &[], Vec::new()).map(|(replica, _)| replica)
+/// Recovers a replica from a checkpoint and the batches after it.
+pub(crate) fn recover<S: Service>(node: &ReplicaManager, saved: &Saved) -> Result<Replica<S>, StateError> {
+    replay(node, saved, &[], Vec::new()).map(|(replica, _)| replica)
 }
 
 /// Recovers a replica from a snapshot, the batches after it, and further changes. Also returns the updates in
@@ -22,18 +19,18 @@ pub(crate) fn recover<S: Service>(
 /// After a panic of the service, the recovery begins again and leaves out that call, as it does `failures`.
 pub(crate) fn replay<S: Service>(
     node: &ReplicaManager,
-    snapshot: Option<&[u8]>,
-    batches: &[impl AsRef<[u8]>],
+    saved: &Saved,
     further: &[Change<S>],
     mut failures: Vec<Interruption>,
 ) -> Result<(Replica<S>, Feed<S>), StateError> {
     let rules = node.rules();
     let attempt = |failures| {
-        let mut replica = match snapshot {
+        let mut replica = match &saved.snapshot {
             None => Replica::empty(node.membership.writable.into()),
             Some(snapshot) => snapshot::decode(snapshot)
-                .map_err(|why| StateError::Unreadable { what: "image", why: why.to_string() })?,
+                .map_err(|why| StateError::Unreadable { what: "checkpoint", why: why.to_string() })?,
         };
+        attach(&mut replica, &saved.rows)?;
         replica.resume(rules, failures);
         let mut feed = Feed::starting_at(rules, replica.value_ts());
         let mut commit = |changes: &[Change<S>]| {
@@ -41,11 +38,12 @@ pub(crate) fn replay<S: Service>(
             for change in changes {
                 replica.commit_noting(rules, change, &mut processed);
             }
-            Digests::default().add(&mut replica, changes);
+            Digests::add(&mut replica, changes);
+            Digests::discard(&mut replica);
             feed.note_within_limit(rules, &processed);
         };
-        for batch in batches {
-            commit(&read_batch(node.membership, S::version(), batch.as_ref())?);
+        for batch in &saved.batches {
+            commit(&read_batch(node.membership, S::version(), batch)?);
         }
         commit(further);
         Ok((replica, feed))
@@ -67,7 +65,8 @@ pub(crate) fn catch_interruption<T>(
     change: impl FnOnce() -> T,
 ) -> Result<Result<T, Interruption>, StateError> {
     // Unwinding is safe, because the caller drops the replica after a panic.
-    match catch_unwind(AssertUnwindSafe(change)).map_err(|cause| cause.downcast::<Interruption>()) {
+    let result = catch_unwind(AssertUnwindSafe(change)).map_err(ReadFailure::pass_on);
+    match result.map_err(|cause| cause.downcast::<Interruption>()) {
         Ok(result) => Ok(Ok(result)),
         Err(Ok(interruption)) => Ok(Err(*interruption)),
         Err(Err(cause)) => Err(StateError::Panicked { why: panic_message(&*cause) }),

@@ -109,7 +109,7 @@ pub(crate) fn live_view<S: Service>(
     }
     let replica = &state.replica;
     let counts = [
-        ("records in the log", replica.log().len()),
+        ("records in the log", replica.log_len()),
         ("updates in the deduplication table", replica.executed().len()),
         ("blocked queries", state.waiting.len()),
     ];

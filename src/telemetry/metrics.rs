@@ -127,7 +127,7 @@ impl Default for Metrics {
         let help = "Age of the oldest blocked query";
         r.register_with_unit("query_held_back_oldest", help, Unit::Seconds, oldest.clone());
         let checkpoint_bytes = Gauge::default();
-        let help = "Size of the last checkpoint";
+        let help = "Size of the last checkpoint without the rows of its tables";
         r.register_with_unit("checkpoint", help, Unit::Bytes, checkpoint_bytes.clone());
         let torn_bytes = Counter::default();
         let help = "Bytes of an incomplete last batch, discarded at the start";
@@ -272,7 +272,7 @@ impl Metrics {
         let gauges = &self.gauges;
         let replica = &state.replica;
         gauges.waiting.set(whole(state.waiting.len() as u64));
-        gauges.log.set(whole(replica.log().len() as u64));
+        gauges.log.set(whole(replica.log_len() as u64));
         gauges.failed.set(whole(replica.failed_records().count() as u64));
         gauges.pending.set(whole(replica.pending_count() as u64));
         gauges.executed.set(whole(replica.executed().len() as u64));

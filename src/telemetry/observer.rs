@@ -126,7 +126,7 @@ impl<C: Clock> Telemetry<C> {
                 let absent: Vec<_> =
                     lagging_replicas(&lags).iter().map(|r| format!("{r:?}")).collect();
                 let absent = absent.join(" and ");
-                let records = state.replica.log().len();
+                let records = state.replica.log_len();
                 warn!(
                     records,
                     "{me:?}: {readiness}: {records} are kept for {absent}. Start it, or replace it with \

@@ -3,9 +3,11 @@
 use crate::{
     net::Clock,
     protocol::ReplicaId,
-    storage::{Saved, Storage, StorageError},
+    storage::{Checkpoint, Disk, Saved, Storage, StorageError},
     telemetry::DiskMetrics,
+    types::Rows,
 };
+use std::{sync::Arc, time::Duration};
 
 /// A storage wrapper that measures the duration of disk operations.
 #[derive(Debug)]
@@ -13,12 +15,13 @@ pub struct TimedStorage<D, C> {
     storage: D,
     clock: C,
     times: DiskMetrics,
+    checkpoint_began: Duration,
 }
 
 impl<D: Storage, C: Clock> TimedStorage<D, C> {
     /// Wraps a storage, and reports its durations to these metrics.
     pub fn new(storage: D, clock: C, metrics: &crate::telemetry::Metrics) -> Self {
-        Self { storage, clock, times: metrics.disk.clone() }
+        Self { storage, clock, times: metrics.disk.clone(), checkpoint_began: Duration::ZERO }
     }
 }
 
@@ -61,10 +64,21 @@ impl<D: Storage, C: Clock> Storage for TimedStorage<D, C> {
         synced
     }
 
-    fn checkpoint(&mut self, snapshot: &[u8]) -> Result<(), StorageError> {
-        let start = self.clock.now();
-        let taken = self.storage.checkpoint(snapshot);
-        self.times.checkpoint.observe(self.clock.now().saturating_sub(start).as_secs_f64());
-        taken
+    fn begin_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), StorageError> {
+        self.checkpoint_began = self.clock.now();
+        self.storage.begin_checkpoint(checkpoint)
+    }
+
+    fn finish_checkpoint(&mut self, wait: bool) -> Result<Option<Arc<dyn Rows>>, StorageError> {
+        let rows = self.storage.finish_checkpoint(wait)?;
+        if rows.is_some() {
+            let took = self.clock.now().saturating_sub(self.checkpoint_began);
+            self.times.checkpoint.observe(took.as_secs_f64());
+        }
+        Ok(rows)
+    }
+
+    fn scratch(&mut self) -> Option<&mut dyn Disk> {
+        self.storage.scratch()
     }
 }

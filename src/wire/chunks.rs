@@ -2,17 +2,13 @@
 //! and its receiver continues at the same place after a broken connection.
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use std::time::Duration;
 
-/// Bytes of the digest that names a snapshot.
-pub const SNAPSHOT_ID_BYTES: usize = 16;
-
-/// Maximum size of a snapshot, in bytes. The receiver must have this memory.
-pub const SNAPSHOT_BYTES_MAX: u64 = 1 << 32;
+/// Bytes of a [`TransferId`].
+pub const TRANSFER_ID_BYTES: usize = 16;
 
 /// Maximum size of a chunk, in bytes.
-pub const CHUNK_BYTES_MAX: u32 = 16 << 20;
+pub const CHUNK_BYTES_MAX: u32 = 8 << 20;
 
 /// How long a sender keeps a snapshot that nobody asks for.
 pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,37 +32,46 @@ const WAIT_MAX: Duration = Duration::from_secs(6);
 /// How long a sender may leave a request unanswered before it counts as gone.
 const SENDER_TIMEOUT: Duration = Duration::from_secs(20);
 
-type SnapshotId = [u8; SNAPSHOT_ID_BYTES];
+/// Names one attempt to fetch a snapshot. The receiver chooses it, and never uses it twice.
+pub type TransferId = [u8; TRANSFER_ID_BYTES];
 
 /// A part of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Chunk {
-    /// The digest of the snapshot.
-    pub digest: [u8; SNAPSHOT_ID_BYTES],
-    /// The size of the snapshot, in bytes.
+    /// The transfer to which the chunk belongs.
+    pub transfer: TransferId,
+    /// An estimate of the size of the snapshot, in bytes. The chunk does not exceed it.
     pub total: u64,
     /// Where the part begins.
     pub offset: u64,
-    /// The part.
+    /// The part. It is empty if the sender does not have the snapshot any more.
     pub bytes: Vec<u8>,
+}
+
+impl Chunk {
+    /// Returns the reply to a request for a snapshot that the sender has lost.
+    pub(crate) fn gone(request: ChunkRequest) -> Self {
+        let ChunkRequest { transfer, offset, .. } = request;
+        Self { transfer, total: offset, offset, bytes: Vec::new() }
+    }
 }
 
 /// A request for a part of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ChunkRequest {
-    /// The digest of the snapshot; zeros if the receiver does not know it yet.
-    pub digest: [u8; SNAPSHOT_ID_BYTES],
-    /// Where the part begins.
+    /// The transfer. Its first request makes the snapshot.
+    pub transfer: TransferId,
+    /// Where the part begins. The receiver has all earlier bytes.
     pub offset: u64,
-    /// The size of the part at most, in bytes. Zero says that the receiver has the whole snapshot.
+    /// The size of the part at most, in bytes. Zero says that the receiver needs no further part.
     pub length: u32,
 }
 
-/// The received part of a snapshot. Its memory grows only with the chunks that arrive.
+/// Decides which chunk of a snapshot to ask for, and when. The caller stores and verifies the bytes.
 #[derive(Debug)]
 pub struct IncomingSnapshot {
-    digest: SnapshotId,
-    bytes: Vec<u8>,
+    transfer: TransferId,
+    offset: u64,
     length: u32,
     /// When the next chunk was requested first, and when to request it again.
     asked: Option<(Duration, Duration)>,
@@ -75,21 +80,20 @@ pub struct IncomingSnapshot {
     fastest: Duration,
 }
 
-impl Default for IncomingSnapshot {
-    fn default() -> Self {
-        let digest = SnapshotId::default();
+impl IncomingSnapshot {
+    /// Begins a transfer. `receiver` tells the receiving process from others, and `attempt` this transfer
+    /// from its earlier ones.
+    pub fn new(receiver: u64, attempt: u64) -> Self {
         Self {
-            digest,
-            bytes: Vec::new(),
+            transfer: (u128::from(receiver) << 64 | u128::from(attempt)).to_le_bytes(),
+            offset: 0,
             length: CHUNK_BYTES_MIN,
             asked: None,
             wait: WAIT_MIN,
             fastest: CHUNK_DURATION_MAX,
         }
     }
-}
 
-impl IncomingSnapshot {
     /// Returns when to call [`IncomingSnapshot::ask`]; zero: at once.
     pub fn ask_at(&self) -> Duration {
         self.asked.map_or(Duration::ZERO, |(_, again_at)| again_at)
@@ -102,7 +106,12 @@ impl IncomingSnapshot {
         }
         self.asked = Some((self.asked.map_or(now, |(since, _)| since), now + self.wait));
         self.wait = (self.wait * 2).min(WAIT_MAX);
-        Some(ChunkRequest { digest: self.digest, offset: self.progress(), length: self.length })
+        Some(ChunkRequest { transfer: self.transfer, offset: self.offset, length: self.length })
+    }
+
+    /// Returns the request that lets the sender free the snapshot. If it is lost, a timeout does that.
+    pub fn end(&self) -> ChunkRequest {
+        ChunkRequest { transfer: self.transfer, offset: self.offset, length: 0 }
     }
 
     /// Returns whether the sender has left a request unanswered for too long.
@@ -112,29 +121,19 @@ impl IncomingSnapshot {
 
     /// Returns how many bytes have arrived.
     pub fn progress(&self) -> u64 {
-        self.bytes.len() as u64
+        self.offset
     }
 
-    /// Handles a chunk of the sender's present snapshot. Returns the snapshot when it is complete and has its
-    /// digest.
-    pub fn take(&mut self, now: Duration, chunk: &Chunk) -> Option<Vec<u8>> {
-        if chunk.digest != self.digest && chunk.offset == 0 {
-            // This is the first chunk, or the sender has restarted and made another snapshot.
-            self.digest = chunk.digest;
-            self.bytes.clear();
+    /// Returns whether a chunk is the next one, and then counts it.
+    pub fn take(&mut self, now: Duration, chunk: &Chunk) -> bool {
+        if chunk.transfer != self.transfer || chunk.offset != self.offset {
+            return false;
         }
-        if chunk.digest != self.digest || chunk.offset != self.progress() {
-            return None;
-        }
-        self.bytes.extend_from_slice(&chunk.bytes);
+        self.offset += chunk.bytes.len() as u64;
         if let Some((since, _)) = self.asked.take() {
             self.adapt(now.saturating_sub(since));
         }
-        if self.progress() < chunk.total {
-            return None;
-        }
-        let Self { digest, bytes, .. } = std::mem::take(self);
-        (digest_of(&bytes) == digest).then_some(bytes)
+        true
     }
 
     /// Chooses the size of the next chunk and the wait for it, by the duration of the last one.
@@ -150,63 +149,28 @@ impl IncomingSnapshot {
     }
 }
 
-/// A snapshot that is being sent.
-#[derive(Debug)]
-pub(crate) struct OutgoingSnapshot {
-    digest: SnapshotId,
-    bytes: Vec<u8>,
-    asked_at: Duration,
-}
-
-impl OutgoingSnapshot {
-    pub fn new(mut bytes: Vec<u8>, now: Duration) -> Self {
-        bytes.shrink_to_fit();
-        Self { digest: digest_of(&bytes), bytes, asked_at: now }
-    }
-
-    pub fn is_kept(&self, now: Duration) -> bool {
-        now < self.asked_at + SNAPSHOT_IDLE_TIMEOUT
-    }
-
-    /// Returns the requested chunk, or the first one if the request names another snapshot. Returns `None`
-    /// if the receiver needs no further chunk.
-    pub fn answer(&mut self, now: Duration, request: ChunkRequest) -> Option<Chunk> {
-        self.asked_at = now;
-        let offset = if request.digest == self.digest { request.offset } else { 0 };
-        let rest = self.bytes.get(usize::try_from(offset).ok()?..)?;
-        let bytes = rest[..rest.len().min(request.length.min(CHUNK_BYTES_MAX) as usize)].to_vec();
-        let total = self.bytes.len() as u64;
-        (!bytes.is_empty()).then_some(Chunk { digest: self.digest, total, offset, bytes })
-    }
-}
-
-fn digest_of(snapshot: &[u8]) -> SnapshotId {
-    *Sha256::digest(snapshot).first_chunk().expect("a digest has 32 bytes")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     /// Fetches a snapshot of this size over a link with this number of bytes per second. Returns the size of
     /// each chunk.
-    fn fetch(size: usize, rate: u32) -> Vec<usize> {
-        let snapshot: Vec<_> = (0..size).map(|at| at.to_le_bytes()[1]).collect();
-        let mut sender = OutgoingSnapshot::new(snapshot.clone(), Duration::ZERO);
-        let mut receiver = IncomingSnapshot::default();
+    fn fetch(total: u64, rate: u32) -> Vec<u64> {
+        let mut receiver = IncomingSnapshot::new(1, 1);
         let mut now = Duration::ZERO;
         let mut sizes = Vec::new();
-        loop {
-            let chunk = sender.answer(now, receiver.ask(now).unwrap()).unwrap();
-            now += Duration::from_secs(chunk.bytes.len() as u64) / rate;
-            sizes.push(chunk.bytes.len());
-            assert!(sender.is_kept(now) && !receiver.has_timed_out(now));
-            if let Some(received) = receiver.take(now, &chunk) {
-                assert!(received == snapshot);
-                return sizes;
-            }
-            assert_eq!(receiver.take(now, &chunk), None, "a repeated chunk changes nothing");
+        while receiver.progress() < total {
+            let ChunkRequest { transfer, offset, length } = receiver.ask(now).unwrap();
+            let size = (total - offset).min(length.into());
+            let chunk = Chunk { transfer, total, offset, bytes: vec![0; size.try_into().unwrap()] };
+            now += Duration::from_secs(size) / rate;
+            sizes.push(size);
+            assert!(!receiver.has_timed_out(now));
+            assert!(!receiver.take(now, &Chunk { transfer: [0; 16], ..chunk.clone() }));
+            assert!(receiver.take(now, &chunk));
+            assert!(!receiver.take(now, &chunk), "a repeated chunk changes nothing");
         }
+        sizes
     }
 
     #[test]
@@ -217,7 +181,7 @@ mod tests {
 
     #[test]
     fn chunks_grow_although_each_needs_two_long_round_trips() {
-        let mut receiver = IncomingSnapshot::default();
+        let mut receiver = IncomingSnapshot::new(1, 1);
         for _ in 0..6 {
             receiver.adapt(Duration::from_millis(2_200));
         }
@@ -226,7 +190,7 @@ mod tests {
 
     #[test]
     fn unanswered_requests_back_off_and_time_out() {
-        let mut receiver = IncomingSnapshot::default();
+        let mut receiver = IncomingSnapshot::new(1, 1);
 
         let times = (0..200).filter(|n| receiver.ask(*n * WAIT_MIN).is_some());
 

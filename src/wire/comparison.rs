@@ -32,6 +32,8 @@ pub enum NoDigest {
     /// The service has panicked, or its value cannot be encoded. The text has at most
     /// [`DATA_PROBLEM_BYTES_MAX`](super::DATA_PROBLEM_BYTES_MAX) bytes.
     Failed(String),
+    /// The replica is still computing this digest, and keeps the result for the next request.
+    Running,
 }
 
 /// These packets share their kinds with those of the status. This bit above the round tells them apart.

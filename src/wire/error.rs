@@ -133,15 +133,6 @@ pub enum StateError {
     /// The service's data cannot be encoded, or cannot be decoded again.
     #[error("the data cannot be stored and read again: {0}")]
     Unwritable(DataError),
-    /// A snapshot exceeds the size of a frame of the journal.
-    #[error(
-        "the data take {bytes} bytes, and must be smaller than 4 GiB. Delete data, or start absent \
-         replicas so that the log becomes shorter"
-    )]
-    TooLarge {
-        /// The size of the snapshot, in bytes.
-        bytes: usize,
-    },
     /// Code outside the service panicked. No change of this batch is durable.
     #[error(
         "the program panicked: {why:?}. The stored data are intact. If the panic comes from the \

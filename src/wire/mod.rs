@@ -33,8 +33,7 @@ mod token;
 
 pub use crate::protocol::ServiceTypes;
 pub use chunks::{
-    CHUNK_BYTES_MAX, Chunk, ChunkRequest, IncomingSnapshot, SNAPSHOT_BYTES_MAX, SNAPSHOT_ID_BYTES,
-    SNAPSHOT_IDLE_TIMEOUT,
+    CHUNK_BYTES_MAX, Chunk, ChunkRequest, IncomingSnapshot, SNAPSHOT_IDLE_TIMEOUT, TRANSFER_ID_BYTES, TransferId,
 };
 pub use cluster_id::{ClusterId, WRITABLE_MAX};
 pub use codec::{Codec, SERVICE_VERSIONS_APART_MAX, WIRE_VERSION};
@@ -58,7 +57,6 @@ pub use status::{
 };
 pub use token::{SessionError, SessionToken};
 
-pub(crate) use chunks::OutgoingSnapshot;
 pub(crate) use encoding::Unreadable;
 pub(crate) use evidence::Evidence;
 pub(crate) use fields::{Reader, Writer};

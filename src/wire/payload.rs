@@ -4,7 +4,7 @@ use crate::{
     protocol::{Gossip, LogRecord, Message, RequestId, Restore, Sender, Service},
     wire::{
         CHUNK_BYTES_MAX, Chunk, Codec, DecodeError, Direction, InstanceId, KIND_AT, Packet,
-        PeerReport, Poll, Reader, RestoreOffer, SNAPSHOT_BYTES_MAX, Writer, compact, comparison,
+        PeerReport, Poll, Reader, RestoreOffer, Writer, compact, comparison,
         sequencing,
         status_payload::{read_status, write_status},
     },
@@ -384,12 +384,12 @@ fn write_gossip<'a, S: Service>(out: &'a mut Writer, gossip: &Gossip<S>) -> &'a 
 }
 
 fn write_chunk<'a>(out: &'a mut Writer, part: &Chunk) -> &'a mut Writer {
-    let Chunk { digest, total, offset, bytes } = part;
-    out.raw(digest).put(total).put(offset).put(&(bytes.len() as u64)).raw(bytes)
+    let Chunk { transfer, total, offset, bytes } = part;
+    out.raw(transfer).put(total).put(offset).put(&(bytes.len() as u64)).raw(bytes)
 }
 
 fn read_chunk(reader: &mut Reader<'_>) -> Result<Chunk, DecodeError> {
-    let digest = reader.array()?;
+    let transfer = reader.array()?;
     let total = reader.count()?;
     let offset = reader.count()?;
     let length = reader.count()?;
@@ -397,8 +397,8 @@ fn read_chunk(reader: &mut Reader<'_>) -> Result<Chunk, DecodeError> {
     if length != bytes.len() as u64 || length > CHUNK_BYTES_MAX.into() {
         return Err(DecodeError::Malformed);
     }
-    if total > SNAPSHOT_BYTES_MAX || offset + length > total {
+    if offset + length > total {
         return Err(DecodeError::Count);
     }
-    Ok(Chunk { digest, total, offset, bytes: bytes.to_vec() })
+    Ok(Chunk { transfer, total, offset, bytes: bytes.to_vec() })
 }

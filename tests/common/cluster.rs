@@ -51,7 +51,7 @@ impl ClusterExt for Cluster {
             let replica = self.replica(id);
             assert_eq!(Texts::from_iter(self.ran(id)), all, "{id:?} lacks an update");
             assert_eq!(replica.value_ts(), replica.replica_ts(), "{id:?}");
-            assert_eq!(replica.log().len(), 0, "{id:?} keeps its log");
+            assert_eq!(replica.log_len(), 0, "{id:?} keeps its log");
             assert_eq!(replica.replica_ts(), self.replica(ReplicaId(0)).replica_ts());
             for client in &self.clients {
                 let kept = replica.executed().keys().filter(|k| k.front_end == client.node.id);

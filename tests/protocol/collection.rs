@@ -139,7 +139,7 @@ fn logs_do_not_drain_on_a_ring_without_relays() {
 
     for manager in cluster.membership.members() {
         assert_eq!(cluster.ran(manager), ["a"], "updates arrive all the same");
-        assert_eq!(cluster.replica(manager).log().len(), 1);
+        assert_eq!(cluster.replica(manager).log_len(), 1);
     }
 }
 
@@ -174,7 +174,7 @@ fn restarted_read_only_replica_acknowledges_nothing_for_others() {
         }
     };
     gossip(&mut cluster);
-    assert_eq!(cluster.replica(rm(2)).log().len(), 0);
+    assert_eq!(cluster.replica(rm(2)).log_len(), 0);
 
     cluster.crash(rm(2));
     cluster.recover(rm(2));
@@ -182,7 +182,7 @@ fn restarted_read_only_replica_acknowledges_nothing_for_others() {
     cluster.post(ann, "b");
     gossip(&mut cluster);
 
-    assert_eq!(cluster.replica(rm(0)).log().len(), 2, "for rm3");
+    assert_eq!(cluster.replica(rm(0)).log_len(), 2, "for rm3");
     cluster.isolated.clear();
     cluster.settle();
     assert_eq!(cluster.ran(rm(3)), ["a", "b"]);
@@ -299,7 +299,7 @@ fn record_that_is_applied_late_leaves_nothing_behind() {
     discard_all(&mut replica);
 
     assert_eq!(*replica.value(), Settling(vec![20, 30, 10, 11], Some(ts([1, 3]))));
-    assert_eq!((replica.log().len(), replica.executed().len()), (0, 3));
+    assert_eq!((replica.log_len(), replica.executed().len()), (0, 3));
 }
 
 #[test]
@@ -307,5 +307,5 @@ fn restore_applies_records_that_collection_has_passed() {
     let restored = with_passed_records().restored(&STANDARD, 2, true, (1, 100));
 
     assert_eq!(restored.value().0, [20, 10, 11]);
-    assert_eq!((restored.log().len(), restored.is_sound(2)), (0, true));
+    assert_eq!((restored.log_len(), restored.is_sound(2)), (0, true));
 }

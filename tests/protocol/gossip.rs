@@ -77,7 +77,7 @@ fn long_log_arrives_in_several_messages() {
 
     let count = GOSSIP_LOG_MAX as u64 + 1;
     assert_eq!(*states[1].replica.replica_ts(), ts([count, 0]));
-    assert_eq!(states[0].replica.log().len(), 0, "and is known to have arrived");
+    assert_eq!(states[0].replica.log_len(), 0, "and is known to have arrived");
 }
 
 /// The receiver asks again, beginning after the last record that it has received.

@@ -74,7 +74,7 @@ fn blocked_updates_are_limited() {
         assert!(!update(&mut parts, number, [0, 1]), "{number} may wait");
     }
     assert!(update(&mut parts, 1 << 40, [0, 1]));
-    assert_eq!(parts.1.replica.log().len(), PENDING_UPDATES_MAX);
+    assert_eq!(parts.1.replica.log_len(), PENDING_UPDATES_MAX);
     assert!(!update(&mut parts, 7, [0, 1]), "it waits already");
     assert!(!update(&mut parts, 1 << 41, [0, 0]), "it need not wait");
 }
@@ -132,7 +132,7 @@ fn read_only_replica_gossips_until_its_log_is_empty() {
     }
     cluster.take_where(|packet| packet.goes_to(rm(2))); // The acknowledgements are lost.
     cluster.deliver_all();
-    assert_eq!(cluster.replica(rm(2)).log().len(), 1);
+    assert_eq!(cluster.replica(rm(2)).log_len(), 1);
     assert!(!cluster.has_reason(rm(0), rm(2)) && !cluster.has_reason(rm(1), rm(2)), "content");
 
     assert!(cluster.has_reason(rm(2), rm(1)));

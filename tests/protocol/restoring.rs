@@ -100,7 +100,7 @@ fn update_with_dependencies_beyond_the_backup_takes_effect() {
 
     let mut new = restored(&old.replica, membership, true);
 
-    assert_eq!((new.replica.pending_count(), new.replica.log().len()), (0, 0));
+    assert_eq!((new.replica.pending_count(), new.replica.log_len()), (0, 0));
     assert_eq!(door(&new), ["third"], "the third had seen the second");
     send(membership, &mut new, &second);
     assert_eq!(door(&new), ["third"], "it is known");

@@ -268,12 +268,12 @@ fn a_record_leaves_the_log_when_everyone_holds_it() {
     cluster.post(ann, "a");
     cluster.gossip(rm(0), rm(1));
     cluster.gossip(rm(1), rm(0));
-    assert_eq!(cluster.replica(rm(0)).log().len(), 1, "rm2 has said nothing");
+    assert_eq!(cluster.replica(rm(0)).log_len(), 1, "rm2 has said nothing");
 
     cluster.gossip(rm(0), rm(2));
     cluster.gossip(rm(2), rm(0));
 
-    assert_eq!(cluster.replica(rm(0)).log().len(), 0);
+    assert_eq!(cluster.replica(rm(0)).log_len(), 0);
 }
 
 /// Statement 42 of `docs/protocol.md`. Differs from the paper: the published description removes an
@@ -287,7 +287,7 @@ fn an_identifier_outlives_its_record_until_it_is_acknowledged() {
     let id = cluster.update(ann, "a");
     let late = cluster.network[0].clone();
     cluster.settle();
-    assert_eq!(cluster.replica(rm(0)).log().len(), 0, "ran everywhere");
+    assert_eq!(cluster.replica(rm(0)).log_len(), 0, "ran everywhere");
     assert!(cluster.replica(rm(0)).executed().contains_key(&id));
     cluster.arrive(late.clone());
     assert_eq!(cluster.records_of(id).len(), 1);

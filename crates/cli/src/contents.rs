@@ -11,7 +11,7 @@ pub fn print_replica(replica: &Replica<ErasedService>, json: bool, all: bool) {
             "intact: received {:?}, applied {:?}, log records {}, deduplication entries {}",
             replica.replica_ts(),
             replica.value_ts(),
-            replica.log().len(),
+            replica.log_len(),
             replica.executed().len()
         )
     });
@@ -25,7 +25,7 @@ fn replica_json(replica: &Replica<ErasedService>, all: bool) -> Value {
         "replica_ts": replica.replica_ts(),
         "value_ts": replica.value_ts(),
         "discarded": replica.discarded(),
-        "log": replica.log().len(),
+        "log": replica.log_len(),
         "dedup_entries": replica.executed().len(),
     });
     if all {

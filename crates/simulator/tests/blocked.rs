@@ -45,7 +45,7 @@ fn contents(cluster: &Shared<Counter>) -> [(i128, usize, usize); 4] {
         let host = cluster.host(id);
         let replica = &host.state().replica;
         assert!(replica.is_sound(3));
-        (value, replica.log().len(), replica.executed().len())
+        (value, replica.log_len(), replica.executed().len())
     })
 }
 

@@ -146,7 +146,7 @@ fn old_copy_stops_however_late_it_meets_peers() {
         let old = cluster.disk(0);
         write(&cluster, 0, 3);
         cluster.pass(10 * ROUND);
-        assert_eq!(cluster.host(1).state().replica.log().len(), 0);
+        assert_eq!(cluster.host(1).state().replica.log_len(), 0);
         cluster.isolate(&[0]);
         cluster.restart_on(0, Some(old));
         write(&cluster, 0, updates);
@@ -317,7 +317,7 @@ fn long_absent_peer_catches_up_in_steps() {
     cluster.pass(100 * ROUND);
 
     assert_eq!(held(&cluster, 2), all);
-    assert_eq!(cluster.host(0).state().replica.log().len(), 0);
+    assert_eq!(cluster.host(0).state().replica.log_len(), 0);
 }
 
 /// A restart recovers the whole replica. With an old copy, a replica stops if its peers rely on lost data.

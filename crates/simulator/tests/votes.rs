@@ -234,7 +234,7 @@ fn is_idle(cluster: &Cluster) -> bool {
     let mut disks = cluster.replicas.iter().map(TestReplica::durable);
     let first = cluster.replicas[0].durable().value_ts();
     cluster.clients.iter().all(|client| client.is_idle())
-        && disks.all(|disk| disk.value_ts() == first && disk.log().len() == 0)
+        && disks.all(|disk| disk.value_ts() == first && disk.log_len() == 0)
 }
 
 /// Runs one schedule with faults, and then without faults until all updates are complete. Returns the

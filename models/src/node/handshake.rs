@@ -215,7 +215,7 @@ impl ReplicaNode {
         let rules = self.node.rules();
         let me = self.node.id;
         let digests = answer.digests.iter().copied();
-        let differences = Digests::of(&next.disk).differences::<Application>(digests, &[]);
+        let differences = Digests::of(&next.disk).differences(digests, &[]);
         let expected = Some((&answer.expected, answer.promises));
         let evidence = PeerEvidence { peer: from, expected, differences: &differences };
         let finding = evidence.judge(rules, me, &next.disk);
@@ -271,12 +271,12 @@ impl ReplicaNode {
 
 /// Adds the records of a step to the digests on the disk, as a host does.
 pub(super) fn add_digests(
-    before: &ReplicaNodeState,
     next: &mut ReplicaNodeState,
     journal: &[Change<Application>],
 ) {
     if next.handshake.is_some() && !journal.is_empty() {
-        Digests::of(&before.disk).add(&mut next.disk, journal);
+        Digests::add(&mut next.disk, journal);
+        Digests::discard(&mut next.disk);
     }
 }
 

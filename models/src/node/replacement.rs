@@ -366,7 +366,7 @@ fn widening_adds_only_zeros(replica: &Replica<Application>) -> bool {
     });
     records
         && votes
-        && replica.log().len() == wide.log().len()
+        && replica.log_len() == wide.log_len()
         && executed.eq(wide.executed().iter().map(|(id, ts)| (*id, ts.clone())))
         && waiting(replica) == waiting(&wide)
         && *wide.value() == value

@@ -247,7 +247,7 @@ impl ReplicaNode {
         }
         let found_out = fx.events.iter().any(|event| matches!(event, Event::StateLost { .. }));
         self.journal(&mut next, &fx.journal);
-        add_digests(local, &mut next, &fx.journal);
+        add_digests(&mut next, &fx.journal);
         self.withhold(&mut next, &mut fx.sends);
         if local.member_state == MemberState::Restored && found_out {
             next.member_state = MemberState::Lost;

@@ -193,9 +193,9 @@ impl ReplicaStep<'_> {
     fn has_news(&self, state: &State, to: ReplicaId) -> bool {
         let drains = !self.is_writable()
             && self.node.membership.is_writable(to)
-            && state.replica.log().len() > 0;
+            && state.replica.log_len() > 0;
         // Without records, silence is harmless too, because a peer that needs the timestamp asks for it.
-        let is_needed = state.replica.log().len() > 0 || self.node.has_reason(state, to);
+        let is_needed = state.replica.log_len() > 0 || self.node.has_reason(state, to);
         (drains || self.node.partners.contains(&to)) && is_needed && self.is_unconfirmed(state, to)
     }
 

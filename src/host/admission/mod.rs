@@ -37,6 +37,10 @@ use waiting::WaitingRequests;
 /// client could use up [`PENDING_UPDATES_MAX`](crate::protocol::PENDING_UPDATES_MAX).
 pub const WAITING_UPDATES_MAX: usize = 64;
 
+/// Maximum number of blocked records behind a failed one. The index of blocked records is in memory, although
+/// the log is not.
+const BLOCKED_RECORDS_MAX: u64 = 200_000;
+
 /// A full log accepts updates again when an eighth of its limit is free.
 const LOG_FREE_ONE_IN: u128 = 8;
 
@@ -44,10 +48,8 @@ const LOG_FREE_ONE_IN: u128 = 8;
 #[derive(Debug)]
 pub(super) struct Admission {
     missing_dependencies: MissingDependencies,
-    /// Limits for the number of log records: from the configuration, and from the available memory.
-    log_records_max: Option<u64>,
-    log_capacity: u64,
-    /// Whether updates are refused because of these limits, as of the last commit.
+    log_records_max: u64,
+    /// Whether updates are refused because of this limit, as of the last commit.
     is_log_full: bool,
     waiting: WaitingRequests,
     penalties: ReloadPenalties,
@@ -96,8 +98,7 @@ impl Admission {
     pub fn new(config: &HostConfig) -> Self {
         Self {
             missing_dependencies: config.missing_dependencies,
-            log_records_max: config.log_records_max,
-            log_capacity: u64::MAX,
+            log_records_max: config.log_records_max.unwrap_or(u64::MAX),
             is_log_full: false,
             waiting: WaitingRequests::default(),
             penalties: ReloadPenalties::default(),
@@ -234,7 +235,7 @@ impl Admission {
         let membership = machine.node().membership;
         let writable =
             membership.members().filter(|member| membership.is_writable(*member)).count();
-        let blocked_max = self.records_max() / (2 * writable.max(1) as u64);
+        let blocked_max = self.blocked_max() / (2 * writable.max(1) as u64);
         order != Order::Causal || (replica.pending_count() as u64) < blocked_max.max(1)
     }
 
@@ -252,14 +253,10 @@ impl Admission {
         };
         adds_records
             && replica.failed_records().next().is_some()
-            && replica.pending_count() as u64 >= self.records_max()
+            && replica.pending_count() as u64 >= self.blocked_max()
     }
 
     // ---- the log ----
-
-    pub fn set_log_capacity(&mut self, records: u64) {
-        self.log_capacity = records;
-    }
 
     pub fn is_log_full(&self) -> bool {
         self.is_log_full
@@ -279,13 +276,13 @@ impl Admission {
             writable += 1;
             heard += u128::from(!is_silent(member));
         }
-        let share = u128::from(self.records_max()) * heard / u128::max(writable, 1);
+        let share = u128::from(self.log_records_max) * heard / u128::max(writable, 1);
         let free = if self.is_log_full { share / LOG_FREE_ONE_IN } else { 0 };
-        self.is_log_full = machine.replica().log().len() as u128 >= (share - free).max(1);
+        self.is_log_full = machine.replica().log_len() as u128 >= (share - free).max(1);
     }
 
-    fn records_max(&self) -> u64 {
-        self.log_records_max.unwrap_or(self.log_capacity)
+    fn blocked_max(&self) -> u64 {
+        self.log_records_max.min(BLOCKED_RECORDS_MAX)
     }
 
     // ---- penalties ----
@@ -373,7 +370,7 @@ mod tests {
         let limits: [(Refusal, ReachLimit); 3] = [
             (Refusal::DiskFull, |host| host.parts.journal.storage_mut().is_full = true),
             (Refusal::LogFull, |host| {
-                host.admission.set_log_capacity(1);
+                host.admission.log_records_max = 1;
                 host.admission.measure_log(&host.parts.machine, |_| false);
             }),
             (Refusal::Overloaded, |host| {
@@ -393,9 +390,8 @@ mod tests {
     }
 
     #[test]
-    fn configured_limit_of_the_log_overrides_the_memory() {
+    fn share_of_a_silent_member_stays_free() {
         let mut host = Fixture::new(&HostConfig { log_records_max: Some(2), ..config() });
-        host.admission.set_log_capacity(1);
         host.parts.record(update(1, 0));
 
         host.admission.measure_log(&host.parts.machine, |_| false);

@@ -1,11 +1,12 @@
 //! How a replacement replica receives the snapshot of a peer. `host/snapshots.rs` sends it.
 
 use crate::{
+    host::{HostError, journal::Journal},
     protocol::{Replica, ReplicaId, Service, Votes},
-    storage::{migration::recover_snapshot, snapshot},
+    storage::{Disk, ReadAt, Storage, StorageError, StreamReader, disk::io_error, file_storage::COPY, migration::recover_rows},
     wire::{Chunk, IncomingSnapshot, Packet, StateError},
 };
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
 /// How long to wait after an invalid snapshot before the next member is asked.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
@@ -19,12 +20,30 @@ pub(super) struct Copying<S: Service> {
     turn: usize,
     /// The earliest time to ask the next member after an invalid snapshot.
     from: Duration,
+    /// A number that tells this process from earlier ones.
+    process: u64,
+    attempts: u64,
     chunks: IncomingSnapshot,
+    reader: StreamReader,
+    /// The received bytes, if the storage has no place for them.
+    in_memory: Vec<u8>,
+    /// The complete copy, while its checkpoint is written.
+    pub installing: Option<Replica<S>>,
 }
 
 impl<S: Service> Copying<S> {
-    pub fn new(now: Duration) -> Self {
-        Self { votes: BTreeMap::new(), turn: 0, from: now, chunks: IncomingSnapshot::default() }
+    pub fn new(now: Duration, process: u64) -> Self {
+        Self {
+            votes: BTreeMap::new(),
+            turn: 0,
+            from: now,
+            process,
+            attempts: 0,
+            chunks: IncomingSnapshot::new(process, 0),
+            reader: StreamReader::default(),
+            in_memory: Vec::new(),
+            installing: None,
+        }
     }
 
     pub fn on_votes(&mut self, member: ReplicaId, votes: Votes<S>) {
@@ -39,42 +58,100 @@ impl<S: Service> Copying<S> {
         self.votes.values()
     }
 
-    pub fn deadline(&self) -> Duration {
-        self.chunks.ask_at().max(self.from)
+    pub fn deadline(&self) -> Option<Duration> {
+        self.installing.is_none().then(|| self.chunks.ask_at().max(self.from))
     }
 
     /// Returns the next request, until none is due.
     pub fn ask(&mut self, now: Duration, members: &[ReplicaId]) -> Option<(ReplicaId, Packet<S>)> {
-        if now < self.from || members.is_empty() {
+        if now < self.from || members.is_empty() || self.installing.is_some() {
             return None;
         }
         if self.chunks.has_timed_out(now) {
-            self.turn += 1;
-            self.chunks = IncomingSnapshot::default();
+            self.restart(now);
         }
         let request = self.chunks.ask(now)?;
-        Some((members[self.turn % members.len()], Packet::SnapshotRequest(request)))
+        Some((self.source(members), Packet::SnapshotRequest(request)))
     }
 
-    /// Handles a chunk. Decodes the snapshot when it is complete and its digest is correct.
+    /// Returns the member that is asked. There is at least one.
+    pub fn source(&self, members: &[ReplicaId]) -> ReplicaId {
+        members[self.turn % members.len()]
+    }
+
+    /// Begins again after a pause, with the next member.
+    pub fn fail(&mut self, now: Duration) {
+        self.restart(now + PAUSE_AFTER_FAILURE);
+    }
+
+    /// Handles a chunk. Decodes the root when the snapshot is complete. Errors: the disk has failed.
     pub fn on_chunk(
         &mut self,
         now: Duration,
-        from: ReplicaId,
-        members: &[ReplicaId],
+        (from, members): (ReplicaId, &[ReplicaId]),
         chunk: &Chunk,
         entries: u16,
-    ) -> Option<Result<Replica<S>, StateError>> {
-        if members.is_empty() || from != members[self.turn % members.len()] {
-            return None;
+        journal: &mut Journal<S, impl Storage>,
+    ) -> Result<Option<Result<Replica<S>, StateError>>, HostError> {
+        let is_asked = !members.is_empty() && from == self.source(members);
+        if !is_asked || self.installing.is_some() || !self.chunks.take(now, chunk) {
+            return Ok(None);
         }
-        let mut snapshot = self.chunks.take(now, chunk)?;
-        self.from = now + PAUSE_AFTER_FAILURE;
-        let copy = snapshot::pop_types(&mut snapshot)
-            .and_then(|types| recover_snapshot(&types.into(), &snapshot, entries));
-        // Another member may have a version that this program can read.
-        self.turn += usize::from(copy.is_err());
-        Some(copy)
+        if chunk.bytes.is_empty() || self.reader.push(&chunk.bytes).is_err() {
+            self.fail(now);
+            return Ok(None);
+        }
+        let copy = self.store(chunk, journal.storage_mut().scratch()).and_then(|file| {
+            let Some(file) = file else { return Ok(None) };
+            let (types, rows) = mem::take(&mut self.reader).into_rows(file, 0, COPY.into());
+            recover_rows(&types, rows, entries).map(Some)
+        });
+        journal.set_disk_full(matches!(copy, Err(StorageError::NoSpace { .. })));
+        if copy.is_err() {
+            // Another member may have a version that this program can read.
+            self.fail(now);
+        }
+        match copy {
+            Ok(replica) => Ok(replica.map(Ok)),
+            Err(StorageError::NoSpace { .. }) => Ok(None),
+            Err(StorageError::State(why)) => Ok(Some(Err(why))),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Keeps the bytes of a chunk. Returns all bytes after the last one.
+    fn store(
+        &mut self,
+        chunk: &Chunk,
+        disk: Option<&mut dyn Disk>,
+    ) -> Result<Option<Arc<dyn ReadAt>>, StorageError> {
+        let is_last = self.reader.is_complete();
+        let Some(disk) = disk else {
+            self.in_memory.extend_from_slice(&chunk.bytes);
+            return Ok(is_last.then(|| Arc::new(mem::take(&mut self.in_memory)) as Arc<dyn ReadAt>));
+        };
+        let mut write = || {
+            if chunk.offset == 0 {
+                disk.create(COPY)?;
+            }
+            disk.write_at(COPY, chunk.offset, &chunk.bytes)?;
+            is_last.then(|| disk.reader(COPY)).transpose()
+        };
+        let result = write();
+        if is_last || result.is_err() {
+            // The next start removes the file otherwise.
+            let _ = disk.remove(COPY);
+        }
+        result.map_err(io_error("write it", &disk.path(COPY)))
+    }
+
+    fn restart(&mut self, at: Duration) {
+        self.turn += 1;
+        self.attempts += 1;
+        self.from = at;
+        self.chunks = IncomingSnapshot::new(self.process, self.attempts);
+        self.reader = StreamReader::default();
+        self.in_memory.clear();
     }
 }
 
@@ -82,11 +159,12 @@ impl<S: Service> Copying<S> {
 mod tests {
     use super::*;
     use crate::{
+        host::fixtures::{Parts, config},
         protocol::{
             ClientId, Input, Membership, Message, ReplicaManager, RequestId, Sender, Serial, Update,
         },
-        services::Counter,
-        wire::{ChunkRequest, OutgoingSnapshot},
+        services::{Counter, OrSet},
+        storage::{Saved, StreamWriter, snapshot},
     };
 
     const MEMBERS: [ReplicaId; 2] = [ReplicaId(1), ReplicaId(2)];
@@ -107,45 +185,55 @@ mod tests {
         state.replica
     }
 
+    fn stream<S: Service>(mut replica: Replica<S>) -> Vec<u8> {
+        StreamWriter::new(&mut replica, &Saved::default().rows).unwrap().read(usize::MAX).unwrap()
+    }
+
+    /// Lets the first member answer with this stream and the second one with that, until a copy is complete.
+    /// Both answer every request.
+    fn copy(streams: [&[u8]; 2]) -> Result<Replica<Counter>, StateError> {
+        let mut copying = Copying::<Counter>::new(Duration::ZERO, 7);
+        let mut journal = Parts::new(&config()).journal;
+        for now in (0..100).map(|step| PAUSE_AFTER_FAILURE * step) {
+            let Some((_, Packet::SnapshotRequest(request))) = copying.ask(now, &MEMBERS) else { continue };
+            for (from, stream) in MEMBERS.into_iter().zip(streams).rev() {
+                let rest = stream.iter().skip(request.offset.try_into().unwrap());
+                let bytes = rest.take(request.length as usize).copied().collect();
+                let chunk = Chunk { bytes, ..Chunk::gone(request) };
+                if let Some(copy) = copying.on_chunk(now, (from, &MEMBERS), &chunk, 3, &mut journal).unwrap() {
+                    return copy;
+                }
+            }
+        }
+        panic!("no copy was complete");
+    }
+
     #[test]
     fn only_the_requested_member_may_send_the_copy() {
-        let whole = replica(1_000);
-        let mut transfer =
-            OutgoingSnapshot::new(snapshot::encode_with_types(&whole).unwrap(), Duration::ZERO);
-        let mut copying = Copying::<Counter>::new(Duration::ZERO);
-        let mut now = Duration::ZERO;
-        let copy = loop {
-            now += PAUSE_AFTER_FAILURE;
-            let asked = copying.ask(now, &MEMBERS);
-            let Some((to, Packet::SnapshotRequest(request))) = asked else { continue };
-            assert_eq!(to, MEMBERS[0], "it has answered");
-            let mut chunks = transfer.answer(now, request).into_iter();
-            let done = chunks.find_map(|chunk| {
-                assert!(copying.on_chunk(now, MEMBERS[1], &MEMBERS, &chunk, 3).is_none());
-                copying.on_chunk(now, to, &MEMBERS, &chunk, 3)
-            });
-            if let Some(done) = done {
-                break done.unwrap();
-            }
-        };
-        assert!(copy == whole);
+        let streams = [stream(replica(1_000)), stream(replica(1))];
+
+        assert!(copy([&streams[0], &streams[1]]).unwrap() == replica(1_000));
     }
 
     #[test]
     fn copy_with_other_types_is_refused() {
-        let now = Duration::ZERO;
-        let mut bytes = snapshot::encode_with_types(&replica(1)).unwrap();
-        *bytes.last_mut().unwrap() ^= 1;
-        let mut copying = Copying::<Counter>::new(now);
-        let chunks =
-            OutgoingSnapshot::new(bytes, now).answer(now, copying.chunks.ask(now).unwrap());
+        let other = stream(Replica::<OrSet>::empty(3));
 
-        let copy = copying.on_chunk(now, MEMBERS[0], &MEMBERS, &chunks.unwrap(), 3);
-
-        assert!(matches!(copy, Some(Err(StateError::ChangedTypes { .. }))));
+        assert!(matches!(copy([&other, &other]), Err(StateError::ChangedTypes { .. })));
     }
 
-    /// An attacker that forges the digest too has the keys of peers; it still cannot make a new replica
+    #[test]
+    fn next_member_is_asked_after_an_altered_or_lost_stream() {
+        let whole = stream(replica(300));
+        let mut altered = whole.clone();
+        altered[5_000] ^= 2;
+
+        for broken in [&altered, &whole[..5_000]] {
+            assert!(copy([broken, &stream(replica(2))]).unwrap() == replica(2));
+        }
+    }
+
+    /// An attacker that forges the checksums too has the keys of peers; it still cannot make a new replica
     /// panic.
     #[test]
     fn altered_image_is_rejected_or_well_formed() {
@@ -166,37 +254,5 @@ mod tests {
             strangers += usize::from(foreign);
         }
         assert!(read > sound && sound > 0 && strangers > 0, "{read} {sound} {strangers}");
-    }
-
-    #[test]
-    fn mixed_or_altered_images_are_rejected() {
-        let now = Duration::ZERO;
-        let chunks = |updates| {
-            let mut transfer =
-                OutgoingSnapshot::new(snapshot::encode_with_types(&replica(updates)).unwrap(), now);
-            let first = ChunkRequest { digest: [0; 16], offset: 0, length: 1_000 };
-            let digest = transfer.answer(now, first).unwrap().digest;
-            let requests = (0..).map(|n| ChunkRequest { digest, offset: n * 1_000, ..first });
-            requests.map_while(|request| transfer.answer(now, request)).collect::<Vec<_>>()
-        };
-        let old = chunks(300);
-        let new = chunks(301);
-        assert!(old.len() > 3);
-        let mut copying = Copying::<Counter>::new(now);
-        let take = |copying: &mut Copying<Counter>, chunk: &Chunk| {
-            copying.chunks.ask(now);
-            copying.on_chunk(now, MEMBERS[0], &MEMBERS, chunk, 3)
-        };
-        assert!(take(&mut copying, &old[0]).is_none() && take(&mut copying, &old[1]).is_none());
-        // The second chunk of the new snapshot is ignored. Its first chunk restarts the transfer.
-        assert!(take(&mut copying, &new[1]).is_none() && take(&mut copying, &new[0]).is_none());
-        let done = new.iter().filter_map(|chunk| take(&mut copying, chunk)).count();
-        assert_eq!(done, 1, "the new image, whole");
-
-        let mut altered = new;
-        // The value comes first, so this is a valid replica with another value. Only the digest shows the
-        // change.
-        altered[0].bytes[0] ^= 2;
-        assert_eq!(altered.iter().filter_map(|chunk| take(&mut copying, chunk)).count(), 0);
     }
 }

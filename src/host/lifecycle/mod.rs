@@ -15,7 +15,7 @@ mod restore;
 mod secret;
 
 use super::{
-    HostConfig, HostError, Observer, journal::Journal, outbox::Outbox, state_machine::StateMachine,
+    HostConfig, HostError, Observer, journal::{CheckpointEnd, Journal}, outbox::Outbox, state_machine::StateMachine,
 };
 use crate::{
     protocol::{
@@ -60,8 +60,8 @@ enum Phase<S: Service> {
 /// The effect of a chunk of a snapshot.
 pub(super) enum CopyProgress {
     Pending,
-    /// The snapshot is complete, but this program cannot read it.
-    Unreadable(StateError),
+    /// The snapshot of this member is complete, but this program cannot read it.
+    Unreadable(ReplicaId, StateError),
     /// The snapshot is durable and has replaced the state. These timers replace all others.
     Installed(Vec<Timer>),
 }
@@ -76,7 +76,7 @@ impl<S: Service> Lifecycle<S> {
             Phase::Restoring(Restoring::new(now, &peers))
         } else if membership.is_newcomer(me) && is_empty && !config.grace.is_zero() {
             // If this is not the first start of the replacement, its peers report the lost data.
-            Phase::Copying(Box::new(Copying::new(now)))
+            Phase::Copying(Box::new(Copying::new(now, config.process_id.into())))
         } else {
             Phase::Recovering
         };
@@ -94,6 +94,11 @@ impl<S: Service> Lifecycle<S> {
 
     pub fn is_copying(&self) -> bool {
         matches!(self.phase, Phase::Copying(_))
+    }
+
+    /// Returns whether the running checkpoint is that of a copy, which has not replaced the state yet.
+    pub fn is_installing(&self) -> bool {
+        matches!(&self.phase, Phase::Copying(copying) if copying.installing.is_some())
     }
 
     /// Returns whether the replica accepted updates at its last commit.
@@ -183,7 +188,7 @@ impl<S: Service> Lifecycle<S> {
         match &self.phase {
             Phase::Restoring(restoring) => Some(restoring.deadline()),
             Phase::Copying(copying) if self.may_copy(node) => {
-                handshake.into_iter().chain([copying.deadline()]).min()
+                handshake.into_iter().chain(copying.deadline()).min()
             }
             Phase::Copying(_) | Phase::Recovering | Phase::Serving => handshake,
         }
@@ -243,6 +248,10 @@ impl<S: Service> Lifecycle<S> {
         journal: &mut Journal<S, impl Storage>,
         observer: &mut impl Observer<S>,
     ) -> Result<bool, HostError> {
+        // Its checkpoint would replace that of the copy.
+        if self.is_installing() {
+            return Ok(false);
+        }
         let Some(candidates) = &mut self.secret else { return Ok(false) };
         let Some(secret) = candidates.due(now, self.handshake.unanswered()) else {
             return Ok(false);
@@ -286,35 +295,66 @@ impl<S: Service> Lifecycle<S> {
         node.rules().may_copy(self.peers.len() - self.handshake.unanswered(), self.peers.len())
     }
 
-    /// Handles a chunk. A complete snapshot is durable before the replica sends any further message.
+    /// Handles a chunk, and begins the checkpoint of a complete snapshot.
     pub fn on_chunk(
         &mut self,
         now: Duration,
         from: ReplicaId,
         chunk: &Chunk,
+        machine: &StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+    ) -> Result<CopyProgress, HostError> {
+        let Phase::Copying(copying) = &mut self.phase else { return Ok(CopyProgress::Pending) };
+        let writable = machine.node().membership.writable;
+        let mut replica = match copying.on_chunk(now, (from, &self.peers), chunk, writable, journal)? {
+            None => return Ok(CopyProgress::Pending),
+            Some(Err(why)) => return Ok(CopyProgress::Unreadable(from, why)),
+            Some(Ok(replica)) => replica,
+        };
+        replica.add_votes(copying.votes().chain([machine.replica().votes()]));
+        replica.lineage.secret = machine.secret();
+        match journal.begin_checkpoint_of_copy(&mut replica, writable)? {
+            None => copying.installing = Some(replica),
+            Some(end) => return Ok(self.on_copy_failed(now, end, journal)),
+        }
+        Ok(CopyProgress::Pending)
+    }
+
+    /// Continues with the copy as soon as it is durable.
+    pub fn finish_copy(
+        &mut self,
+        now: Duration,
         machine: &mut StateMachine<S>,
         journal: &mut Journal<S, impl Storage>,
         observer: &mut impl Observer<S>,
     ) -> Result<CopyProgress, HostError> {
         let Phase::Copying(copying) = &mut self.phase else { return Ok(CopyProgress::Pending) };
-        let mut replica = match copying.on_chunk(
-            now,
-            from,
-            &self.peers,
-            chunk,
-            machine.node().membership.writable,
-        ) {
-            None => return Ok(CopyProgress::Pending),
-            Some(Err(why)) => return Ok(CopyProgress::Unreadable(why)),
-            Some(Ok(replica)) => replica,
+        let Some(replica) = &mut copying.installing else { return Ok(CopyProgress::Pending) };
+        let Some(end) = journal.finish_checkpoint(replica, false, observer)? else {
+            return Ok(CopyProgress::Pending);
         };
-        replica.add_votes(copying.votes().chain([machine.replica().votes()]));
-        replica.lineage.secret = machine.secret();
-        let timers = machine.install(replica, journal, observer)?;
-        journal.set_disk_full(timers.is_none());
-        let Some(timers) = timers else { return Ok(CopyProgress::Pending) };
+        let replica = copying.installing.take().expect("it was just used");
+        if !matches!(end, CheckpointEnd::Durable) {
+            return Ok(self.on_copy_failed(now, end, journal));
+        }
         self.phase = Phase::Recovering;
-        Ok(CopyProgress::Installed(timers))
+        Ok(CopyProgress::Installed(machine.restart(replica)))
+    }
+
+    fn on_copy_failed(
+        &mut self,
+        now: Duration,
+        end: CheckpointEnd,
+        journal: &mut Journal<S, impl Storage>,
+    ) -> CopyProgress {
+        let Phase::Copying(copying) = &mut self.phase else { return CopyProgress::Pending };
+        let source = copying.source(&self.peers);
+        copying.fail(now);
+        journal.set_disk_full(matches!(end, CheckpointEnd::NoSpace(_)));
+        match end {
+            CheckpointEnd::Unencodable(why) => CopyProgress::Unreadable(source, why),
+            CheckpointEnd::Durable | CheckpointEnd::NoSpace(_) => CopyProgress::Pending,
+        }
     }
 
     // ---- restoring ----

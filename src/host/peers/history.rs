@@ -45,7 +45,7 @@ impl History {
             }
             Packet::HeartbeatReply(report) => {
                 expected = Some((&report.replica_ts, report.promises));
-                machine.digests().differences::<S>(report.digests.iter().copied(), &[])
+                machine.digests().differences(report.digests.iter().copied(), &[])
             }
             Packet::Message(Message::Sequencing(message)) => {
                 self.promises.add(message);

@@ -2,7 +2,7 @@
 
 use super::Replica;
 use crate::protocol::{LogRecord, RecordKey, ReplicaId, Service, Timestamp, Update, Votes};
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 impl<S: Service, V> Replica<S, V> {
     /// Returns a copy with another value. With `()`, it holds the data that a snapshot has after the value.
@@ -12,6 +12,7 @@ impl<S: Service, V> Replica<S, V> {
             value_ts: self.value_ts.clone(),
             replica_ts: self.replica_ts.clone(),
             log: self.log.clone(),
+            log_bytes: self.log_bytes,
             pending: self.pending.clone(),
             applied_late: self.applied_late.clone(),
             executed: self.executed.clone(),
@@ -40,13 +41,7 @@ impl<S: Service> Replica<S> {
         for restore in &mut wide.restores {
             restore.resize_timestamps(entries);
         }
-        for ts in wide.executed.values_mut() {
-            widen(ts);
-        }
         wide.votes.accepted = wide.votes.accepted.map(|proposal| proposal.widened(entries));
-        for record in wide.log.values_mut() {
-            *record = Arc::new(record.widened(entries));
-        }
         wide
     }
 
@@ -69,16 +64,17 @@ impl<S: Service> Replica<S> {
     pub fn migrated<New: Service>(
         self,
         value: impl FnOnce(S) -> New,
-        op: impl Fn(S::Op) -> New::Op,
+        op: impl Fn(S::Op) -> New::Op + Copy + Send + Sync + 'static,
     ) -> Replica<New> {
-        let map = |update: &Update<S>| op(update.op.clone());
+        let map = move |update: &Update<S>| op(update.op.clone());
         let accepted = self.votes.accepted.as_ref().map(|proposal| proposal.map(map));
-        let record = |record: Arc<LogRecord<S>>| Arc::new(record.with_op(map(&record.update)));
+        let log = self.log.map_values(move |old| Arc::new(old.with_op::<New>(map(&old.update))));
         Replica {
             value: value(self.value),
             value_ts: self.value_ts,
             replica_ts: self.replica_ts,
-            log: self.log.into_iter().map(|(key, old)| (key, record(old))).collect(),
+            log_bytes: log.values().map(|record| record.op_bytes()).sum(),
+            log,
             pending: self.pending,
             applied_late: self.applied_late,
             executed: self.executed,
@@ -87,7 +83,7 @@ impl<S: Service> Replica<S> {
             restores: self.restores,
             lineage: self.lineage,
             votes: Votes { accepted, view: self.votes.view, barrier: self.votes.barrier },
-            decided: self.decided.into_iter().map(|(id, old)| (id, old.map(&op))).collect(),
+            decided: self.decided.map_values(move |old| old.map(op)),
             failures: Vec::new(),
         }
     }
@@ -99,32 +95,41 @@ impl<S: Service> Replica<S> {
     pub fn is_sound(&self, entries: usize) -> bool {
         let all = [&self.value_ts, &self.replica_ts, &self.discarded];
         let kept = self.restores.iter().map(|restore| &restore.kept);
-        let mut all = all.into_iter().chain(self.executed.values()).chain(kept);
-        if !all.all(|ts| ts.len() == entries) {
+        if !all.into_iter().chain(kept).all(|ts| ts.len() == entries) {
             return false;
         }
         let is_passed = |key: &RecordKey| key.seq <= self.discarded.get(key.origin);
-        let fits = |(key, r): (&RecordKey, &Arc<LogRecord<S>>)| {
+        let fits = |key: &RecordKey, r: &LogRecord<S>| {
             let prev = &r.update.prev;
             let origin = r.origin;
-            (origin.index() < entries || origin == ReplicaId::SEQUENCER)
-                && (r.ts.len(), prev.len()) == (entries, entries)
+            (origin.index() < r.ts.len() || origin == ReplicaId::SEQUENCER)
+                && r.ts.len() == prev.len()
+                && r.ts.len() <= entries
                 && r.key() == *key
                 && prev.get(origin) < key.seq
                 && r.is_stamped()
                 && key.seq <= self.replica_ts.get(origin)
         };
-        let is_late = |key: &&RecordKey| is_passed(key) && !self.pending.contains(**key);
+        let mut unpassed = 0;
+        let mut late = BTreeSet::new();
+        for (key, record) in self.log.iter() {
+            if !fits(&key, &record) {
+                return false;
+            }
+            if !is_passed(&key) {
+                unpassed += 1;
+            } else if !self.pending.contains(*key) {
+                late.insert(*key);
+            }
+        }
         let held = self.replica_ts.entries().map(|(k, n)| n.saturating_sub(self.discarded.get(k)));
         let accepted = self.votes.accepted.iter().flat_map(|proposal| &proposal.records);
         let mut accepted = accepted.map(|r| (r.origin, r.ts.len(), r.update.prev.len()));
         accepted.all(|found| found == (ReplicaId::SEQUENCER, entries, entries))
             && self.replica_ts.covers(&self.value_ts)
             && self.replica_ts.covers(&self.discarded)
-            && self.log.iter().all(fits)
-            && held.fold(0, u64::saturating_add)
-                == self.log.keys().filter(|key| !is_passed(key)).count() as u64
-            && self.log.keys().filter(is_late).eq(&self.applied_late)
-            && self.pending.is_sound(&self.log, &self.value_ts)
+            && held.fold(0, u64::saturating_add) == unpassed
+            && late == self.applied_late
+            && self.pending.is_sound(|key| self.record(key), &self.value_ts)
     }
 }

@@ -6,6 +6,7 @@
 
 use super::Replica;
 use crate::protocol::{Interruption, LogRecord, Rules, Service, ServicePanic, Timestamp};
+use std::sync::Arc;
 
 impl<S: Service> Replica<S> {
     /// Continues a recovery from a checkpoint without repeating these interrupted calls of the service.
@@ -24,12 +25,12 @@ impl<S: Service> Replica<S> {
     }
 
     /// Returns the records in the log on which the service has panicked.
-    pub fn failed_records(&self) -> impl Iterator<Item = (&LogRecord<S>, &ServicePanic)> {
+    pub fn failed_records(&self) -> impl Iterator<Item = (Arc<LogRecord<S>>, &ServicePanic)> {
         self.failures.iter().filter_map(|failure| {
             let (key, id) = failure.record?;
             // The interrupted step was lost, so another update can have got this number.
-            let record = self.log.get(&key).filter(|record| record.update.id == id)?;
-            Some((&**record, &failure.panic))
+            let record = self.record(key).filter(|record| record.update.id == id)?;
+            Some((record, &failure.panic))
         })
     }
 

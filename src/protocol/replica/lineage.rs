@@ -3,6 +3,7 @@
 //! No handler reads or changes this evidence. The runtime does: see `storage/digests.rs` and
 //! `host/lifecycle/secret.rs`.
 
+use crate::protocol::{RecordKey, Table};
 use serde::{Deserialize, Serialize};
 use std::{
     fmt,
@@ -46,6 +47,8 @@ pub(crate) struct Lineage {
     pub secret: Option<ClusterSecret>,
     /// The digest of all received records of each origin, with ordered updates first. Zero if it is missing.
     pub digests: Vec<u64>,
+    /// For each record that is not discarded, the digest of all earlier records of its origin.
+    pub earlier_digests: Table<RecordKey, u64>,
 }
 
 impl PartialEq for Lineage {

@@ -4,7 +4,7 @@
 //! client that has seen updates which are not in the backup. Such a client is refused.
 
 use super::Replica;
-use crate::protocol::{LogRecord, Pending, ReplicaId, Rules, Service, Timestamp};
+use crate::protocol::{Limits, LogRecord, Pending, ReplicaId, Rules, Service, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -60,32 +60,56 @@ impl<S: Service> Replica<S> {
         same_cluster: bool,
         restore: (u64, u64),
     ) -> Self {
+        self.clone().restored_in_steps(rules, entries, same_cluster, restore, |_| {})
+    }
+
+    /// Does [`Replica::restored`], and calls `pause` after each part of a long log, so that the caller can
+    /// move the changed rows out of memory.
+    pub(crate) fn restored_in_steps(
+        self,
+        rules: &Rules,
+        entries: usize,
+        same_cluster: bool,
+        restore: (u64, u64),
+        mut pause: impl FnMut(&mut Self),
+    ) -> Self {
         let (backup, start) = restore;
-        let mut new = self.clone();
+        let held = self.replica_ts.clone();
+        let mut new = self;
         new.failures.retain(|failure| failure.record.is_none());
         // The dependencies of blocked updates are lost. The blocked updates were acknowledged, so they are
         // applied without these dependencies, in causal order.
         let rank = |record: &LogRecord<S>| (rules.rank)(&record.update.prev, record.key());
         let mut waiting: Vec<_> =
-            new.pending().map(|record| (rank(record), record.key())).collect();
+            new.pending().map(|record| (rank(&record), record.key())).collect();
         waiting.sort_unstable();
         for (_, key) in waiting {
             // A false dependency can be higher than any start. If it raised the start, all restores from this
             // backup would use the same numbers.
-            let mut record = LogRecord::clone(&new.log[&key]);
-            record.update.prev.meet(&self.replica_ts);
-            record.ts.meet(&self.replica_ts);
+            let mut record = LogRecord::clone(&new.blocked(key));
+            record.update.prev.meet(&held);
+            record.ts.meet(&held);
             new.run(rules, Arc::new(record));
         }
         new.pending = Pending::default();
         // All replicas of the new cluster start with these updates, so no replica has to send them.
-        new.discard(rules, &self.replica_ts);
-        let kept = self.replica_ts.clone();
+        new.lineage.earlier_digests.clear();
+        let Limits { discard_records, discard_bytes, .. } = Limits::STANDARD;
+        loop {
+            let upto = new.limit_discard(&held, discard_records, discard_bytes);
+            let is_last = upto == held || new.discarded.covers(&upto);
+            new.discard(rules, &upto);
+            if is_last {
+                break;
+            }
+            pause(&mut new);
+        }
+        let kept = held.clone();
         new = new.widened(entries);
         let all = [&new.value_ts, &new.replica_ts].into_iter().flat_map(Timestamp::entries);
         let highest = all.map(|(_, seq)| seq).max().unwrap_or(0);
         let restore = Restore { backup, kept, start: start.max(highest + 1), agreed: false };
-        if same_cluster && entries == self.replica_ts.len() {
+        if same_cluster && entries == held.len() {
             new.restores.push(restore);
         } else {
             let kept = Timestamp::zero(entries);

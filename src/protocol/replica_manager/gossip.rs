@@ -2,7 +2,7 @@
 
 use super::{ManagerState, ReplicaManager};
 use crate::protocol::{
-    Change, Destination, Effects, Gossip, Message, RecordKey, ReplicaId, Service, Timer, Timestamp,
+    Change, Destination, Effects, Gossip, Message, LogRecord, RecordKey, Replica, ReplicaId, Service, Timer, Timestamp,
 };
 use std::sync::Arc;
 
@@ -44,8 +44,7 @@ impl ReplicaManager {
         // to hold. After a long partition each side lacks records of the other, so neither learns anything,
         // and both would send the same part forever. So the next message starts after the records that the
         // peer reports.
-        let is_long = state.replica.log().len() > self.limits.gossip_records;
-        if gossip.complete && !covered && is_long {
+        if gossip.complete && !covered && self.is_long(&state.replica, self.limits.gossip_records) {
             state.claimed.insert(from, gossip.ts);
         } else if covered {
             state.claimed.remove(&from);
@@ -122,10 +121,9 @@ impl ReplicaManager {
         fx: &mut Effects<S>,
     ) {
         fx.start_timers.push(Timer::Gossip { to });
-        // A corrected service applies failed records during the recovery, and no message need follow it.
-        if state.replica.has_applied_late() {
-            self.collect(state, fx);
-        }
+        // No message need follow a step that has discarded only a part, or a recovery in which a corrected
+        // service has applied failed records.
+        self.collect(state, fx);
         if self.has_reason(state, to) {
             self.gossip(state, to, fx);
         }
@@ -147,9 +145,9 @@ impl ReplicaManager {
         let replica = &state.replica;
         let drains = !self.membership.is_writable(self.id)
             && self.keeps_records_for(to)
-            && replica.log().len() > 0;
+            && replica.log_len() > 0;
         (drains || self.partners.contains(&to))
-            && self.rules.has_news(&known, replica.replica_ts(), replica.log().len())
+            && self.rules.has_news(&known, replica.replica_ts(), replica.log_len())
     }
 
     /// Returns the records that need no further gossip to this peer.
@@ -178,7 +176,12 @@ impl ReplicaManager {
         if self.batch > 0 && state.unsent >= self.batch {
             state.unsent = 0;
             for to in self.partners.iter().copied() {
-                self.gossip(state, to, fx);
+                let known = &state.known_by_peer[to.index()];
+                let lacking = |(origin, count): (_, u64)| count.saturating_sub(known.get(origin));
+                let lag = state.replica.replica_ts().entries().map(lacking);
+                if lag.fold(0, u64::saturating_add) <= self.limits.batch_lag {
+                    self.gossip(state, to, fx);
+                }
             }
         }
     }
@@ -197,8 +200,8 @@ impl ReplicaManager {
 
     /// Sends the records that the peer lacks, and the replica timestamp of the same moment.
     ///
-    /// If there are more than `records_max` records, the message contains the first ones. For the receiver,
-    /// this is a message whose last fragments were lost.
+    /// If they exceed a limit, the message contains the first ones of each origin. For the receiver, this is
+    /// a message of which some fragments were lost.
     fn send_gossip<S: Service>(
         &self,
         state: &ManagerState<S>,
@@ -208,16 +211,41 @@ impl ReplicaManager {
         fx: &mut Effects<S>,
     ) {
         let replica = &state.replica;
-        let log = replica
-            .records_beyond(known)
-            .filter(|r| self.rules.lacks(known, r.key(), &r.ts, self.id))
-            .take(records_max)
-            .cloned()
-            .collect();
+        let log = self.select(replica, known, records_max);
         let ts = replica.replica_ts().clone();
         let asks = !self.known_through(state, to).covers(&ts);
         let table = if self.relays { state.known_by_peer.clone() } else { Vec::new() };
         let gossip = Gossip { log, ts, complete: true, asks, table, epoch: self.membership.epoch };
         fx.sends.push((Destination::Replica(to), Message::Gossip(gossip)));
+    }
+
+    /// Returns the records for a message. Each origin gets the same share of the limits, because the records
+    /// of one would otherwise stay blocked in the receiver's memory until those of the next one arrive.
+    fn select<S: Service>(
+        &self,
+        replica: &Replica<S>,
+        known: &Timestamp,
+        records_max: usize,
+    ) -> Vec<Arc<LogRecord<S>>> {
+        let origins = || {
+            let held = replica.replica_ts().entries();
+            held.filter(|(origin, count)| *count > known.get(*origin)).map(|(origin, _)| origin)
+        };
+        let is_long = self.is_long(replica, records_max);
+        let shares = if is_long { origins().count() } else { 1 };
+        let mut log = Vec::new();
+        for origin in origins() {
+            let mut room = self.limits.gossip_bytes.div_ceil(shares);
+            let records = replica.records_after(origin, known.get(origin));
+            let lacking = records.filter(|r| self.rules.lacks(known, r.key(), &r.ts, self.id));
+            let counted = lacking.take(records_max.div_ceil(shares).min(records_max - log.len()));
+            log.extend(counted.take_while(|record| !is_long || record.takes_room(&mut room)));
+        }
+        log
+    }
+
+    /// Returns whether the log does not fit into a message with this number of records.
+    fn is_long<S: Service>(&self, replica: &Replica<S>, records_max: usize) -> bool {
+        replica.log_len() > records_max || replica.log_bytes() > self.limits.gossip_bytes
     }
 }

@@ -351,8 +351,8 @@ impl ReplicaManager {
     pub(super) fn collect<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
         let known: Vec<_> = self.needed(state).collect();
         let replica = &state.replica;
-        let blocked = replica.pending().next().map(|record| record.key());
-        let upto = self.rules.discardable(&known, replica.replica_ts(), blocked);
+        let upto = self.rules.discardable(&known, replica.replica_ts(), replica.first_pending());
+        let upto = replica.limit_discard(&upto, self.limits.discard_records, self.limits.discard_bytes);
         if self.rules.collects(!replica.discarded().covers(&upto), replica.has_applied_late()) {
             self.commit(state, Change::Discard { upto }, fx);
         }

@@ -273,7 +273,7 @@ impl ReplicaManager {
     ) -> bool {
         S::order(&update.op) != Order::Immediate
             || replica.is_void(update.id)
-            || S::declined(&update.op).is_some_and(|op| replica.decided(update.id) == Some(&op))
+            || S::declined(&update.op).is_some_and(|op| replica.decided(update.id) == Some(op))
             || self.voters().all(|peer| self.rules.is_everywhere(&known_by_peer[peer.index()], ts))
     }
 

@@ -451,6 +451,12 @@ pub(crate) trait AnyTable {
 
     /// Moves the rows out of the table.
     fn detach(&mut self) -> Box<dyn DetachedTable>;
+
+    /// Undoes [`AnyTable::detach`] with a clone, which copies the changes that are not frozen.
+    fn put_back(&mut self, detached: &dyn DetachedTable);
+
+    /// Decodes all rows, and returns whether the table has counted them correctly.
+    fn verify(&self) -> bool;
 }
 
 /// The changes that a checkpoint writes. Dropping the last reference frees their memory.
@@ -461,7 +467,7 @@ pub(crate) type EncodedChanges<'a> =
     Box<dyn Iterator<Item = (Vec<u8>, Option<Result<Vec<u8>, String>>)> + 'a>;
 
 /// The rows of a table of any type, to be written under a prefix.
-pub(crate) trait DetachedTable: Send + Sync {
+pub(crate) trait DetachedTable: Any + Send + Sync {
     fn len(&self) -> usize;
 
     /// Returns the snapshot whose rows under this prefix need only [`DetachedTable::changes`].

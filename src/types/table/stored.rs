@@ -4,6 +4,7 @@ use super::key::{KEY_BYTES_MAX, Key};
 use crate::types::Encoding;
 use std::{
     any::Any,
+    fmt,
     ops::{Bound, Range},
     panic::resume_unwind,
     sync::Arc,
@@ -21,6 +22,15 @@ pub trait Rows: Send + Sync {
 
     /// Returns the rows with these keys. The range is not empty.
     fn range(&self, keys: Range<Vec<u8>>) -> EncodedRows<'_>;
+
+    /// Returns an estimate of the size of all keys and rows, in bytes.
+    fn bytes(&self) -> u64;
+}
+
+impl fmt::Debug for dyn Rows {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "about {} bytes of rows", self.bytes())
+    }
 }
 
 /// The payload with which a read of a table unwinds. The text names the file, the problem and the remedy.

@@ -205,7 +205,7 @@ impl IncrementalChecker {
         known.value_ts = replica.value_ts().clone();
         known.discarded = replica.discarded().clone();
         known.table = state.known_by_peer.clone();
-        known.left = replica.log().len() + replica.pending_count();
+        known.left = replica.log_len() + replica.pending_count();
         if known.left == 0 {
             known.left = acknowledged_identifiers(replica);
             known.shown = format!("{:x}", fingerprint(&replica.value().value.value.show()));

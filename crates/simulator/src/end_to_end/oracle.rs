@@ -203,7 +203,7 @@ impl Oracle {
                 !self.is_causal() || waiting.within(&self.blocked),
                 "only updates with false dependencies stay blocked",
             ),
-            (all(&|r| r.log().len() == r.pending_count()), "only blocked records stay in the logs"),
+            (all(&|r| r.log_len() == r.pending_count()), "only blocked records stay in the logs"),
         ];
         properties.into_iter().find(|(holds, _)| !holds).map(|(_, name)| name)
     }

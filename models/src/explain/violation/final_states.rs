@@ -80,7 +80,7 @@ pub fn not_answered(view: &View<'_>) -> Vec<String> {
 
 pub fn remaining_records(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, m) in view.replicas.iter().filter(|(_, m)| m.state.replica.log().len() > 0) {
+    for (id, m) in view.replicas.iter().filter(|(_, m)| m.state.replica.log_len() > 0) {
         let log: Vec<_> = m.state.replica.log().map(|r| format!("{:?}", r.key())).collect();
         let known = m.state.known_by_peer.iter().enumerate().map(|(j, ts)| format!("rm{j} {ts:?}"));
         let known: Vec<_> = known.collect();
