@@ -1,0 +1,184 @@
+"""The parts of the benchmark. Each yields the size, the name and the figures of its steps for `report.py`."""
+
+import contextlib
+import json
+import shutil
+import socket
+import statistics
+import subprocess
+import time
+
+from .servers import MIB, Chinwag, free_port, peak_memory, start_all
+
+LARGE_BYTES = 64 << 10
+LARGE = {"bytes": LARGE_BYTES, "clients": 16}
+SPACE_RETURN_S = 60
+
+
+def keys(bench, kind, options):
+    """one server with more and more values of 100 bytes"""
+    server = kind.started(bench)
+    sizes = [size for size in options.keys if kind.system != "etcd" or size <= options.etcd_keys_max]
+    written_mib = 0
+    for first, size in zip([0, *sizes], sizes):
+        written_mib -= server.written_mib()
+        with server.observed() as figures:
+            server.load("fill", first=first, count=size - first, **kind.FILL)
+        written_mib += server.written_mib()
+        yield size, "fill", figures | {"written_mib": written_mib}
+        # Each sample has its own request numbers, so that it does not find the keys of another one in a cache.
+        sample = {"keys": size, "clients": 64, "ms": options.sample_ms}
+        yield size, "put", server.load("put", first=1 << 40, **sample | {"ms": 2 * options.sample_ms})
+        yield size, "get", server.load("get", first=2 << 40, **sample)
+        if kind is Chinwag and size <= options.etcd_keys_max:
+            target = ["http", f"127.0.0.1:{server.api}"]
+            yield size, "http put", server.load("put", target, first=3 << 40, **sample)
+            yield size, "http get", server.load("get", target, first=4 << 40, **sample)
+        yield size, "start", server.restarts()
+
+
+def large(bench, kind, options):
+    """values of 64 KiB: fill, backup, start, deletion, restore, and the copy for a new replica"""
+    size = options.large_mib
+    server = kind.started(bench)
+    yield from fill_and_back_up(server, size)
+    if kind is Chinwag:
+        yield size, "delete", delete_all(server, size)
+    server.kill()
+    shutil.rmtree(server.data)
+    if kind is not Chinwag:
+        yield size, "restore", server.restore()
+        return
+    source, lost = Chinwag.configure(bench, 2, "restored")
+    yield size, "restore", source.restore()
+    lost.restore()
+    start_all([source, lost])
+    check_values(source, size)
+    yield size, "copy", replace(bench, source, lost)
+
+
+def limit(bench, _, options):
+    """values of 64 KiB under a limit of memory: fill, backup, start, verify and restore"""
+    size = options.limit_data_mib
+    bench.limit_mib = options.limit_mib
+    yield size, "limit", {"mib": options.limit_mib}
+    server = Chinwag.started(bench)
+    yield from fill_and_back_up(server, size)
+    check_values(server, size)
+    server.kill()
+    yield size, "verify", bench.run(bench.chinwag, "verify", server.data)
+    shutil.rmtree(server.data)
+    yield size, "restore", server.restore()
+    start_all([server])
+    with peak_memory(server.process) as figures:
+        check_values(server, size)
+    yield size, "read", figures
+
+
+def backlog(bench, _, options):
+    """one of three replicas misses updates of 1,024 keys, and returns"""
+    size = options.backlog
+    replicas = first, second, absent = start_all(Chinwag.configure(bench, 3), "--init")
+    absent.kill()
+    with peak_memory(second.process) as peer, first.observed() as figures:
+        first.load("fill", count=size, keys=1024, **Chinwag.FILL)
+    yield size, "absence", larger_peaks(figures, peer)
+    yield size, "start", first.restarts()
+    with first.observed() as figures:
+        absent.start()
+        with peak_memory(absent.process) as returning, peak_memory(second.process) as peer:
+            absent.wait_until_ready()
+            for replica in replicas:
+                replica.wait_until(replica.has_empty_log, pause_s=0.1)
+    yield size, "return", larger_peaks(figures, returning, peer)
+
+
+def watches(bench, _, options):
+    """puts of one client, alone and beside watches of other keys"""
+    size = options.watches
+    server = Chinwag.started(bench)
+    server.load("fill", count=1024, **Chinwag.FILL)
+    sample = {"keys": 1024, "ms": 2 * options.sample_ms}
+    yield size, "alone", server.load("put", **sample)
+    with contextlib.ExitStack() as connections:
+        for number in range(size):
+            connection = connections.enter_context(socket.create_connection(("127.0.0.1", server.api), 30))
+            connection.sendall(f"GET /v1/watch?key=w{number} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
+            if b" 200" not in (response := connection.recv(4096)):
+                raise OSError(f"watch {number} was refused: {response}")
+        server.wait_until_idle()
+        yield size, "beside", server.load("put", **sample)
+
+
+def counter(bench, _, options):
+    """gets of a counter after 10 additions, and after many"""
+    server = Chinwag.started(bench)
+    for step, count in [("young", 10), ("old", options.additions - 10)]:
+        server.load("add", keys=1, count=count, **Chinwag.FILL)
+        server.wait_until(server.has_empty_log, pause_s=0.1)
+        server.wait_until_idle()
+        yield options.additions, step, server.load("get", keys=1, ms=options.sample_ms)
+
+
+def rates(bench, _, options):
+    """`chinwag bench` with few keys, beside the build that --baseline names"""
+    if not options.baseline:
+        print("rates: skipped, because --baseline is missing", flush=True)
+        return
+    programs = {"present": bench.chinwag, "baseline": options.baseline}
+    servers = {name: Chinwag.started(bench, name=name, program=program) for name, program in programs.items()}
+    for work in ["update", "query"]:
+        found = {name: [] for name in programs}
+        # The builds alternate, because the speed of a shared machine varies.
+        for name in 3 * list(programs):
+            words = [programs[name], "bench", work, "--config", servers[name].address, "--clients", "16",
+                     "--seconds", "1", "--json"]
+            found[name].append(json.loads(subprocess.check_output(words))["per_second"])
+        yield 16, work, {name: statistics.median(values) for name, values in found.items()}
+
+
+def large_count(size_mib):
+    return size_mib * MIB // LARGE_BYTES
+
+
+def fill_and_back_up(server, size):
+    with server.observed() as figures:
+        server.load("fill", count=large_count(size), **LARGE)
+    yield size, "fill", figures | {"written_mib": server.written_mib()}
+    with server.observed() as figures:
+        command = server.back_up()
+    yield size, "backup", larger_peaks(figures, command)
+    yield size, "start", server.restarts()
+
+
+def check_values(server, size):
+    server.load("check", keys=large_count(size), count=min(1000, large_count(size)), **LARGE)
+
+
+def delete_all(server, size):
+    before_mib = server.disk_mib()
+    server.load("delete", count=large_count(size), clients=64)
+    begun = time.monotonic()
+    server.wait_until(lambda: server.disk_mib() <= before_mib / 10 or time.monotonic() > begun + SPACE_RETURN_S, 0.2)
+    return {"returned_percent": 100 - 100 * server.disk_mib() / before_mib, "seconds": time.monotonic() - begun}
+
+
+def replace(bench, source, lost):
+    lost.kill()
+    source.kill()
+    shutil.rmtree(lost.data)
+    new = Chinwag(bench, "new")
+    bench.run(bench.chinwag, "replace", 1, "--with", f"127.0.0.1:{free_port()}", "--new-config", new.address,
+              "--data-dir", new.data, "--timeout-ms", 100, source.address)
+    start_all([source])
+    with source.observed() as figures:
+        new.start("--init")
+        with peak_memory(new.process) as receiver:
+            new.wait_until(new.is_ready, pause_s=0.05)
+    return larger_peaks(figures, receiver)
+
+
+def larger_peaks(figures, *others):
+    """Returns the figures with the largest peaks of all processes that took part."""
+    names = ["peak_mib", "peak_anonymous_mib"]
+    return figures | {name: max(each[name] for each in [figures, *others]) for name in names}

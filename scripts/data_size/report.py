@@ -1,0 +1,186 @@
+"""Compares the figures with the targets, and draws the plot. `measurements.py` and `kills.py` produce them.
+
+The results are nested by system, part, size and step. Only figures of the same size are compared.
+"""
+
+import dataclasses
+
+PEERS = {"valkey": "Valkey", "etcd": "etcd"}
+MEMORY_RATIOS = {10**6: 1, 10**7: 0.2}
+START_S_MAX = 2
+
+
+@dataclasses.dataclass
+class Row:
+    """A row with a peer has a target for the ratio, and any other row for chinwag's figure."""
+
+    measure: str
+    ours: float | None
+    unit: str
+    peer: str = ""
+    theirs: float | None = None
+    at_most: float | None = None
+    at_least: float | None = None
+
+    def judged(self):
+        if not self.peer:
+            return self.ours
+        return self.ours / self.theirs if self.theirs else None
+
+    def verdict(self):
+        if self.at_most is None and self.at_least is None:
+            return ""
+        if self.judged() is None:
+            return "not compared"
+        is_met = self.judged() <= self.at_most if self.at_least is None else self.judged() >= self.at_least
+        return "met" if is_met else "**missed**"
+
+    def __str__(self):
+        is_compared = self.peer and self.theirs
+        unit = "×" if self.peer else self.unit
+        target = f"≤ {self.at_most} {unit}" if self.at_most else f"≥ {self.at_least} {unit}" if self.at_least else ""
+        cells = [self.measure, f"{number(self.ours)} {self.unit}",
+                 f"{PEERS.get(self.peer, self.peer)}: {number(self.theirs)}" if is_compared else "",
+                 f"{self.judged():.2f}" if is_compared else "", target, self.verdict()]
+        return f"| {' | '.join(cell.strip() for cell in cells)} |"
+
+
+class Figures:
+    """The figures of all systems for one part and size."""
+
+    def __init__(self, results, part, size):
+        self.steps = {system: parts.get(part, {}).get(size, {}) for system, parts in results.items()}
+        self.size = int(size)
+
+    def get(self, step, name, system="chinwag"):
+        return self.steps.get(system, {}).get(step, {}).get(name)
+
+    def row(self, measure, step, name, unit, peer="", peer_step=None, **target):
+        return Row(measure, self.get(step, name), unit, peer, self.get(peer_step or step, name, peer), **target)
+
+
+def print_table(results):
+    """Returns whether all parts have ended without a failure or a missed target."""
+    print("\n| measure | chinwag | peer | ratio | target | result |\n|---|--:|---|--:|---|---|")
+    lines = []
+    for part, rows in ROWS.items():
+        for size in sizes_of(results, "chinwag", part):
+            lines += [str(row) for row in rows(Figures(results, part, size), results) if row.ours is not None]
+    for system, parts in results.items():
+        for part, failure in parts.get("failures", {}).items():
+            lines.append(f"| {part} with {system}: {failure} | | | | | **missed** |")
+    print("\n".join(lines))
+    return not any("**missed**" in line for line in lines)
+
+
+def draw(results, path):
+    import matplotlib
+    from matplotlib.figure import Figure
+
+    matplotlib.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "", "font.size": 9})
+    figure = Figure(figsize=(9, 3.2), layout="constrained")
+    measures = [("Memory without file cache, MiB", "fill", "anonymous_mib"),
+                ("99.9th percentile of a put, ms", "put", "p999_ms"), ("Start after a kill, s", "start", "median_s")]
+    panels = figure.subplots(1, len(measures), sharex=True)
+    for panel, (title, step, name) in zip(panels, measures):
+        for system, colour, marker in [("chinwag", "#0072b2", "o"), ("valkey", "#009e73", "s"), ("etcd", "#e69f00", "^")]:
+            points = [(int(size), Figures(results, "keys", size).get(step, name, system))
+                      for size in sizes_of(results, system, "keys")]
+            if points := [point for point in points if point[1]]:
+                panel.loglog(*zip(*points), color=colour, marker=marker, label=PEERS.get(system, system))
+        panel.set_title(title)
+        panel.spines[["top", "right"]].set_visible(False)
+    panels[0].legend(frameon=False)
+    figure.supxlabel("keys with values of 100 bytes", fontsize=9)
+    figure.savefig(path, metadata={"Date": None} if path.endswith(".svg") else None)
+
+
+def keys_rows(figures, _):
+    size = figures.size
+    name = f"{size:,} keys"
+    yield figures.row(f"memory, {name}", "fill", "anonymous_mib", "MiB", "valkey", at_most=MEMORY_RATIOS.get(size))
+    yield figures.row(f"slowest start, {name}", "start", "slowest_s", "s", at_most=START_S_MAX)
+    if size != 10**6:
+        return
+    yield figures.row(f"median start, {name}", "start", "median_s", "s", "valkey", at_most=1)
+    yield figures.row(f"bytes written, {name}", "fill", "written_mib", "MiB", "etcd", at_most=2)
+    yield figures.row(f"disk, {name}", "fill", "disk_mib", "MiB", "etcd", at_most=1)
+    for work in ["put", "get"]:
+        yield figures.row(f"CPU of a {work}, {name}", work, "cpu_us", "µs", "valkey", at_most=3)
+        yield figures.row(f"CPU of a {work} over HTTP, {name}", f"http {work}", "cpu_us", "µs", "etcd", work, at_most=0.3)
+
+
+def large_rows(figures, _):
+    name = f"{figures.size:,} MiB"
+    for step in ["fill", "backup", "copy"]:
+        yield Row(f"stall in {step}, {name}", figures.get(step, "stall_ms"), "ms", "etcd", etcd_stall_ms(figures), 1)
+    # The peaks with a target include mapped files, because etcd keeps its data in one. etcd's restore is the
+    # measure for all three kinds of transfer.
+    for step in ["fill", "restore", "backup", "copy"]:
+        peer_step, ratio = ("fill", 0.25) if step == "fill" else ("restore", 0.2)
+        yield figures.row(f"peak RSS in {step}, {name}", step, "peak_mib", "MiB", "etcd", peer_step, at_most=ratio)
+        yield figures.row(f"peak anonymous memory in {step}, {name}", step, "peak_anonymous_mib", "MiB", "etcd")
+    yield figures.row(f"median start, {name}", "start", "median_s", "s", "etcd", at_most=0.25)
+    yield figures.row(f"slowest start, {name}", "start", "slowest_s", "s", at_most=START_S_MAX)
+    yield figures.row(f"bytes written, {name}", "fill", "written_mib", "MiB", "etcd", at_most=1)
+    yield figures.row(f"disk, {name}", "fill", "disk_mib", "MiB", "etcd", at_most=1)
+    yield figures.row(f"disk returned 60 s after deleting {name}", "delete", "returned_percent", "%", at_least=90)
+
+
+def limit_rows(figures, results):
+    limit_mib = figures.get("limit", "mib")
+    name = f"{figures.size:,} MiB with RLIMIT_DATA of {limit_mib} MiB"
+    for step in ["fill", "backup", "start", "verify", "restore", "read"]:
+        yield figures.row(f"peak RSS in {step}, {name}", step, "peak_mib", "MiB", at_most=limit_mib)
+    yield figures.row(f"slowest start, {name}", "start", "slowest_s", "s", at_most=START_S_MAX)
+    # etcd supports only 8 GiB, so its stall comes from the part `large`.
+    size = (sizes_of(results, "etcd", "large") or ["0"])[-1]
+    theirs = etcd_stall_ms(Figures(results, "large", size))
+    for step in ["fill", "backup"]:
+        yield Row(f"stall in {step}, {name}", figures.get(step, "stall_ms"), "ms", f"etcd, {int(size):,} MiB", theirs, 1)
+
+
+def backlog_rows(figures, _):
+    name = f"backlog of {figures.size:,} updates"
+    for step in ["absence", "return"]:
+        yield figures.row(f"peak memory in the {step}, {name}", step, "peak_anonymous_mib", "MiB", at_most=256)
+    yield figures.row(f"slowest start, {name}", "start", "slowest_s", "s", at_most=START_S_MAX)
+
+
+def watches_rows(figures, _):
+    yield Row(f"CPU of a put beside {figures.size:,} watches", figures.get("beside", "cpu_us"), "µs",
+              "alone", figures.get("alone", "cpu_us"), 1.3)
+
+
+def counter_rows(figures, _):
+    yield Row(f"CPU of a get after {figures.size:,} additions", figures.get("old", "cpu_us"), "µs",
+              "young counter", figures.get("young", "cpu_us"), 1.5)
+
+
+def rates_rows(figures, _):
+    for work in ["update", "query"]:
+        yield Row(f"`bench {work}`, {figures.size} clients", figures.get(work, "present"), "per s",
+                  "baseline", figures.get(work, "baseline"), at_least=0.9)
+
+
+def kills_rows(figures, _):
+    for step in ["kills", "power failures"]:
+        yield figures.row(f"{step} without a lost update", step, "done", "", at_least=figures.size)
+        yield figures.row(f"{step} during a checkpoint", step, "in_checkpoint", "", at_least=1)
+        yield figures.row(f"updates acknowledged between the {step}", step, "acknowledged", "")
+
+
+ROWS = {"keys": keys_rows, "large": large_rows, "limit": limit_rows, "backlog": backlog_rows,
+        "watches": watches_rows, "counter": counter_rows, "rates": rates_rows, "kills": kills_rows, "power": kills_rows}
+
+
+def etcd_stall_ms(figures):
+    return max(figures.get(step, "stall_ms", "etcd") or 0 for step in ["fill", "backup"])
+
+
+def sizes_of(results, system, part):
+    return sorted(results.get(system, {}).get(part, {}), key=int)
+
+
+def number(value):
+    return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"

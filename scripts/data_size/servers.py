@@ -1,0 +1,327 @@
+"""Starts chinwag, Valkey and etcd, and reads their costs from /proc. `measurements.py` chooses their load."""
+
+import contextlib
+import json
+import os
+import pathlib
+import random
+import re
+import shutil
+import signal
+import socket
+import statistics
+import subprocess
+import threading
+import time
+import urllib.request
+
+MIB = 1 << 20
+PATIENCE_S = 600
+# Below the ports that Linux gives to clients, because a client could take a server's port during a restart.
+PORTS = random.sample(range(20_000, 30_000), 10_000)
+
+
+class Failure(Exception):
+    """A server or a command has failed."""
+
+
+class Bench:
+    """The directory and the processes of one part."""
+
+    def __init__(self, directory, chinwag, load):
+        self.directory = pathlib.Path(directory)
+        self.chinwag = chinwag
+        self.load = load
+        self.log = self.directory / "log"
+        self.backup = self.directory / "backup"
+        # The RLIMIT_DATA of all servers and commands, but not of the load.
+        self.limit_mib = None
+        self.processes = []
+
+    def spawn(self, words, **options):
+        with open(self.log, "a") as log:
+            defaults = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log, "text": True, "process_group": 0}
+            process = subprocess.Popen(map(str, words), **defaults | options)
+        self.processes.append(process)
+        return process
+
+    def spawn_limited(self, words):
+        limit = ["prlimit", f"--data={self.limit_mib * MIB}", "--core=0"] if self.limit_mib else []
+        return self.spawn([*limit, *words])
+
+    def run(self, *words):
+        """Runs a command, and returns its duration and memory."""
+        begun = time.monotonic()
+        process = self.spawn_limited(words)
+        with peak_memory(process) as figures:
+            if process.wait():
+                raise Failure(f"`{words[0]} {words[1]}` exited with {process.returncode}")
+        return figures | {"seconds": time.monotonic() - begun}
+
+    def close(self):
+        for process in self.processes:
+            kill(process)
+
+
+class Server:
+    """A subclass sets `words`, `data` and `address`, and defines `is_ready`."""
+
+    def start(self, *more):
+        self.process = self.bench.spawn_limited([*self.words, *more])
+
+    def kill(self):
+        kill(self.process)
+
+    def require_running(self):
+        if self.process.poll() is not None:
+            raise Failure(f"{self.system} exited with {self.process.returncode}")
+
+    def wait_until(self, condition, pause_s=0.005):
+        end = time.monotonic() + PATIENCE_S
+        while time.monotonic() < end:
+            self.require_running()
+            with contextlib.suppress(OSError):
+                if condition():
+                    return
+            time.sleep(pause_s)
+        raise Failure(f"{self.system} did not reach the expected state in {PATIENCE_S} s")
+
+    def wait_until_ready(self):
+        self.wait_until(self.is_ready)
+
+    def wait_until_idle(self):
+        """Waits up to 10 s for the end of background work, so that it counts for the step that caused it."""
+        for _ in range(50):
+            cpu_s = self.cpu_s()
+            written_mib = self.written_mib()
+            time.sleep(0.2)
+            # The limits leave room for the reads of a probe.
+            if self.cpu_s() - cpu_s < 0.06 and self.written_mib() - written_mib < 0.1:
+                return
+
+    def cpu_s(self):
+        """Returns the time of all threads, from the clock that `clock_getcpuclockid` would name."""
+        self.require_running()
+        return time.clock_gettime(~self.process.pid << 3 | 2)
+
+    def written_mib(self):
+        return proc_fields(self.process, "io")["wchar"] / MIB
+
+    def disk_mib(self):
+        blocks = 0
+        for directory, _, names in os.walk(self.data):
+            for name in names:
+                with contextlib.suppress(FileNotFoundError):
+                    blocks += os.stat(os.path.join(directory, name)).st_blocks
+        return blocks * 512 / MIB
+
+    def spawn_load(self, work, numbers, target=None, **options):
+        words = [self.bench.load, *(target or [self.system, self.address]), work]
+        words += [f"{name}={number}" for name, number in numbers.items()]
+        return self.bench.spawn(words, **{"stdin": subprocess.PIPE, "stdout": subprocess.PIPE} | options)
+
+    def finish_load(self, process, text=""):
+        """Gives the load its input, and returns the lines of its output."""
+        while True:
+            try:
+                output = process.communicate(text, timeout=1)[0]
+                break
+            except subprocess.TimeoutExpired:
+                text = None
+                self.require_running()
+        if process.returncode:
+            raise Failure(f"the load for {self.system} exited with {process.returncode}")
+        return output.splitlines()
+
+    def load(self, work, target=None, **numbers):
+        """Runs examples/size_load.rs, and returns its figures with the server's CPU time for each request."""
+        before = self.cpu_s()
+        figures = json.loads(self.finish_load(self.spawn_load(work, numbers, target))[-1])
+        return figures | {"cpu_us": (self.cpu_s() - before) * 1e6 / numbers.get("count", figures["requests"])}
+
+    @contextlib.contextmanager
+    def observed(self):
+        """Yields figures that get the costs of the block. `stall_ms` is the slowest read of a separate client."""
+        probe = self.spawn_load("probe", {})
+        probe.stdout.readline()
+        begun = time.monotonic()
+        with peak_memory(self.process) as figures:
+            yield figures
+            figures["seconds"] = time.monotonic() - begun
+            self.wait_until_idle()
+        figures["stall_ms"] = json.loads(self.finish_load(probe)[-1])["slowest_ms"]
+        figures["anonymous_mib"] = proc_fields(self.process, "status")["RssAnon"] / 1024
+        figures["disk_mib"] = self.disk_mib()
+
+    def restarts(self):
+        """Kills and starts the server three times, or less often if that takes more than 3 s."""
+        times = []
+        peak_mib = 0
+        while len(times) < 3 and sum(times) < 3:
+            self.kill()
+            begun = time.monotonic()
+            self.start()
+            self.wait_until_ready()
+            times.append(time.monotonic() - begun)
+            peak_mib = max(peak_mib, proc_fields(self.process, "status")["VmHWM"] / 1024)
+        return {"median_s": statistics.median(times), "slowest_s": max(times), "peak_mib": peak_mib}
+
+
+class Chinwag(Server):
+    system = "chinwag"
+    # Many sessions share each sync of the journal.
+    FILL = {"clients": 512}
+
+    def __init__(self, bench, name, program=None):
+        self.bench = bench
+        self.api = free_port()
+        self.health = free_port()
+        self.data = bench.directory / name
+        self.address = bench.directory / f"{name}.toml"
+        self.words = [program or bench.chinwag, "serve", "--config", self.address, "--api", self.api,
+                      "--http", self.health]
+
+    @classmethod
+    def configure(cls, bench, count, name="rm", program=None):
+        """Returns the replicas of a new cluster, without starting them."""
+        addresses = json.dumps([f"127.0.0.1:{free_port()}" for _ in range(count)])
+        replicas = [cls(bench, f"{name}{number}", program) for number in range(count)]
+        for number, replica in enumerate(replicas):
+            replica.address.write_text(f'cluster = "size"\nservice = "kv"\nreplicas = {addresses}\n'
+                                       f'[replica]\nid = {number}\ndata_dir = "{replica.data.name}"\n')
+        return replicas
+
+    @classmethod
+    def started(cls, bench, **options):
+        return start_all(cls.configure(bench, 1, **options), "--init")[0]
+
+    def is_ready(self):
+        return fetch(self.health, "/readyz")
+
+    def has_empty_log(self):
+        return float(re.search(r"^chinwag_log_records\S* (\S+)", fetch(self.health, "/metrics"), re.M)[1]) == 0
+
+    def back_up(self):
+        return self.bench.run(self.bench.chinwag, "backup", self.bench.backup, "--config", self.address)
+
+    def restore(self):
+        return self.bench.run(self.bench.chinwag, "restore", self.bench.backup, "--config", self.address)
+
+
+class Peer(Server):
+    @classmethod
+    def started(cls, bench):
+        return start_all([cls(bench)])[0]
+
+
+class Valkey(Peer):
+    system = "valkey"
+    FILL = {"clients": 4, "batch": 1000}
+
+    def __init__(self, bench):
+        self.bench = bench
+        self.port = free_port()
+        self.data = bench.directory / "valkey"
+        self.data.mkdir()
+        self.address = f"127.0.0.1:{self.port}"
+        self.words = ["valkey-server", "--bind", "127.0.0.1", "--port", self.port, "--dir", self.data, "--save", "",
+                      "--appendonly", "yes", "--appendfsync", "always"]
+
+    def is_ready(self):
+        with socket.create_connection(("127.0.0.1", self.port)) as connection:
+            connection.sendall(b"GET probe\r\n")
+            return connection.recv(99).startswith(b"$")
+
+
+class Etcd(Peer):
+    system = "etcd"
+    FILL = {"clients": 8, "batch": 128}
+
+    def __init__(self, bench):
+        self.bench = bench
+        self.port = free_port()
+        self.data = bench.directory / "etcd"
+        self.address = f"127.0.0.1:{self.port}"
+        url = f"http://{self.address}"
+        # With the default count of 100,000, the Raft log would keep all values in memory. With the default
+        # timeout, a start would wait 1 to 2 s for an election.
+        self.words = ["etcd", "--data-dir", self.data, "--listen-client-urls", url, "--advertise-client-urls", url,
+                      "--listen-peer-urls", f"http://127.0.0.1:{free_port()}", "--quota-backend-bytes", 8 << 30,
+                      "--snapshot-count", 1000, "--heartbeat-interval", 10, "--election-timeout", 100]
+
+    def is_ready(self):
+        return fetch(self.port, "/v3/kv/range", b'{"key":"AA==","serializable":true}')
+
+    def back_up(self):
+        return self.bench.run("etcdctl", "--endpoints", self.address, "snapshot", "save", self.bench.backup)
+
+    def restore(self):
+        program = shutil.which("etcdutl") or "etcdctl"
+        return self.bench.run(program, "snapshot", "restore", self.bench.backup, "--data-dir", self.data)
+
+
+def kill(process):
+    """Kills the group of a process, because Valkey rewrites its append-only file in a child process."""
+    if process.poll() is None:
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()
+
+
+def start_all(servers, *more):
+    for server in servers:
+        server.start(*more)
+    for server in servers:
+        server.wait_until_ready()
+    return servers
+
+
+@contextlib.contextmanager
+def peak_memory(process):
+    """Yields figures that get the peak of all resident memory, and that of anonymous memory in samples of 10 ms."""
+    figures = {"peak_mib": 0, "peak_anonymous_mib": 0}
+    has_ended = threading.Event()
+
+    def sample():
+        # A process that has ended has no such fields.
+        with contextlib.suppress(OSError, KeyError):
+            fields = proc_fields(process, "status")
+            for name, field in [("peak_mib", "VmHWM"), ("peak_anonymous_mib", "RssAnon")]:
+                figures[name] = max(figures[name], fields[field] / 1024)
+
+    def repeat():
+        while not has_ended.wait(0.01):
+            sample()
+
+    # This resets VmHWM.
+    with contextlib.suppress(OSError):
+        pathlib.Path(f"/proc/{process.pid}/clear_refs").write_text("5")
+    thread = threading.Thread(target=repeat)
+    thread.start()
+    try:
+        yield figures
+    finally:
+        has_ended.set()
+        thread.join()
+        sample()
+
+
+def proc_fields(process, file):
+    text = pathlib.Path(f"/proc/{process.pid}/{file}").read_text()
+    return {name: int(number) for name, number in re.findall(r"^(VmHWM|RssAnon|wchar):\s*(\d+)", text, re.M)}
+
+
+def free_port():
+    while True:
+        address = ("127.0.0.1", PORTS.pop())
+        with contextlib.suppress(OSError), socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
+            tcp.bind(address)
+            udp.bind(address)
+            return address[1]
+
+
+OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+def fetch(port, path, body=None):
+    with OPENER.open(f"http://127.0.0.1:{port}{path}", body, 120) as response:
+        return response.read().decode()
