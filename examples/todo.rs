@@ -71,10 +71,6 @@ impl Service for Todo {
         self.renamed.merge_duplicate(update.id, update.ts);
     }
 
-    fn resize_timestamps(&mut self, entries: usize) {
-        self.renamed.resize_timestamps(entries);
-    }
-
     fn answer(&self, (): &()) -> Self::Answer {
         let shown =
             self.items.iter().filter(|(_, item)| !item.first_text.is_empty() && !item.removed);

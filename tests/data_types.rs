@@ -185,7 +185,6 @@ impl Service for Tree {
 
     fn apply(&mut self, update: Update<'_>) {
         let mut view = update.op.view.clone();
-        view.resize_timestamps(update.prev.len());
         for step in &update.op.steps {
             self.step(update, *step, &view);
             view.step(update, *step, &view.clone());
@@ -194,10 +193,6 @@ impl Service for Tree {
 
     fn merge_duplicate(&mut self, update: Update<'_>) {
         self.0.merge_duplicate(update.id, update.ts);
-    }
-
-    fn resize_timestamps(&mut self, entries: usize) {
-        self.0.resize_timestamps(entries);
     }
 
     fn answer(&self, (): &()) -> PlainTree {
@@ -318,10 +313,9 @@ proptest! {
         }
 
         let expected = world.replay(|ready| ready - 1).value;
-        for mut replica in world.finish() {
+        for replica in world.finish() {
             prop_assert_eq!(&replica.value, &expected);
-            replica.value.resize_timestamps(4);
-            prop_assert_eq!(replica.value, world.value_with_timestamps_of(4, &replica.order));
+            prop_assert_eq!(replica.value, world.value_with_replacement(&replica.order));
         }
     }
 

@@ -133,10 +133,6 @@ impl Service for Nested {
         self.0.merge_duplicate(update.id, update.ts);
     }
 
-    fn resize_timestamps(&mut self, entries: usize) {
-        self.0.resize_timestamps(entries);
-    }
-
     fn answer(&self, (): &()) -> Self::Answer {
         let leaves = self.0.iter().flat_map(|(_, inner)| inner.iter());
         let shown = leaves.map(|(_, leaf)| {
@@ -224,12 +220,12 @@ impl Service for Arrivals {
 }
 
 #[test]
-fn missing_methods_are_named() {
+fn mistakes_with_stored_timestamps_are_named() {
     let text = |query| {
         broken(CommutativityTest::<Arrivals>::new().operations(|_| vec![()]).queries([query]))
     };
     assert!(text(true).contains("needs `Service::merge_duplicate`"), "{}", text(true));
-    assert!(text(false).contains("`Service::resize_timestamps` leaves"), "{}", text(false));
+    assert!(text(false).contains("depends on the number of entries"), "{}", text(false));
 }
 
 /// A shared to-do list that assigns the state of an item directly, so the update that arrives last wins.

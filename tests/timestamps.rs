@@ -98,9 +98,33 @@ fn setting_one_entry_leaves_the_others() {
 }
 
 #[test]
-#[should_panic(expected = "timestamps of two clusters")]
-fn timestamps_of_two_clusters_do_not_compare() {
-    let _ = Timestamp::zero(2).covers(&Timestamp::zero(3));
+fn missing_entry_counts_as_zero() {
+    let short = Timestamp::from_iter([1, 2]).with(ReplicaId::SEQUENCER, 7);
+
+    let long = short.with(ReplicaId(3), 0);
+
+    assert_eq!((short.get(ReplicaId(2)), format!("{long:?}")), (0, "[1,2,0,0;7]".into()));
+    assert_eq!(std::collections::HashSet::from([short, long]).len(), 1);
+}
+
+proptest! {
+    #[test]
+    fn different_lengths_behave_like_padded_timestamps(
+        entries in [proptest::collection::vec(0..2u64, 2..5), proptest::collection::vec(0..2u64, 2..5)],
+    ) {
+        let [a, b] = entries.map(|entries| {
+            Timestamp::from_iter(entries[1..].iter().copied()).with(ReplicaId::SEQUENCER, entries[0])
+        });
+        let results = |a: &Timestamp, b: &Timestamp| {
+            let mut merged = a.clone();
+            merged.merge(b);
+            let mut met = a.clone();
+            met.meet(b);
+            (a == b, a.partial_cmp(b), a.total_cmp(b), merged, met)
+        };
+
+        prop_assert_eq!(results(&a, &b), results(&a.widened(4), &b.widened(4)));
+    }
 }
 
 /// Returns three timestamps of one length. Some are too long to be stored without allocation.

@@ -110,6 +110,19 @@ fn small() -> impl Strategy<Value = Small> {
     (vec(vec(vec(Just(()), 0..2), 0..2), 0..3), any::<Option<Option<()>>>(), map, set)
 }
 
+#[test]
+fn digest_ignores_the_length_of_timestamps() {
+    let stored = |counts: &[u64], ordered| {
+        let ts = Timestamp::from_iter(counts.iter().copied());
+        digest(Some((ts.with(chinwag::ReplicaId::SEQUENCER, ordered), 0u64)))
+    };
+
+    assert_eq!(stored(&[1, 0], 0), stored(&[1, 0, 0], 0));
+    assert_eq!(stored(&[1], 2), stored(&[1, 0, 0], 2));
+    assert_ne!(stored(&[1], 2), stored(&[1, 2], 0));
+    assert_ne!(stored(&[1, 0], 0), stored(&[0, 1], 0));
+}
+
 proptest! {
     #[test]
     fn order_in_sets_and_maps_does_not_count(

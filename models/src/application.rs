@@ -289,15 +289,6 @@ impl Service for Application {
         }
     }
 
-    fn resize_timestamps(&mut self, entries: usize) {
-        match &mut self.value {
-            Value::Set(set) => set.resize_timestamps(entries),
-            Value::Registers(map) => map.resize_timestamps(entries),
-            Value::User(value) => value.resize_timestamps(entries),
-            _ => {}
-        }
-    }
-
     fn settled(&mut self, everywhere: &Timestamp) {
         match &mut self.value {
             Value::User(value) => value.settled(everywhere),

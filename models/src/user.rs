@@ -58,8 +58,18 @@ fn encode<S: Service>(value: &S) -> Vec<u8> {
     bytes
 }
 
-fn with<'a, Op>(op: &'a Op, update: AppliedUpdate<'a, ()>) -> AppliedUpdate<'a, Op> {
-    AppliedUpdate { op, id: update.id, prev: update.prev, ts: update.ts }
+/// Calls `function` with the update as the user's service gets it.
+fn with<Op>(op: &Op, update: AppliedUpdate<'_, ()>, function: impl FnOnce(AppliedUpdate<'_, Op>)) {
+    let prev = &shortest(update.prev);
+    let ts = &shortest(update.ts);
+    function(AppliedUpdate { op, id: update.id, prev, ts });
+}
+
+/// Returns an equal timestamp without zeros at its end. Values are compared as bytes and answers as text, so
+/// a stored timestamp must look the same whether it was stored before or after a replacement.
+fn shortest(ts: &Timestamp) -> Timestamp {
+    let positive = ts.counts().enumerate().filter(|(_, count)| *count > 0);
+    ts.widened(positive.last().map_or(1, |(place, _)| place + 1))
 }
 
 impl<S: Service> Subject for Described<S> {
@@ -77,20 +87,16 @@ impl<S: Service> Subject for Described<S> {
 
     fn apply(&self, value: &[u8], place: u16, update: AppliedUpdate<'_, ()>) -> Vec<u8> {
         let op = self.operation(place);
-        self.changed(value, |value| value.apply(with(&op, update)))
+        self.changed(value, |value| with(&op, update, |update| value.apply(update)))
     }
 
     fn merge_duplicate(&self, value: &[u8], place: u16, update: AppliedUpdate<'_, ()>) -> Vec<u8> {
         let op = self.operation(place);
-        self.changed(value, |value| value.merge_duplicate(with(&op, update)))
-    }
-
-    fn resize_timestamps(&self, value: &[u8], entries: usize) -> Vec<u8> {
-        self.changed(value, |value| value.resize_timestamps(entries))
+        self.changed(value, |value| with(&op, update, |update| value.merge_duplicate(update)))
     }
 
     fn settled(&self, value: &[u8], everywhere: &Timestamp) -> Vec<u8> {
-        self.changed(value, |value| value.settled(everywhere))
+        self.changed(value, |value| value.settled(&shortest(everywhere)))
     }
 
     fn show(&self, value: &[u8]) -> String {

@@ -28,7 +28,6 @@ pub(crate) trait Subject: Send + Sync {
     fn start(&self) -> Vec<u8>;
     fn apply(&self, value: &[u8], place: u16, update: AppliedUpdate<'_, ()>) -> Vec<u8>;
     fn merge_duplicate(&self, value: &[u8], place: u16, update: AppliedUpdate<'_, ()>) -> Vec<u8>;
-    fn resize_timestamps(&self, value: &[u8], entries: usize) -> Vec<u8>;
     fn settled(&self, value: &[u8], everywhere: &Timestamp) -> Vec<u8>;
     fn show(&self, value: &[u8]) -> String;
     fn violated(&self, value: &[u8]) -> Option<&str>;
@@ -79,11 +78,6 @@ impl UserValue {
     /// Passes on a further timestamp of an applied operation.
     pub fn merge_duplicate(&mut self, op: UserOp, update: AppliedUpdate<'_, ()>) {
         self.bytes = subject(self.model).merge_duplicate(&self.bytes, op.place, update);
-    }
-
-    /// Passes on the new number of entries of timestamps.
-    pub fn resize_timestamps(&mut self, entries: usize) {
-        self.bytes = subject(self.model).resize_timestamps(&self.bytes, entries);
     }
 
     /// Passes on the updates that every replica has applied.

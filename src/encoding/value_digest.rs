@@ -38,7 +38,8 @@ pub enum DigestComparison {
 }
 
 impl ValueDigest {
-    /// Computes the digest of [`Service::comparable`] for a value with this value timestamp.
+    /// Computes the digest of [`Service::comparable`] for a value with this value timestamp, which
+    /// [`Replica::applied_ts`](crate::protocol::Replica::applied_ts) returns.
     ///
     /// Returns `None` if the service opts out. Fails if the service panics, if its `Serialize` fails, or if
     /// the data exceed [`DEPTH_MAX`]. The time is proportional to the size of the value.
@@ -120,6 +121,8 @@ struct Writer {
     /// The types of collections that were classified. A program has few of them.
     orders: Vec<(&'static str, SequenceOrder)>,
     has_unknown_order: bool,
+    /// The position of the next entry, while a timestamp is being written.
+    timestamp_place: Option<u64>,
 }
 
 impl Writer {
@@ -133,6 +136,7 @@ impl Writer {
             declared: "",
             orders: Vec::new(),
             has_unknown_order: false,
+            timestamp_place: None,
         };
         writer.write(data)?;
         Ok((writer.hasher.finalize().into(), writer.has_unknown_order))
@@ -171,6 +175,16 @@ impl Writer {
         self.descend()?;
         self.write(value)?;
         self.depth -= 1;
+        Ok(())
+    }
+
+    /// Writes only the positive entries of a timestamp, each with its position, because replicas that applied
+    /// an update before and after a replacement store its timestamp with different lengths.
+    fn timestamp<T: Serialize + ?Sized>(&mut self, entries: &T) -> Written {
+        self.declared = type_name::<Timestamp>();
+        self.timestamp_place = Some(0);
+        entries.serialize(&mut *self)?;
+        self.timestamp_place = None;
         Ok(())
     }
 
@@ -277,12 +291,24 @@ impl<'a> Serializer for &'a mut Writer {
         serialize_u8 u8, U8;
         serialize_u16 u16, U16;
         serialize_u32 u32, U32;
-        serialize_u64 u64, U64;
         serialize_u128 u128, U128;
     }
 
     fn is_human_readable(&self) -> bool {
-        self.is_human_readable
+        // Only the readable form of a timestamp tells the ordered updates from the entry of a replica.
+        self.is_human_readable || self.timestamp_place.is_some()
+    }
+
+    fn serialize_u64(self, value: u64) -> Written {
+        if let Some(place) = self.timestamp_place {
+            self.timestamp_place = Some(place + 1);
+            if value == 0 {
+                return Ok(());
+            }
+            self.put(Tag::U64, &place.to_le_bytes());
+        }
+        self.put(Tag::U64, &value.to_le_bytes());
+        Ok(())
     }
 
     fn serialize_bool(self, value: bool) -> Written {
@@ -338,8 +364,8 @@ impl<'a> Serializer for &'a mut Writer {
         self.variant(variant).serialize_unit()
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &str, value: &T) -> Written {
-        self.write(value)
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &str, value: &T) -> Written {
+        if name == Timestamp::SERDE_NAME { self.timestamp(value) } else { self.write(value) }
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(

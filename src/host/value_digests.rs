@@ -83,7 +83,7 @@ impl ValueDigests {
         }
         // With a weak durability level, a power failure could give this timestamp to other updates.
         sync()?;
-        let digest = match ValueDigest::of(replica.value(), &at) {
+        let digest = match ValueDigest::of(replica.value(), &replica.applied_ts()) {
             Ok(digest) => digest.ok_or(NoDigest::OptedOut),
             Err(error) => {
                 let mut text = error.to_string();

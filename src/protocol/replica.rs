@@ -7,6 +7,7 @@ mod converting;
 mod failures;
 mod lineage;
 mod restoring;
+mod retired;
 
 pub use lineage::ClusterSecret;
 pub use restoring::{RESTORES_MAX, Restore};
@@ -92,6 +93,8 @@ pub struct Replica<S: Service, V = S> {
     discarded: Timestamp,
     /// The backups from which the cluster was restored, oldest first.
     restores: Vec<Restore>,
+    /// The entries of larger clusters from which this one was restored. Only the service sees them.
+    retired: retired::RetiredEntries,
     /// Evidence for the runtime, which no handler uses.
     pub(crate) lineage: lineage::Lineage,
     /// Promises in the vote on ordered updates.
@@ -119,6 +122,7 @@ impl<S: Service> Replica<S> {
             finished: Watermarks::new(),
             discarded: zero,
             restores: Vec::new(),
+            retired: retired::RetiredEntries::default(),
             lineage: lineage::Lineage::default(),
             votes: Votes::default(),
             decided: BTreeMap::new(),
@@ -213,7 +217,9 @@ impl<S: Service> Replica<S> {
         self.pending.remove(key, id);
         let executed = self.executed.entry(id);
         let fresh = rules.is_fresh(matches!(executed, Entry::Occupied(_)), ts, &self.value_ts);
-        let update = AppliedUpdate { op, id, prev, ts };
+        let service_prev = self.retired.translate(prev);
+        let service_ts = self.retired.translate(ts);
+        let update = AppliedUpdate { op, id, prev: &service_prev, ts: &service_ts };
         let value = &mut self.value;
         let called = if record.is_void {
             Ok(())
@@ -255,6 +261,7 @@ impl<S: Service> Replica<S> {
     }
 
     fn settle(&mut self, everywhere: &Timestamp) {
+        let everywhere = &*self.retired.translate(everywhere);
         if self.failed_settling().is_none()
             && let Err(panic) =
                 ServicePanic::catch("settled", everywhere, || self.value.settled(everywhere))

@@ -70,12 +70,6 @@ impl Service for OrSet {
         }
     }
 
-    fn resize_timestamps(&mut self, entries: usize) {
-        for (_, stamps) in self.additions.values_mut().flatten() {
-            stamps.resize_timestamps(entries);
-        }
-    }
-
     fn concerns(_: &OrSetOp, (): &()) -> Option<bool> {
         Some(true)
     }

@@ -43,16 +43,6 @@ impl Stamps {
         }
     }
 
-    /// See [`Service::resize_timestamps`](crate::protocol::Service::resize_timestamps).
-    pub fn resize_timestamps(&mut self, entries: usize) {
-        for ts in &mut self.0 {
-            *ts = ts.widened(entries);
-        }
-        // In a smaller cluster, two timestamps can become equal or change their order.
-        self.0.sort_by(Timestamp::total_cmp);
-        self.0.dedup();
-    }
-
     /// Returns whether a client with these dependencies had seen the update.
     pub fn seen_by(&self, prev: &Timestamp) -> bool {
         self.0.iter().any(|ts| prev.covers(ts))

@@ -43,6 +43,9 @@ impl<S> Hashable for S where
 /// Most services use only `op`. A service that distinguishes concurrent updates from ordered ones, such as a
 /// register with several values, checks whether `prev` covers a timestamp of the other update. It must then
 /// know *all* timestamps of the other update: see [`Service::merge_duplicate`].
+///
+/// Store and compare timestamps whole. A replacement adds an entry to later timestamps, and after a restore
+/// into a smaller cluster, the position of an entry is not the number of its replica.
 #[derive(Debug)]
 pub struct AppliedUpdate<'a, Op> {
     /// The operation that the client sent.
@@ -191,14 +194,6 @@ pub trait Service: Datum + Default {
     /// the reason.
     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Self::Op>) {
         let _ = update;
-    }
-
-    /// Resizes the stored timestamps to this number of entries: more after a replacement, and more
-    /// or fewer in a cluster that is restored from a backup of another size.
-    ///
-    /// Only services that store timestamps need to implement this method, with [`Timestamp::widened`].
-    fn resize_timestamps(&mut self, entries: usize) {
-        let _ = entries;
     }
 
     /// Reports that every replica has applied each update whose timestamp `everywhere` covers, so that the

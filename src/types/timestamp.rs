@@ -5,7 +5,12 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use smallvec::{SmallVec, smallvec};
-use std::{cmp::Ordering, fmt};
+use std::{
+    cmp::Ordering,
+    fmt,
+    hash::{Hash, Hasher},
+    iter,
+};
 
 /// The number of a replica, which is also the position of its entry in timestamps: `rm0`, `rm1` and so on.
 ///
@@ -42,12 +47,11 @@ pub const INLINE_ENTRIES: usize = 5;
 /// A set of updates, as one count for each replica that accepts updates.
 ///
 /// A timestamp denotes all updates whose own timestamps it covers. These are *not* always the first `n`
-/// updates of each replica. All timestamps of a cluster have the same number of entries. Comparing two of
-/// different lengths is a bug in the caller, and panics.
+/// updates of each replica. A missing entry counts as zero, so `[2,1]` equals `[2,1,0]`. A stored timestamp
+/// therefore stays valid when a replacement adds an entry to later ones.
 ///
 /// One more entry, [`ReplicaId::SEQUENCER`], counts the updates with a place in the total order. It is zero
 /// and invisible in a cluster whose service has only causal operations.
-#[derive(PartialEq, Eq, Hash)]
 pub struct Timestamp(SmallVec<[u64; INLINE_ENTRIES + 1]>);
 
 /// The derived implementation copies entry by entry, which is measurably slower, and a handler makes a dozen
@@ -60,6 +64,10 @@ impl Clone for Timestamp {
 }
 
 impl Timestamp {
+    /// The name of the newtype struct around a serialized timestamp. Encodings ignore it, and the value
+    /// digest recognizes timestamps by it.
+    pub(crate) const SERDE_NAME: &str = "chinwag::Timestamp";
+
     /// Returns the timestamp that counts no updates.
     pub fn zero(entries: usize) -> Self {
         Self(smallvec![0; entries + 1])
@@ -72,15 +80,13 @@ impl Timestamp {
         self.0.len() - 1
     }
 
-    #[inline]
-    fn place(&self, of: ReplicaId) -> usize {
-        if of == ReplicaId::SEQUENCER { self.len() } else { of.index() }
-    }
-
-    /// Returns the entry of one replica, or the number of ordered updates.
+    /// Returns the entry of one replica, or the number of ordered updates. A missing entry is zero.
     #[inline]
     pub fn get(&self, of: ReplicaId) -> u64 {
-        self.0[self.place(of)]
+        if of == ReplicaId::SEQUENCER {
+            return self.ordered();
+        }
+        self.0[..self.len()].get(of.index()).copied().unwrap_or(0)
     }
 
     /// Returns the number of ordered updates.
@@ -105,7 +111,9 @@ impl Timestamp {
     /// Returns whether every entry is at least as large as in `other`.
     #[inline]
     pub fn covers(&self, other: &Self) -> bool {
-        assert_eq!(self.len(), other.len(), "timestamps of two clusters");
+        if self.0.len() != other.0.len() {
+            return self.padded_pairs(other).all(|(a, b)| a >= b);
+        }
         self.0.iter().zip(&other.0).all(|(a, b)| a >= b)
     }
 
@@ -128,27 +136,37 @@ impl Timestamp {
         wide
     }
 
-    /// Raises every entry to that of `other`.
+    /// Raises every entry to that of `other`, and adds the entries that only `other` has.
     #[inline]
     pub fn merge(&mut self, other: &Self) {
-        assert_eq!(self.len(), other.len(), "timestamps of two clusters");
+        if self.0.len() != other.0.len() {
+            *self = Self(self.padded_pairs(other).map(|(a, b)| a.max(b)).collect());
+            return;
+        }
         for (a, b) in self.0.iter_mut().zip(&other.0) {
             *a = (*a).max(*b);
         }
     }
 
-    /// Lowers every entry to that of `other`.
+    /// Lowers every entry to that of `other`, and adds a zero for each entry that only `other` has.
     pub fn meet(&mut self, other: &Self) {
-        assert_eq!(self.len(), other.len(), "timestamps of two clusters");
+        if self.0.len() != other.0.len() {
+            *self = Self(self.padded_pairs(other).map(|(a, b)| a.min(b)).collect());
+            return;
+        }
         for (a, b) in self.0.iter_mut().zip(&other.0) {
             *a = (*a).min(*b);
         }
     }
 
-    /// Replaces one entry.
+    /// Replaces one entry, or adds it if it is missing.
     #[inline]
     pub fn set(&mut self, of: ReplicaId, count: u64) {
-        let place = self.place(of);
+        let is_ordered = of == ReplicaId::SEQUENCER;
+        if !is_ordered && of.index() >= self.len() {
+            *self = self.widened(of.index() + 1);
+        }
+        let place = if is_ordered { self.len() } else { of.index() };
         self.0[place] = count;
     }
 
@@ -172,7 +190,47 @@ impl Timestamp {
     /// An arbitrary total order, for sorting only.
     #[doc(hidden)]
     pub fn total_cmp(&self, other: &Self) -> Ordering {
+        if self.0.len() != other.0.len() {
+            let differing = self.padded_pairs(other).find(|(a, b)| a != b);
+            return differing.map_or(Ordering::Equal, |(a, b)| a.cmp(&b));
+        }
         self.0.cmp(&other.0)
+    }
+
+    /// Returns a copy with these entries before its own.
+    pub(crate) fn prefixed(&self, entries: impl Iterator<Item = u64>) -> Self {
+        Self(entries.chain(self.0.iter().copied()).collect())
+    }
+
+    /// Pairs the entries of two timestamps, with zero for a missing one, and the ordered updates last.
+    #[cold]
+    fn padded_pairs<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (u64, u64)> + 'a {
+        let padded = |ts: &'a Self| ts.counts().chain(iter::repeat(0));
+        let counts = padded(self).zip(padded(other)).take(self.len().max(other.len()));
+        counts.chain([(self.ordered(), other.ordered())])
+    }
+}
+
+impl PartialEq for Timestamp {
+    #[inline]
+    fn eq(&self, other: &Self) -> bool {
+        if self.0.len() != other.0.len() {
+            return self.total_cmp(other).is_eq();
+        }
+        self.0 == other.0
+    }
+}
+
+impl Eq for Timestamp {}
+
+/// Leaves out the zeros after the last positive entry of a replica, because equality ignores them.
+impl Hash for Timestamp {
+    #[inline]
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let counts = &self.0[..self.len()];
+        let end = counts.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1);
+        counts[..end].hash(state);
+        self.ordered().hash(state);
     }
 }
 
@@ -193,12 +251,22 @@ enum Entry {
 
 impl Serialize for Timestamp {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_newtype_struct(Self::SERDE_NAME, &Entries(self))
+    }
+}
+
+/// The content of a serialized timestamp.
+struct Entries<'a>(&'a Timestamp);
+
+impl Serialize for Entries<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self(ts) = self;
         if !serializer.is_human_readable() {
-            return self.0.serialize(serializer);
+            return ts.0.serialize(serializer);
         }
-        let ordered = Some(self.ordered()).filter(|count| *count > 0);
+        let ordered = Some(ts.ordered()).filter(|count| *count > 0);
         let ordered = ordered.map(|count| Entry::Ordered(count.to_string()));
-        serializer.collect_seq(self.counts().map(Entry::Count).chain(ordered))
+        serializer.collect_seq(ts.counts().map(Entry::Count).chain(ordered))
     }
 }
 

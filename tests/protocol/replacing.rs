@@ -5,7 +5,7 @@
 
 use crate::common::*;
 use chinwag::{
-    AppliedUpdate, RequestId, Service, Timestamp,
+    RequestId, Timestamp,
     protocol::{
         Change, ClientId, Destination, Effects, Gossip, Input, LogRecord, ManagerState, Membership,
         Message, REPLACEABLE_MAX, Replica, ReplicaManager, Rules, Sender, Serial, Timer, Update,
@@ -13,7 +13,6 @@ use chinwag::{
     },
 };
 use chinwag_models::mutants;
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 // ---- members of the group ----
@@ -249,28 +248,6 @@ fn widened_replica_has_further_zero_entries() {
     both.commit(&STANDARD, &logged(ts([2, 1, 0]), [made(0, 2, ts([1, 0, 0]), 3)]));
     assert_eq!(both.value().0, ["of 1", "of 3", "of 2"]);
     assert!(both.is_sound(3));
-}
-
-/// If the value contains timestamps, the service must also extend them.
-#[test]
-fn a_value_is_widened_with_its_replica() {
-    #[derive(
-        Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-    )]
-    struct Width(usize);
-    impl Service for Width {
-        type Op = ();
-        type Query = ();
-        type Answer = usize;
-        fn apply(&mut self, _: AppliedUpdate<'_, ()>) {}
-        fn resize_timestamps(&mut self, entries: usize) {
-            self.0 = entries;
-        }
-        fn answer(&self, (): &()) -> usize {
-            self.0
-        }
-    }
-    assert_eq!(Replica::<Width>::empty(2).widened(5).value(), &Width(5));
 }
 
 /// Each of these replicas has exactly one error.

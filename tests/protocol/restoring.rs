@@ -4,8 +4,8 @@ use crate::common::*;
 use chinwag::{
     ReplicaId, RequestId, Service, Timestamp,
     protocol::{
-        ClientId, Input, ManagerState, Membership, Message, RESTORES_MAX, Replica, ReplicaManager,
-        Sender, Serial, Update, rules::STANDARD,
+        Change, ClientId, Input, LogRecord, ManagerState, Membership, Message, RESTORES_MAX,
+        Replica, ReplicaManager, Sender, Serial, Update, rules::STANDARD,
     },
     services::{OrSet, OrSetOp, Store, StoreOp, StoreQuery},
 };
@@ -190,4 +190,55 @@ fn backup_starts_a_smaller_and_a_larger_cluster() {
         send(membership, &mut new, &update(4, seen, put("shut")));
         assert_eq!(door(&new), ["shut"], "{size}");
     }
+}
+
+/// Returns a cluster of two, restored from a cluster of three in which rm2 has written the key.
+fn shrunk() -> ManagerState<Store> {
+    let written = ts([0, 0, 1]);
+    let record = LogRecord::new(rm(2), written.clone(), update(1, ts([0, 0, 0]), put("open")));
+    let mut old = Replica::empty(3);
+    old.commit(&STANDARD, &Change::Log { replica_ts: written, records: vec![record.into()] });
+    restored(&old, Membership::of(2), false)
+}
+
+fn restored_again(state: &ManagerState<Store>, size: u16) -> ManagerState<Store> {
+    let mut new = state.replica.restored(&STANDARD, size.into(), true, (8, 2 * START));
+    new.agree(2 * START, true);
+    node(0, Membership::of(size)).start(new, &mut Default::default())
+}
+
+/// Sends an update from a new session that has read the value.
+fn send_after_reading(state: &mut ManagerState<Store>, client: u64, op: StoreOp) {
+    let seen = state.replica.value_ts().clone();
+    send(Membership::of(seen.len() as u16), state, &update(client, seen, op));
+}
+
+#[test]
+fn smaller_cluster_changes_keys_of_dropped_replicas() {
+    let after_replacement =
+        || node(0, Membership::of(3)).start(shrunk().replica.widened(3), &mut Default::default());
+    let after_restore = |size| restored_again(&shrunk(), size);
+
+    for state in
+        [shrunk(), after_replacement(), after_restore(1), after_restore(2), after_restore(4)]
+    {
+        let mut overwritten = state.clone();
+        let mut deleted = state.clone();
+        send_after_reading(&mut overwritten, 2, put("shut"));
+        send_after_reading(&mut deleted, 2, StoreOp::Delete("door".into()));
+
+        assert_eq!(door(&state), ["open"]);
+        assert_eq!((door(&overwritten), door(&deleted)), (vec!["shut".into()], vec![]));
+    }
+}
+
+#[test]
+fn write_between_two_shrinking_restores_can_be_replaced() {
+    let mut first = shrunk();
+    send_after_reading(&mut first, 2, put("ajar"));
+    let mut second = restored_again(&first, 1);
+
+    send_after_reading(&mut second, 3, put("shut"));
+
+    assert_eq!(door(&second), ["shut"]);
 }

@@ -187,10 +187,6 @@ impl Service for Ledger {
         self.value.merge_duplicate(AppliedUpdate { op, id, prev, ts });
     }
 
-    fn resize_timestamps(&mut self, entries: usize) {
-        self.value.resize_timestamps(entries);
-    }
-
     fn settled(&mut self, everywhere: &Timestamp) {
         self.value.settled(everywhere);
     }

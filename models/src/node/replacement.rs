@@ -12,7 +12,7 @@ use super::{
 };
 use crate::application::Application;
 use chinwag::{
-    ReplicaId, RequestId, Service,
+    ReplicaId, RequestId,
     protocol::{
         Destination, Input, LogRecord, Message, RecordKey, Replica, ReplicaManager, Sender, Votes,
     },
@@ -348,32 +348,10 @@ impl ReplicaNodeState {
 /// Returns whether a further entry in the timestamps of a replica adds only zeros. In the models, the entry
 /// exists from the start. A deployed replica adds it when it records a replacement.
 fn widening_adds_only_zeros(replica: &Replica<Application>) -> bool {
-    let entries = replica.replica_ts().len() + 1;
-    let wide = replica.widened(entries);
-    let mut value = replica.value().clone();
-    value.resize_timestamps(entries);
-    let records = replica.log().zip(wide.log()).all(|(was, is)| {
-        let ts = was.ts.widened(entries);
-        let prev = was.update.prev.widened(entries);
-        (is.key(), &is.ts, &is.update.prev) == (was.key(), &ts, &prev)
-    });
-    let executed = replica.executed().iter().map(|(id, ts)| (*id, ts.widened(entries)));
-    let waiting = |replica: &Replica<_>| replica.pending().map(|r| r.key()).collect::<Vec<_>>();
-    let accepted = |replica: &Replica<_>| replica.votes().accepted.clone();
-    let votes = accepted(replica).zip(accepted(&wide)).is_none_or(|(was, is)| {
-        let records = was.records.iter().map(|record| record.widened(entries));
-        was.ballot == is.ballot && records.eq(is.records.iter().map(|record| (**record).clone()))
-    });
-    records
-        && votes
-        && replica.log().len() == wide.log().len()
-        && executed.eq(wide.executed().iter().map(|(id, ts)| (*id, ts.clone())))
-        && waiting(replica) == waiting(&wide)
-        && *wide.value() == value
-        && wide.watermarks() == replica.watermarks()
-        && *wide.value_ts() == replica.value_ts().widened(entries)
-        && *wide.replica_ts() == replica.replica_ts().widened(entries)
-        && *wide.discarded() == replica.discarded().widened(entries)
+    let entries = replica.replica_ts().len();
+    let wide = replica.widened(entries + 1);
+    // Equality ignores further zeros, so only `is_sound` finds a timestamp that has kept its length.
+    wide == *replica && wide.is_sound(entries + 1) == replica.is_sound(entries)
 }
 
 /// Returns the printed name of a message of the replacement.

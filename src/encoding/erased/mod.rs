@@ -188,10 +188,6 @@ impl Service for ErasedService {
         (ServiceTable::current().merge_duplicate)(self, update);
     }
 
-    fn resize_timestamps(&mut self, entries: usize) {
-        (ServiceTable::current().resize_timestamps)(self, entries);
-    }
-
     fn settled(&mut self, everywhere: &Timestamp) {
         (ServiceTable::current().settled)(self, everywhere);
     }

@@ -33,7 +33,6 @@ pub struct ServiceTable {
     pub(super) validate: fn(&ErasedOp) -> Result<(), String>,
     pub(super) apply: fn(&mut ErasedService, AppliedUpdate<'_, ErasedOp>),
     pub(super) merge_duplicate: fn(&mut ErasedService, AppliedUpdate<'_, ErasedOp>),
-    pub(super) resize_timestamps: fn(&mut ErasedService, usize),
     pub(super) settled: fn(&mut ErasedService, &Timestamp),
     pub(super) digest: fn(&ErasedService, &Timestamp) -> Result<Option<ValueDigest>, DataError>,
     pub(super) order: fn(&ErasedOp) -> Order,
@@ -118,7 +117,6 @@ impl ServiceTable {
             merge_duplicate: |value, update| {
                 value.get_mut::<S>().merge_duplicate(typed::<S>(update))
             },
-            resize_timestamps: |value, entries| value.get_mut::<S>().resize_timestamps(entries),
             settled: |value, everywhere| value.get_mut::<S>().settled(everywhere),
             digest: |_, _| Ok(None),
             order: |op| S::order(op.get::<S>()),

@@ -92,10 +92,6 @@ impl Service for Notes {
         self.calls.push(format!("{update:?}"));
     }
 
-    fn resize_timestamps(&mut self, entries: usize) {
-        self.calls.push(format!("{entries} entries"));
-    }
-
     fn settled(&mut self, everywhere: &Timestamp) {
         self.calls.push(format!("settled at {everywhere:?}"));
     }
@@ -186,7 +182,6 @@ fn observe<S: Service>(ops: &[S::Op], queries: &[S::Query]) -> Vec<String> {
         let result = ServicePanic::catch("apply", op, || copy.apply(update));
         copy.merge_duplicate(update);
         copy.settled(&ts);
-        copy.resize_timestamps(3);
         note!(result, copy, replica.value());
         if result.is_ok() && S::order(op) == Order::Causal {
             applied += 1;

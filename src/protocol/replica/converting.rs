@@ -18,6 +18,7 @@ impl<S: Service, V> Replica<S, V> {
             finished: self.finished.clone(),
             discarded: self.discarded.clone(),
             restores: self.restores.clone(),
+            retired: self.retired.clone(),
             lineage: self.lineage.clone(),
             votes: self.votes.clone(),
             decided: self.decided.clone(),
@@ -28,17 +29,16 @@ impl<S: Service, V> Replica<S, V> {
 
 impl<S: Service> Replica<S> {
     /// Returns the state with longer timestamps. The new entries are zero, because the new replica has
-    /// recorded nothing yet.
+    /// recorded nothing yet. The value stays as it is, because a missing entry counts as zero.
     pub fn widened(&self, entries: usize) -> Self {
         let mut wide = self.clone();
         let widen = |ts: &mut Timestamp| *ts = ts.widened(entries);
-        wide.value.resize_timestamps(entries);
         let own = [&mut wide.value_ts, &mut wide.replica_ts, &mut wide.discarded];
         for ts in own {
             widen(ts);
         }
         for restore in &mut wide.restores {
-            restore.resize_timestamps(entries);
+            restore.widen(entries);
         }
         for ts in wide.executed.values_mut() {
             widen(ts);
@@ -85,6 +85,7 @@ impl<S: Service> Replica<S> {
             finished: self.finished,
             discarded: self.discarded,
             restores: self.restores,
+            retired: self.retired,
             lineage: self.lineage,
             votes: Votes { accepted, view: self.votes.view, barrier: self.votes.barrier },
             decided: self.decided.into_iter().map(|(id, old)| (id, old.map(&op))).collect(),

@@ -39,7 +39,7 @@ impl Restore {
     }
 
     /// Adds entries for new replicas. They joined after this restore, so it skipped none of their numbers.
-    pub(super) fn resize_timestamps(&mut self, entries: usize) {
+    pub(super) fn widen(&mut self, entries: usize) {
         let joined = self.kept.len()..entries;
         self.kept = self.kept.widened(entries);
         for place in joined {
@@ -81,6 +81,9 @@ impl<S: Service> Replica<S> {
         // All replicas of the new cluster start with these updates, so no replica has to send them.
         new.discard(rules, &self.replica_ts);
         let kept = self.replica_ts.clone();
+        if entries < kept.len() {
+            new.retired.retire(&new.value_ts);
+        }
         new = new.widened(entries);
         let all = [&new.value_ts, &new.replica_ts].into_iter().flat_map(Timestamp::entries);
         let highest = all.map(|(_, seq)| seq).max().unwrap_or(0);
@@ -102,6 +105,12 @@ impl<S: Service> Replica<S> {
         // has recorded it.
         new.votes.accepted = None;
         new
+    }
+
+    /// Returns the value timestamp as the service sees it. It differs from [`Replica::value_ts`] only after a
+    /// restore into a smaller cluster.
+    pub fn applied_ts(&self) -> Timestamp {
+        self.retired.translate(&self.value_ts).into_owned()
     }
 
     /// Returns the restores that this cluster remembers, oldest first.

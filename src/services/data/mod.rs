@@ -1,8 +1,7 @@
 //! Data types to build services from. They can be nested, and merge concurrent changes by themselves.
 //!
 //! A service calls them from [`Service::apply`](crate::protocol::Service::apply), and passes on
-//! [`merge_duplicate`](crate::protocol::Service::merge_duplicate) and
-//! [`resize_timestamps`](crate::protocol::Service::resize_timestamps):
+//! [`merge_duplicate`](crate::protocol::Service::merge_duplicate):
 //!
 //! ```
 //! use chinwag::{AppliedUpdate, Service, data::{Data, Map, Register}};
@@ -32,10 +31,6 @@
 //!
 //!     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Op>) {
 //!         self.0.merge_duplicate(update.id, update.ts);
-//!     }
-//!
-//!     fn resize_timestamps(&mut self, entries: usize) {
-//!         self.0.resize_timestamps(entries);
 //!     }
 //!
 //!     fn answer(&self, (): &()) -> Self::Answer {
@@ -80,10 +75,6 @@ pub trait Data: Datum + Default {
     /// Passes on a further timestamp of an update; see
     /// [`Service::merge_duplicate`](crate::protocol::Service::merge_duplicate).
     fn merge_duplicate(&mut self, id: RequestId, ts: &Timestamp);
-
-    /// Passes on the new length of timestamps; see
-    /// [`Service::resize_timestamps`](crate::protocol::Service::resize_timestamps).
-    fn resize_timestamps(&mut self, entries: usize);
 }
 
 /// One change, which later changes may replace.
@@ -152,12 +143,6 @@ impl<T> Changes<T> {
     fn merge_duplicate(&mut self, id: RequestId, ts: &Timestamp) {
         for change in self.0.iter_mut().filter(|change| change.id == id) {
             change.stamps.add(ts);
-        }
-    }
-
-    fn resize_timestamps(&mut self, entries: usize) {
-        for change in &mut self.0 {
-            change.stamps.resize_timestamps(entries);
         }
     }
 }
@@ -237,10 +222,6 @@ macro_rules! data_as_changes {
 
             fn merge_duplicate(&mut self, id: RequestId, ts: &Timestamp) {
                 self.0.merge_duplicate(id, ts);
-            }
-
-            fn resize_timestamps(&mut self, entries: usize) {
-                self.0.resize_timestamps(entries);
             }
         }
     )*};
@@ -325,13 +306,6 @@ impl<K: Datum + Ord, V: Data> Data for Map<K, V> {
             entry.value.merge_duplicate(id, ts);
         }
     }
-
-    fn resize_timestamps(&mut self, entries: usize) {
-        for entry in self.0.values_mut() {
-            entry.used.resize_timestamps(entries);
-            entry.value.resize_timestamps(entries);
-        }
-    }
 }
 
 /// The empty value, which turns a [`Map`] into a set.
@@ -343,8 +317,6 @@ impl Data for () {
     }
 
     fn merge_duplicate(&mut self, _: RequestId, _: &Timestamp) {}
-
-    fn resize_timestamps(&mut self, _: usize) {}
 }
 
 /// A set in which additions win over concurrent removals: [`Map::entry`] adds an element, [`Map::remove`]
@@ -379,10 +351,6 @@ macro_rules! impl_data {
 
             fn merge_duplicate(&mut self, id: $crate::RequestId, ts: &$crate::Timestamp) {
                 $($crate::data::Data::merge_duplicate(&mut self.$field, id, ts);)+
-            }
-
-            fn resize_timestamps(&mut self, entries: usize) {
-                $($crate::data::Data::resize_timestamps(&mut self.$field, entries);)+
             }
         }
     };

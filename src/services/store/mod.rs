@@ -86,15 +86,6 @@ impl Service for Store {
         }
     }
 
-    fn resize_timestamps(&mut self, entries: usize) {
-        for content in self.keys.values_mut() {
-            content.text.resize_timestamps(entries);
-            if let Some(other) = &mut content.other {
-                other.resize_timestamps(entries);
-            }
-        }
-    }
-
     /// The store has no tombstones for `settled`, so it needs no copy.
     fn comparable(&self, _: &Timestamp) -> Option<impl Serialize> {
         Some(self)

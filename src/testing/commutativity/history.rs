@@ -222,15 +222,16 @@ impl<S: Service> World<S> {
         Replay { order, value }
     }
 
-    /// Returns the value after these records, made with longer timestamps from the beginning.
-    pub fn value_with_timestamps_of(&self, entries: usize, order: &[usize]) -> S {
-        let widened = order.iter().map(|k| {
-            let record = &self.records[*k];
-            let prev = record.prev.widened(entries);
-            let ts = record.ts.widened(entries);
-            Record { prev, ts, ..record.clone() }
-        });
-        value_of(&widened.collect::<Vec<_>>())
+    /// Returns the value after these records, if a replacement adds an entry to the timestamps of the second
+    /// half.
+    pub fn value_with_replacement(&self, order: &[usize]) -> S {
+        let mut records: Vec<_> = order.iter().map(|k| self.records[*k].clone()).collect();
+        for record in &mut records[order.len() / 2..] {
+            let entries = record.ts.len() + 1;
+            record.prev = record.prev.widened(entries);
+            record.ts = record.ts.widened(entries);
+        }
+        value_of(&records)
     }
 }
 

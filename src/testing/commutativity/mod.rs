@@ -212,18 +212,16 @@ impl<S: Service> CommutativityTest<S> {
             let values = [&reference.value, &other.value];
             compare(&self.queries, values, || [records(&reference), records(&other)])?;
         }
-        let wide = world.value_with_timestamps_of(REPLICAS + 1, &reference.order);
-        let mut resized = reference.value.clone();
-        resized.resize_timestamps(REPLICAS + 1);
-        if resized == wide {
-            Ok(())
-        } else {
-            Err(Counterexample(format!(
-                "it stores timestamps, and `Service::resize_timestamps` leaves some at their old length. \
-                 Pass the call on to every `Timestamp`, and to every type of `chinwag::data`, in the \
-                 value\n  after the call: {resized:?}\n  expected: {wide:?}"
-            )))
+        let mixed = world.value_with_replacement(&reference.order);
+        if mixed == reference.value {
+            return Ok(());
         }
+        Err(Counterexample(format!(
+            "its value depends on the number of entries in timestamps, which grows when a replica is \
+             replaced. Store each `Timestamp` whole, because its comparisons count a missing entry as \
+             zero\n  without a replacement: {:?}\n  with a replacement: {mixed:?}",
+            reference.value
+        )))
     }
 }
 

@@ -49,8 +49,9 @@ impl<C: Checker> Cluster<C> {
     pub fn compare_values(&mut self) {
         let replicas =
             self.nodes.iter().filter_map(|node| Some(&node.host.as_ref()?.state().replica));
-        let digests: Result<Vec<_>, _> =
-            replicas.map(|replica| ValueDigest::of(replica.value(), replica.value_ts())).collect();
+        let digests: Result<Vec<_>, _> = replicas
+            .map(|replica| ValueDigest::of(replica.value(), &replica.applied_ts()))
+            .collect();
         self.counts.add(Feature::DataComparison);
         if !digests.is_ok_and(|digests| digests.windows(2).all(|pair| pair[0] == pair[1])) {
             self.fail("all replicas end with equal data");

@@ -176,8 +176,9 @@ impl Oracle {
 
     /// Returns the property that would be violated if the run ended with these replicas.
     pub fn check_final_data(&self, replicas: &[&Replica<Ledger>]) -> Option<&'static str> {
-        let digest =
-            |replica: &Replica<Ledger>| ValueDigest::of(replica.value(), replica.value_ts()).ok();
+        let digest = |replica: &Replica<Ledger>| {
+            ValueDigest::of(replica.value(), &replica.applied_ts()).ok()
+        };
         let first = replicas[0];
         let applied = first.value().applied();
         let held = updates_of(first);
