@@ -8,14 +8,14 @@
 //! | `Tell` | client | client |
 
 use super::{
-    ClientId, LogRecord, Replica, RequestId, Sequencing, Serial, Service, ServiceTypes, Timestamp,
+    LogRecord, Replica, RequestId, Sequencing, Service, ServiceTypes, Timestamp,
     Update,
     record::{records_cmp, update_cmp},
 };
 use crate::protocol::Hashable;
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
-use std::{cmp::Ordering, collections::BTreeMap, fmt, sync::Arc};
+use std::{cmp::Ordering, fmt, sync::Arc};
 
 /// A gossip message, or a fragment of one.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -259,9 +259,6 @@ fn gossip_cmp<S: Hashable>(a: &Gossip<S>, b: &Gossip<S>) -> Ordering {
         .then_with(records)
         .then_with(tables)
 }
-
-/// For each client, the number below which all requests are finished: see [`Update::acknowledged`].
-pub type Watermarks = BTreeMap<ClientId, Serial>;
 
 /// `gossip [2,0] +1 {rm0:2}`; a fragment that is not the last has `..` after its timestamp.
 impl<S: Service> fmt::Debug for Gossip<S> {

@@ -1,16 +1,16 @@
 //! `chinwag backup` and `chinwag restore`.
 
-use crate::{CliError, config_with, contents, read_config, services, status};
+use crate::{CliError, config_with, contents, progress::Bar, read_config, services, status};
 use chinwag::encoding::erased::ErasedService;
 use chinwag::{
     ReplicaId,
-    storage::{Backup, BackupError, is_empty, restore_start},
+    storage::{Backup, BackupError, BackupFile, BackupWriter, is_empty, restore_start},
     wire::{Readiness, Status},
 };
 use clap::Args;
 use serde_json::json;
 use std::{
-    io,
+    io::{self, Write},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -81,19 +81,32 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
         }
         None => most_advanced(&status::ask_all(&mut client, wait / 10))?,
     };
-    let backup = client.backup(&config, at, wait).map_err(|error| to_cli_error(&error))?;
+    let bar = Bar::new();
+    bar.begin(format!("backup of {at:?}"), 0);
+    let mut bytes = 0;
+    let mut fetch = |out: &mut dyn Write| {
+        let mut writer = BackupWriter::new(config.identity::<ErasedService>(at), out, &args.file);
+        client.backup(&mut writer, wait, |done, total| {
+            bytes = done;
+            bar.set(done, total);
+        })
+    };
     let to_output = args.file == Path::new("-");
-    if to_output {
-        backup.write(&mut io::stdout().lock()).map_err(|error| CliError::new(1, error))?
+    let header = if to_output {
+        fetch(&mut io::stdout().lock())
     } else {
-        backup.save(&args.file).map_err(|error| to_cli_error(&error))?;
-    }
+        BackupFile::create(&args.file).and_then(|mut file| {
+            let header = fetch(&mut file)?;
+            file.commit().map(|()| header)
+        })
+    };
+    let header = header.map_err(|error| to_cli_error(&error))?;
+    bar.clear();
     let file = args.file.display();
-    let header = &backup.header;
     let said = if args.json {
-        json!({ "file": file.to_string(), "backup": header }).to_string()
+        json!({ "file": file.to_string(), "backup": header, "bytes": bytes }).to_string()
     } else {
-        format!("{file}: backup of {at:?} at {:?}, {} bytes", header.holds, header.bytes)
+        format!("{file}: backup of {at:?} at {:?}, {bytes} bytes", header.holds)
     };
     if to_output {
         eprintln!("{said}");
@@ -115,7 +128,7 @@ fn most_advanced(statuses: &[Option<Status>]) -> Result<ReplicaId, CliError> {
 
 fn to_cli_error(error: &BackupError) -> CliError {
     let code = match error {
-        BackupError::Silent(_) | BackupError::State(_) => 1,
+        BackupError::Silent(_) | BackupError::BrokenOff(_) | BackupError::State(_) => 1,
         _ => 2,
     };
     CliError::new(code, error)
@@ -134,16 +147,19 @@ pub fn restore(args: &RestoreArgs) -> Result<(), CliError> {
         is_empty(&replica.data_dir).map_err(CliError::usage)?;
     }
     services::select_for(&configs[0], &args.config[0])?;
-    let backup = read(&args.backup)?;
+    let bar = Bar::new();
+    let backup = read(&args.backup, &bar)?;
     for config in &configs {
         backup.check_service(&config.service).map_err(|error| to_cli_error(&error))?;
     }
     backup.replica::<ErasedService>().map_err(|error| to_cli_error(&error))?;
     let start = restore_start();
     for config in &configs {
-        config.restore::<ErasedService>(&backup, start).map_err(|error| to_cli_error(&error))?;
         let replica = config.replica.as_ref().expect("it was just looked at");
         let id = ReplicaId(replica.id);
+        bar.begin(format!("restoring {id:?}"), backup.bytes());
+        config.restore::<ErasedService>(&backup, start).map_err(|error| to_cli_error(&error))?;
+        bar.clear();
         let path = replica.data_dir.display();
         if args.json {
             let id = id.0;
@@ -163,18 +179,27 @@ pub fn restore(args: &RestoreArgs) -> Result<(), CliError> {
 }
 
 /// A backup from a file, or made of a copy of a data directory.
-fn read(path: &Path) -> Result<Backup, CliError> {
+fn read(path: &Path, bar: &Bar) -> Result<Backup, CliError> {
     let backup = if path.is_dir() {
-        Backup::of_directory::<ErasedService>(path)
+        bar.begin("verifying the files", chinwag::storage::inspect(path).map_or(0, |found| found.table_bytes()));
+        Backup::of_directory::<ErasedService>(path, &bar.progress())
     } else {
-        Backup::read(path)
+        read_file(path, bar)
     };
     backup.map_err(|error| to_cli_error(&error))
 }
 
+fn read_file(path: &Path, bar: &Bar) -> Result<Backup, BackupError> {
+    bar.begin("verifying the backup", path.metadata().map_or(0, |file| file.len()));
+    let backup = Backup::read(path, &bar.progress());
+    bar.clear();
+    backup
+}
+
 /// Checks a backup and prints its content.
 pub fn inspect(path: &Path, json: bool, all: bool) -> Result<(), CliError> {
-    let backup = Backup::read(path).map_err(|error| match error {
+    let bar = Bar::new();
+    let backup = read_file(path, &bar).map_err(|error| match error {
         BackupError::Damaged(..) => CliError::new(1, error),
         error => CliError::usage(error),
     })?;
@@ -190,6 +215,5 @@ pub fn inspect(path: &Path, json: bool, all: bool) -> Result<(), CliError> {
         )
     });
     let replica = backup.replica::<ErasedService>().map_err(|error| CliError::new(1, error))?;
-    contents::print_replica(&replica, json, all);
-    Ok(())
+    contents::verify_and_print(replica, (&bar, backup.bytes()), json, all)
 }

@@ -1,42 +1,91 @@
-//! Prints the contents of a replica. `directory.rs` and `backup.rs` read it.
+//! Verifies and prints the contents of a replica, a row at a time. `directory.rs` and `backup.rs` open it.
 
-use chinwag::encoding::erased::ErasedService;
-use chinwag::protocol::Replica;
+use crate::{CliError, progress::Bar};
+use chinwag::{
+    encoding::erased::ErasedService,
+    protocol::Replica,
+    storage::{catch_read_failure, verify_tables},
+};
+use serde::Serialize;
 use serde_json::{Value, json};
+use std::{
+    fmt::{self, Debug},
+    io::{self, BufWriter, Write},
+};
 
-/// Prints the content of an intact replica.
-pub fn print_replica(replica: &Replica<ErasedService>, json: bool, all: bool) {
-    self::print(json, "replica", &replica_json(replica, all), || {
-        format!(
-            "intact: received {:?}, applied {:?}, log records {}, deduplication entries {}",
-            replica.replica_ts(),
-            replica.value_ts(),
-            replica.log_len(),
-            replica.executed().len()
-        )
-    });
-    if all && !json {
-        println!("value {:?}", replica.value());
+/// Decodes all rows of a replica, which take about this number of bytes, and prints its content.
+pub fn verify_and_print(
+    mut replica: Replica<ErasedService>,
+    (bar, bytes): (&Bar, u64),
+    json: bool,
+    all: bool,
+) -> Result<(), CliError> {
+    bar.begin("decoding the rows", bytes);
+    verify_tables(&mut replica).map_err(|error| CliError::new(1, error))?;
+    bar.clear();
+    let mut out = BufWriter::new(io::stdout().lock());
+    let write = || if json { write_json(&mut out, &replica, all) } else { write_text(&mut out, &replica, all) };
+    let written = catch_read_failure(write).map_err(|error| CliError::new(1, error))?;
+    match written.and_then(|()| out.flush()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(CliError::new(1, format!("standard output: {error}")))
+        }
+        _ => Ok(()),
     }
 }
 
-fn replica_json(replica: &Replica<ErasedService>, all: bool) -> Value {
-    let mut value = json!({
-        "replica_ts": replica.replica_ts(),
-        "value_ts": replica.value_ts(),
-        "discarded": replica.discarded(),
-        "log": replica.log_len(),
-        "dedup_entries": replica.executed().len(),
-    });
+fn write_text(out: &mut impl Write, replica: &Replica<ErasedService>, all: bool) -> io::Result<()> {
+    writeln!(
+        out,
+        "intact: received {:?}, applied {:?}, log records {}, deduplication entries {}",
+        replica.replica_ts(),
+        replica.value_ts(),
+        replica.log_len(),
+        replica.executed().len()
+    )?;
+    if all { writeln!(out, "value {:?}", replica.value()) } else { Ok(()) }
+}
+
+fn write_json(out: &mut impl Write, replica: &Replica<ErasedService>, all: bool) -> io::Result<()> {
+    let [replica_ts, value_ts, discarded] =
+        [replica.replica_ts(), replica.value_ts(), replica.discarded()].map(|ts| json!(ts));
+    write!(out, r#"{{"replica":{{"replica_ts":{replica_ts},"value_ts":{value_ts},"discarded":{discarded}"#)?;
     if all {
-        value["log"] = replica.log().map(json_or_text).collect();
-        value["dedup_entries"] = json!(replica.executed().iter().collect::<Vec<_>>());
-        value["value"] = json_or_text(replica.value());
+        write_list(out, "log", replica.log())?;
+        write_list(out, "dedup_entries", replica.executed().iter())?;
+        out.write_all(br#","value":"#)?;
+        write_json_or_text(out, replica.value())?;
+    } else {
+        write!(out, r#","log":{},"dedup_entries":{}"#, replica.log_len(), replica.executed().len())?;
     }
-    value
+    writeln!(out, "}}}}")
 }
 
-/// Returns data as JSON, or as text if JSON cannot represent them, such as a map with tuples as keys.
+fn write_list(
+    out: &mut impl Write,
+    name: &str,
+    items: impl Iterator<Item: Serialize + Debug>,
+) -> io::Result<()> {
+    write!(out, r#","{name}":["#)?;
+    for (index, item) in items.enumerate() {
+        if index > 0 {
+            out.write_all(b",")?;
+        }
+        write_json_or_text(out, &item)?;
+    }
+    out.write_all(b"]")
+}
+
+/// Writes data as JSON, or as text if JSON cannot represent them, such as a map with tuples as keys.
+fn write_json_or_text(out: &mut impl Write, data: &(impl Serialize + Debug)) -> io::Result<()> {
+    if serde_json::to_writer(io::sink(), data).is_ok() {
+        return Ok(serde_json::to_writer(out, data)?);
+    }
+    let text = fmt::from_fn(|f| data.fmt(f));
+    Ok(serde::Serializer::collect_str(&mut serde_json::Serializer::new(out), &text)?)
+}
+
+/// Returns small data as [`write_json_or_text`] writes them.
 pub fn json_or_text(data: &impl chinwag::Datum) -> Value {
     serde_json::to_value(data).unwrap_or_else(|_| format!("{data:?}").into())
 }

@@ -2,13 +2,14 @@
 
 use crate::{
     CliError, backup,
-    contents::{print, print_replica},
+    contents::{print, verify_and_print},
+    progress::Bar,
     services,
 };
 use chinwag::encoding::erased::ErasedService;
 use chinwag::{
     protocol::Change,
-    storage::{Inspection, inspect},
+    storage::{Inspection, inspect, journal_name},
 };
 use clap::Args;
 use serde_json::{Value, json};
@@ -17,7 +18,7 @@ use std::path::PathBuf;
 /// The end of the help of `verify` and `dump`.
 pub const EXIT_CODES: &str = "Exit codes:
   0  intact; the next start discards an incomplete last write
-  1  damaged: the replica does not start from it
+  1  damaged or incomplete: the replica does not start from it, or stops at the damage
   2  cannot be checked: not a data directory, in use, or of another version";
 
 /// Options of `chinwag verify` and `chinwag dump`.
@@ -54,9 +55,12 @@ fn check_path(args: &DirectoryArgs, all: bool) -> Result<(), CliError> {
     if let Some(damage) = &found.damage {
         return Err(CliError::new(1, damage));
     }
-    let replica = found.replica::<ErasedService>().map_err(|error| CliError::new(1, error))?;
-    print_replica(&replica, json, all);
-    Ok(())
+    let bar = Bar::new();
+    bar.begin("verifying the files", found.table_bytes());
+    let replica = found.verify_files(&bar.progress());
+    let replica = replica.and_then(|()| found.replica::<ErasedService>(&bar.progress()));
+    let replica = replica.map_err(|error| CliError::new(1, error))?;
+    verify_and_print(replica, (&bar, found.table_bytes()), json, all)
 }
 
 fn dump_all(found: &Inspection, json: bool) -> Result<(), CliError> {
@@ -65,10 +69,11 @@ fn dump_all(found: &Inspection, json: bool) -> Result<(), CliError> {
             found.changes::<ErasedService>(batch).map_err(|error| CliError::new(1, error))?;
         let sequence = batch.sequence;
         let offset = batch.offset;
+        let file = journal_name(batch.file);
         let as_json = crate::contents::json_or_text(&changes);
-        let value = json!({ "number": sequence, "offset": offset, "changes": as_json });
+        let value = json!({ "number": sequence, "file": file, "offset": offset, "changes": as_json });
         print(json, "batch", &value, || {
-            let mut lines = vec![format!("batch {sequence} at byte {offset}")];
+            let mut lines = vec![format!("batch {sequence} at byte {offset} of {file}")];
             lines.extend(changes.iter().flat_map(describe));
             lines.join("\n")
         });
@@ -99,8 +104,8 @@ fn summary_json(found: &Inspection) -> Value {
         "replica": identity.replica.0,
         "replicas": identity.membership.replicas,
         "writable": identity.membership.writable,
-        "image": found.snapshot.as_ref().map(|(number, snapshot)| {
-            json!({ "number": number, "bytes": snapshot.len() })
+        "image": found.snapshot.as_ref().map(|(number, root)| {
+            json!({ "number": number, "bytes": found.table_bytes(), "root_bytes": root.len() })
         }),
         "batches": found.batches.len(),
         "last_batch": found.batches.last().map(|batch| batch.sequence),
@@ -111,9 +116,9 @@ fn summary_json(found: &Inspection) -> Value {
 
 fn summary_text(found: &Inspection) -> String {
     let snapshot = match &found.snapshot {
-        None => "no readable checkpoint".into(),
-        Some((_, snapshot)) if snapshot.is_empty() => "no checkpoint yet".into(),
-        Some((number, snapshot)) => format!("checkpoint {number} of {} bytes", snapshot.len()),
+        None if found.damage.is_some() => "no readable checkpoint".into(),
+        None => "no checkpoint yet".into(),
+        Some((number, _)) => format!("checkpoint {number} of {} bytes", found.table_bytes()),
     };
     let batches = match (found.batches.first(), found.batches.last()) {
         (Some(first), Some(last)) => {

@@ -36,6 +36,7 @@ mod live;
 mod log_writer;
 mod logs;
 mod output;
+mod progress;
 mod replace;
 mod serve;
 mod services;

@@ -136,6 +136,8 @@ fn exit_code(error: &HostError) -> u8 {
             | StorageError::TooLarge { .. }
             | StorageError::Uninitialised { .. } => 1,
             StorageError::Corrupt { .. }
+            | StorageError::Unreadable(_)
+            | StorageError::State(_)
             | StorageError::Initialised { .. }
             | StorageError::Foreign { .. }
             | StorageError::NotEmpty { .. }
@@ -145,7 +147,6 @@ fn exit_code(error: &HostError) -> u8 {
             StorageError::Io { .. } | StorageError::FailedBefore { .. } => 4,
         },
         HostError::State(error) => match error {
-            StateError::TooLarge { .. } => 1,
             StateError::Unreadable { .. }
             | StateError::OtherVersion { .. }
             | StateError::ChangedTypes { .. } => 2,

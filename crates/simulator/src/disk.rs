@@ -1,15 +1,16 @@
 //! The disk of a simulated replica, with a record of its use. The storage on this disk is the deployed one.
 
-use crate::mutations::{DiskMutation, StorageMutation};
+use crate::{mutations::{DiskMutation, StorageMutation}, random::Random};
 use chinwag::{
     ReplicaId, Service,
     protocol::{Change, Membership},
     storage::{
-        Disk, FaultyDisk, FileStorage, RESERVE, Saved, Storage, StorageError, decode_changes,
-        encode_changes,
+        Checkpoint, Disk, FaultyDisk, FileStorage, Saved, Storage, StorageError, decode_changes,
+        encode_changes, journal_name, journal_number,
     },
+    types::Rows,
 };
-use std::{cell::RefCell, io, marker::PhantomData, path::PathBuf, rc::Rc};
+use std::{cell::RefCell, io, marker::PhantomData, path::PathBuf, rc::Rc, sync::Arc};
 
 /// A disk that can report a sync that it did not perform.
 #[derive(Clone, Debug, Default)]
@@ -36,12 +37,7 @@ pub struct SimDisk {
 impl SimDisk {
     /// Limits the free space to this many bytes.
     pub fn fill(&mut self, room: usize) {
-        let files =
-            ["identity", "image", "journal", "identity.new", "image.new", "journal.new", RESERVE];
-        let mut size =
-            |name: &str| self.disk.read(name).ok().flatten().map_or(0, |bytes| bytes.len());
-        let used: usize = files.into_iter().map(&mut size).sum();
-        self.disk.space = Some(used + room);
+        self.disk.space = Some(self.disk.used() + room);
     }
 
     /// Saves the contents if power is lost at the step that was just performed.
@@ -76,8 +72,8 @@ impl Disk for SimDisk {
     }
 
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        // The reserve contains only zeros, so it has nothing to lose.
-        if name != RESERVE {
+        // Other files count only after they are synced and renamed.
+        if journal_number(name).is_some() {
             self.dirty = true;
             self.truly_dirty = true;
         }
@@ -93,15 +89,16 @@ impl Disk for SimDisk {
             Some(DiskMutation::SkipsDirectorySync) | None => false,
         };
         self.has_faked_sync |= self.lies;
+        let is_journal = journal_number(name).is_some();
         if self.lies || mutations {
-            self.dirty = false;
+            self.dirty &= !is_journal;
             return Ok(());
         }
         let done = self.disk.sync(name);
         self.leave();
         done?;
-        self.dirty = false;
-        self.truly_dirty = false;
+        self.dirty &= !is_journal;
+        self.truly_dirty &= !is_journal;
         Ok(())
     }
 
@@ -112,7 +109,9 @@ impl Disk for SimDisk {
     }
 
     fn remove(&mut self, name: &str) -> io::Result<()> {
-        self.disk.remove(name)
+        let done = self.disk.remove(name);
+        self.leave();
+        done
     }
 
     fn sync_directory(&mut self) -> io::Result<()> {
@@ -128,6 +127,10 @@ impl Disk for SimDisk {
 
     fn path(&self, name: &str) -> PathBuf {
         self.disk.path(name)
+    }
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        self.disk.names()
     }
 }
 
@@ -147,6 +150,10 @@ pub struct SimStorage<S: Service> {
     pub written: Written<S>,
     /// The batch that a seeded bug holds back.
     pub late: Option<Vec<u8>>,
+    /// Decides how long each checkpoint takes.
+    pub random: Random,
+    /// How often the host is still told that the running checkpoint has not ended.
+    pub polls_left: u64,
     /// The type of the service.
     pub service: PhantomData<S>,
 }
@@ -155,11 +162,13 @@ impl<S: Service> SimStorage<S> {
     /// A seeded bug: replaces the journal by an equal one, but the disk has no journal in between.
     fn write_anew(&mut self) -> io::Result<()> {
         let disk = self.file.disk();
-        let Some(bytes) = disk.read("journal")? else { return Ok(()) };
-        disk.create("journal")?;
+        let last = disk.names()?.iter().filter_map(|name| journal_number(name)).max();
+        let name = &journal_name(last.unwrap_or(1));
+        let Some(bytes) = disk.read(name)? else { return Ok(()) };
+        disk.create(name)?;
         disk.sync_directory()?;
-        disk.write_at("journal", 0, &bytes)?;
-        disk.sync("journal")
+        disk.write_at(name, 0, &bytes)?;
+        disk.sync(name)
     }
 
     /// Returns the batch without the changes that came by gossip.
@@ -194,7 +203,9 @@ impl<S: Service> Storage for SimStorage<S> {
         let mut saved = self.file.load()?;
         match self.mutation {
             Some(StorageMutation::DropsTheLastBatch) => drop(saved.batches.pop()),
-            Some(StorageMutation::IgnoresCheckpoint) => saved.snapshot = None,
+            Some(StorageMutation::IgnoresCheckpoint) => {
+                saved = Saved { batches: saved.batches, ..Saved::default() }
+            }
             Some(StorageMutation::IgnoresJournal) if saved.snapshot.is_some() => {
                 saved.batches.clear()
             }
@@ -244,19 +255,27 @@ impl<S: Service> Storage for SimStorage<S> {
         }
     }
 
-    fn checkpoint(&mut self, snapshot: &[u8]) -> Result<(), StorageError> {
+    fn begin_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), StorageError> {
+        self.polls_left = self.random.pick(&[0, 0, 1, 5, 40]);
         match self.mutation {
-            // The storage keeps the journal and never writes the image.
             Some(StorageMutation::SkipsCheckpoints) => Ok(()),
-            _ => {
-                let before = (self.file.disk().dirty, self.file.disk().truly_dirty);
-                let done = self.file.checkpoint(snapshot);
-                // Without space, the storage abandons the new file, and the journal is as durable as before.
-                if let Err(StorageError::NoSpace { .. }) = done {
-                    (self.file.disk().dirty, self.file.disk().truly_dirty) = before;
-                }
-                done
-            }
+            _ => self.file.begin_checkpoint(checkpoint),
         }
+    }
+
+    fn finish_checkpoint(&mut self, wait: bool) -> Result<Option<Arc<dyn Rows>>, StorageError> {
+        if !wait && self.polls_left > 0 {
+            self.polls_left -= 1;
+            return Ok(None);
+        }
+        match self.mutation {
+            // The storage reports the rows of the checkpoint before.
+            Some(StorageMutation::SkipsCheckpoints) => Ok(Some(self.file.load()?.rows)),
+            _ => self.file.finish_checkpoint(wait),
+        }
+    }
+
+    fn scratch(&mut self) -> Option<&mut dyn Disk> {
+        self.file.scratch()
     }
 }

@@ -5,6 +5,7 @@ use crate::{
     disk::{SimDisk, SimStorage, Written},
     mutations::{ClientMutation, HostMutation, Mutation},
     outcome::Feature,
+    random::Random,
     version,
 };
 use chinwag::{
@@ -26,6 +27,9 @@ use std::{
 /// The journal grows by this many bytes at a time. The number is small, so that runs often reach the end of
 /// the reserved space.
 pub const EXTENT: usize = 2_048;
+
+/// A checkpoint begins after batches of this size, in bytes, so that most runs read rows from their disks.
+const CHECKPOINT_BYTES: usize = 1_024;
 
 /// Messages that can wait for a replica. The others are lost, as in the queue of the transport.
 pub const INBOX_MAX: usize = 256;
@@ -190,6 +194,7 @@ impl ClusterConfig {
         secret[..8].copy_from_slice(&(!now).to_le_bytes());
         let mut config =
             HostConfig::new(&self.config(id, after), (now ^ (now >> 16)) as u16, secret);
+        config.checkpoint_bytes_min = CHECKPOINT_BYTES;
         if self.fragment > 0 {
             config.codec = config.codec.with_records_max(self.fragment);
         }
@@ -327,6 +332,8 @@ impl<S: Service> Node<S> {
             me: (self.id, cluster.membership(self.is_reconfigured)),
             written: Rc::clone(&self.written),
             late: None,
+            random: Random::of(&[now, self.id.0.into()]),
+            polls_left: 0,
             service: PhantomData,
         };
         let watch = MessageObserver(Rc::clone(&self.messages));

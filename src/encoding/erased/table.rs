@@ -33,7 +33,6 @@ pub struct ServiceTable {
     pub(super) validate: fn(&ErasedOp) -> Result<(), String>,
     pub(super) apply: fn(&mut ErasedService, AppliedUpdate<'_, ErasedOp>),
     pub(super) merge_duplicate: fn(&mut ErasedService, AppliedUpdate<'_, ErasedOp>),
-    pub(super) resize_timestamps: fn(&mut ErasedService, usize),
     pub(super) settled: fn(&mut ErasedService, &Timestamp),
     pub(super) digest: fn(&ErasedService, &Timestamp) -> Result<Option<ValueDigest>, DataError>,
     pub(super) tables: fn(&mut ErasedService, &mut Tables<'_>),
@@ -133,7 +132,6 @@ impl ServiceTable {
             merge_duplicate: |value, update| {
                 value.get_mut::<S>().merge_duplicate(typed::<S>(update))
             },
-            resize_timestamps: |value, entries| value.get_mut::<S>().resize_timestamps(entries),
             settled: |value, everywhere| value.get_mut::<S>().settled(everywhere),
             digest: |_, _| Ok(None),
             tables: |value, tables| value.get_mut::<S>().tables(tables),

@@ -19,6 +19,7 @@ impl<S: Service, V> Replica<S, V> {
             finished: self.finished.clone(),
             discarded: self.discarded.clone(),
             restores: self.restores.clone(),
+            retired: self.retired.clone(),
             lineage: self.lineage.clone(),
             votes: self.votes.clone(),
             decided: self.decided.clone(),
@@ -29,17 +30,16 @@ impl<S: Service, V> Replica<S, V> {
 
 impl<S: Service> Replica<S> {
     /// Returns the state with longer timestamps. The new entries are zero, because the new replica has
-    /// recorded nothing yet.
+    /// recorded nothing yet. The value stays as it is, because a missing entry counts as zero.
     pub fn widened(&self, entries: usize) -> Self {
         let mut wide = self.clone();
         let widen = |ts: &mut Timestamp| *ts = ts.widened(entries);
-        wide.value.resize_timestamps(entries);
         let own = [&mut wide.value_ts, &mut wide.replica_ts, &mut wide.discarded];
         for ts in own {
             widen(ts);
         }
         for restore in &mut wide.restores {
-            restore.resize_timestamps(entries);
+            restore.widen(entries);
         }
         wide.votes.accepted = wide.votes.accepted.map(|proposal| proposal.widened(entries));
         wide
@@ -81,6 +81,7 @@ impl<S: Service> Replica<S> {
             finished: self.finished,
             discarded: self.discarded,
             restores: self.restores,
+            retired: self.retired,
             lineage: self.lineage,
             votes: Votes { accepted, view: self.votes.view, barrier: self.votes.barrier },
             decided: self.decided.map_values(move |old| old.map(op)),

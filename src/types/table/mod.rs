@@ -521,7 +521,7 @@ impl<K: Key + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> T
         };
         let mut table = match Arc::try_unwrap(base.layer) {
             Ok(Layer::Frozen(table)) => table,
-            Err(shared) if let Layer::Frozen(table) = &*shared => table.clone(),
+            Err(ref shared) if let Layer::Frozen(table) = &**shared => table.clone(),
             _ => unreachable!("the layer is frozen"),
         };
         for (key, slot) in mem::take(&mut self.recent) {

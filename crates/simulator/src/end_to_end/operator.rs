@@ -18,10 +18,10 @@ use crate::{
 use chinwag::{
     ReplicaId, RequestId,
     protocol::{ClientId, Message, Sender, Serial, Update},
-    storage::Backup,
+    storage::{Backup, BackupWriter},
     wire::{Conflict, IncomingSnapshot, Packet},
 };
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, path::Path, time::Duration};
 
 /// How long the operator waits for a backup, in microseconds.
 const BACKUP_TIMEOUT: u64 = 8_000_000;
@@ -52,6 +52,7 @@ struct Download {
     client: ClientId,
     address: SocketAddr,
     transfer: IncomingSnapshot,
+    writer: BackupWriter<Vec<u8>>,
     deadline: u64,
     /// Whether the cluster is restored from this backup.
     is_for_restore: bool,
@@ -170,11 +171,13 @@ impl Operator {
 
     fn begin_backup(&mut self, cluster: &mut Replicas, source: ReplicaId) {
         let (client, address) = cluster.open_socket(0);
+        let identity = cluster.config.identity_of::<Ledger>(source, false);
         self.download = Some(Download {
             source,
             client,
             address,
-            transfer: IncomingSnapshot::default(),
+            transfer: IncomingSnapshot::new(client.0, 0),
+            writer: BackupWriter::new(identity, Vec::new(), Path::new("backup")),
             deadline: cluster.now + BACKUP_TIMEOUT,
             is_for_restore: self.must_restore,
         });
@@ -183,17 +186,19 @@ impl Operator {
     fn continue_backup(&mut self, cluster: &mut Replicas, oracle: &mut Oracle) {
         let Some(download) = &mut self.download else { return };
         let _program = version::enter(newest_version(cluster));
-        let snapshot = download.poll(cluster);
-        if snapshot.is_none() && cluster.now < download.deadline {
+        let is_complete = download.poll(cluster);
+        if !is_complete && cluster.now < download.deadline {
             return;
         }
-        let Download { source, address, is_for_restore, .. } = *download;
-        self.download = None;
+        let Some(Download { source, address, is_for_restore, writer, .. }) = self.download.take() else {
+            return;
+        };
         cluster.external_clients.remove(&address);
         cluster.has_external_event = true;
-        let Some(snapshot) = snapshot else { return };
-        let identity = cluster.config.identity_of::<Ledger>(source, false);
-        let backup = Backup::received::<Ledger>(&identity, snapshot).expect("a backup can be read");
+        if !is_complete {
+            return;
+        }
+        let backup = Backup::parse(Path::new("backup"), &writer.into_inner()).expect("a backup can be read");
         let updates = updates_of(&backup.replica::<Ledger>().expect("a backup can be read"));
         cluster.log(|| format!("the backup of rm{} has {updates:?}", source.0));
         cluster.counts.add(Feature::Backup);
@@ -232,15 +237,23 @@ impl Operator {
 }
 
 impl Download {
-    /// Handles the chunks that have arrived, and asks for more. Returns the complete snapshot.
-    fn poll(&mut self, cluster: &mut Replicas) -> Option<Vec<u8>> {
+    /// Handles the chunks that have arrived, and asks for more. Returns whether the backup is complete.
+    fn poll(&mut self, cluster: &mut Replicas) -> bool {
         let now = Duration::from_micros(cluster.now);
         let codec = cluster.codec(false).of_service::<Ledger>();
         while let Some(bytes) = cluster.receive(self.address) {
             if let Ok((_, Packet::BackupChunk(chunk))) = codec.decode::<Ledger>(&bytes)
-                && let Some(snapshot) = self.transfer.take(now, &chunk)
+                && self.transfer.take(now, &chunk)
             {
-                return Some(snapshot);
+                match self.writer.push::<Ledger>(&chunk.bytes) {
+                    Ok(Some(_)) => return true,
+                    Ok(None) if !chunk.bytes.is_empty() => {}
+                    // The replica has restarted.
+                    Ok(None) | Err(_) => {
+                        self.deadline = cluster.now;
+                        return false;
+                    }
+                }
             }
         }
         if let Some(request) = self.transfer.ask(now) {
@@ -252,7 +265,7 @@ impl Download {
                 bytes.expect("the request is short"),
             );
         }
-        None
+        false
     }
 }
 
