@@ -1,7 +1,10 @@
 //! Ordered lists, whose elements have places that do not change.
 
 use super::{Map, Register};
-use crate::protocol::{AppliedUpdate, Datum, RequestId};
+use crate::{
+    protocol::{AppliedUpdate, Datum, RequestId},
+    types::Key,
+};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::{borrow::Cow, fmt, str::FromStr};
 
@@ -38,11 +41,7 @@ impl<T: Datum> List<T> {
     ///
     /// Only the elements of this update count, because all others differ between replicas.
     fn free_place(&self, first: Place, after: Option<&Place>, id: RequestId) -> Place {
-        let run_end = first.run_end(id);
-        let end =
-            after.filter(|after| first < **after).map_or(&run_end, |after| after.min(&run_end));
-        // A client can make up neighbours that put `first` behind the end.
-        let mut run = self.0.range(&first..end.max(&first));
+        let mut run = self.0.range(&first..&first.search_end(after, id));
         match run.rfind(|(_, entry)| entry.used.has_change_of(id)) {
             Some((last, _)) => Place::between(Some(last), after, id),
             None => first,
@@ -69,6 +68,9 @@ pub struct Place {
 type Branch = (u32, RequestId);
 
 impl Place {
+    /// A bound for searches, which is before the place of every element.
+    pub(crate) const LEAST: Self = Self { weight: 0, steps: Vec::new() };
+
     /// Returns the place behind all elements that the client of this update had seen.
     ///
     /// Every call in one update returns the same place. [`List::push`] finds a new one each time.
@@ -87,6 +89,25 @@ impl Place {
         let steps = |place: &Self| (place.weight == weight).then(|| place.steps.clone());
         let [before, after] = [before, after].map(|place| place.and_then(steps));
         Self { weight, steps: steps_between(before.as_deref(), after.as_deref(), id) }
+    }
+
+    /// Returns the number of steps. A place between two others has at most one more than the deeper one.
+    pub(crate) fn depth(&self) -> usize {
+        self.steps.len()
+    }
+
+    /// Returns the size of a place of this depth in the key of a table, in bytes.
+    pub(crate) const fn key_bytes(depth: usize) -> usize {
+        17 + 37 * depth
+    }
+
+    /// Returns the end of the range, from this place on, in which the update `id` puts its elements before
+    /// `after`.
+    pub(crate) fn search_end(&self, after: Option<&Self>, id: RequestId) -> Self {
+        let run_end = self.run_end(id);
+        let end = after.filter(|after| self < *after).map_or(&run_end, |after| after.min(&run_end));
+        // A client can make up neighbours that put this place behind the end.
+        end.max(self).clone()
     }
 
     /// Returns a place directly behind the run of the update `id` to which this place belongs.
@@ -139,6 +160,17 @@ fn steps_between(
         }
     }
     steps
+}
+
+impl Key for Place {
+    fn encode(&self, out: &mut impl Extend<u8>) {
+        self.weight.encode(out);
+        self.steps.encode(out);
+    }
+
+    fn decode(bytes: &mut &[u8]) -> Option<Self> {
+        Some(Self { weight: Key::decode(bytes)?, steps: Key::decode(bytes)? })
+    }
 }
 
 impl fmt::Display for Place {
@@ -216,6 +248,14 @@ mod tests {
             assert!(places.get(at).is_none_or(|after| new < *after), "{new:?} {:?}", places[at]);
             places.insert(at, new);
         }
+        let keys = places.iter().map(|place| {
+            let mut bytes = Vec::new();
+            place.encode(&mut bytes);
+            assert_eq!(bytes.len(), Place::key_bytes(place.depth()));
+            assert_eq!(Place::decode(&mut bytes.as_slice()).as_ref(), Some(place));
+            bytes
+        });
+        assert!(keys.is_sorted());
         let steps: usize = places.iter().map(|place| place.steps.len()).sum();
         assert!(steps < 20 * places.len(), "{steps} steps");
     }

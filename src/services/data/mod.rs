@@ -1,11 +1,10 @@
 //! Data types to build services from. They can be nested, and merge concurrent changes by themselves.
 //!
 //! A service calls them from [`Service::apply`](crate::protocol::Service::apply), and passes on
-//! [`merge_duplicate`](crate::protocol::Service::merge_duplicate) and
-//! [`resize_timestamps`](crate::protocol::Service::resize_timestamps):
+//! [`merge_duplicate`](crate::protocol::Service::merge_duplicate):
 //!
 //! ```
-//! use chinwag::{AppliedUpdate, Service, data::{Data, Map, Register}};
+//! use chinwag::{AppliedUpdate, Service, data::{Map, Register}};
 //! use serde::{Deserialize, Serialize};
 //!
 //! /// The people in a lobby, each with their latest words.
@@ -31,11 +30,8 @@
 //!     }
 //!
 //!     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Op>) {
-//!         self.0.merge_duplicate(update.id, update.ts);
-//!     }
-//!
-//!     fn resize_timestamps(&mut self, entries: usize) {
-//!         self.0.resize_timestamps(entries);
+//!         let (Op::Say { who, .. } | Op::Leave(who)) = update.op;
+//!         self.0.merge_duplicate_at(update, who);
 //!     }
 //!
 //!     fn answer(&self, (): &()) -> Self::Answer {
@@ -50,15 +46,67 @@
 //! One update can make any number of changes. They take effect in program order, as in a `Vec` or a
 //! `BTreeMap`, and reads show them at once. But a change must not depend on such a read, because the read
 //! also shows the concurrent updates that this replica happens to have.
+//!
+//! # Data larger than memory
+//!
+//! A [`Map`] is always in memory. For more data, keep these types in the rows of a [`Table`](crate::Table),
+//! and remove a row when it is empty:
+//!
+//! ```
+//! use chinwag::{AppliedUpdate, Service, Table, Tables, data::{Data, Register}};
+//! use serde::{Deserialize, Serialize};
+//!
+//! #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+//! struct Titles(Table<String, Register<String>>);
+//!
+//! impl Service for Titles {
+//!     /// A page with its new title, or with `None` to remove it.
+//!     type Op = (String, Option<String>);
+//!     type Query = String;
+//!     type Answer = Option<String>;
+//!
+//!     fn validate((page, _): &Self::Op) -> Result<(), String> {
+//!         if page.len() > 1_000 { Err("the name of a page exceeds 1,000 bytes".into()) } else { Ok(()) }
+//!     }
+//!
+//!     fn apply(&mut self, update: AppliedUpdate<'_, Self::Op>) {
+//!         let (page, title) = update.op;
+//!         let row = self.0.or_default(page.clone());
+//!         match title {
+//!             Some(title) => row.set(update, title.clone()),
+//!             None => row.clear(update),
+//!         }
+//!         if row.is_empty() {
+//!             self.0.remove(page);
+//!         }
+//!     }
+//!
+//!     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Self::Op>) {
+//!         if let Some(row) = self.0.get_mut(&update.op.0) {
+//!             row.merge_duplicate(update.id, update.ts);
+//!         }
+//!     }
+//!
+//!     fn answer(&self, page: &String) -> Option<String> {
+//!         self.0.get(page)?.latest().cloned()
+//!     }
+//!
+//!     fn tables(&mut self, tables: &mut Tables<'_>) {
+//!         tables.add("titles", &mut self.0);
+//!     }
+//! }
+//! ```
 
 mod list;
+mod sum;
 
 pub use list::{List, NoPlace, Place};
+pub use sum::Sum;
 
 use super::Stamps;
 use crate::protocol::{AppliedUpdate, Datum, RequestId, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::RangeBounds};
 
 /// A part of a service's value that merges concurrent changes.
 pub trait Data: Datum + Default {
@@ -80,10 +128,6 @@ pub trait Data: Datum + Default {
     /// Passes on a further timestamp of an update; see
     /// [`Service::merge_duplicate`](crate::protocol::Service::merge_duplicate).
     fn merge_duplicate(&mut self, id: RequestId, ts: &Timestamp);
-
-    /// Passes on the new length of timestamps; see
-    /// [`Service::resize_timestamps`](crate::protocol::Service::resize_timestamps).
-    fn resize_timestamps(&mut self, entries: usize);
 }
 
 /// One change, which later changes may replace.
@@ -95,6 +139,13 @@ struct Change<T> {
     id: RequestId,
     stamps: Stamps,
     value: T,
+}
+
+impl<T> Change<T> {
+    /// Returns whether the client of the update had seen this change, or the update has made it.
+    fn is_seen_by<Op>(&self, update: AppliedUpdate<'_, Op>) -> bool {
+        self.id == update.id || self.stamps.seen_by(update.prev)
+    }
 }
 
 /// Stores a weight as text in self-describing formats, because serde cannot read a `u128` inside `flatten` or
@@ -134,11 +185,13 @@ impl<T> Changes<T> {
         let change = Change { weight, id: update.id, stamps, value };
         let rank = |change: &Change<T>| (change.weight, change.id);
         let place = self.0.partition_point(|other| rank(other) <= rank(&change));
+        // Most values have one change, and `insert` alone would reserve room for four.
+        self.0.reserve_exact(1);
         self.0.insert(place, change);
     }
 
     fn clear<Op>(&mut self, update: AppliedUpdate<'_, Op>) {
-        self.0.retain(|change| change.id != update.id && !change.stamps.seen_by(update.prev));
+        self.0.retain(|change| !change.is_seen_by(update));
     }
 
     fn has_change_of(&self, id: RequestId) -> bool {
@@ -152,12 +205,6 @@ impl<T> Changes<T> {
     fn merge_duplicate(&mut self, id: RequestId, ts: &Timestamp) {
         for change in self.0.iter_mut().filter(|change| change.id == id) {
             change.stamps.add(ts);
-        }
-    }
-
-    fn resize_timestamps(&mut self, entries: usize) {
-        for change in &mut self.0 {
-            change.stamps.resize_timestamps(entries);
         }
     }
 }
@@ -203,49 +250,30 @@ impl<T: Datum> Register<T> {
         });
         Register(Changes(changes.collect()))
     }
-}
 
-/// A number to which updates add.
-///
-/// A sum remembers every addition, so that a removal from a [`Map`] can take back those that its client had
-/// seen. For a number that is never removed, use a plain integer.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Sum(Changes<i64>);
-
-impl Sum {
-    /// Adds to the number.
-    pub fn add<Op>(&mut self, update: AppliedUpdate<'_, Op>, amount: i64) {
-        self.0.add(update, amount);
+    pub(super) fn has_change_of(&self, id: RequestId) -> bool {
+        self.0.has_change_of(id)
     }
 
-    /// Returns the sum.
-    pub fn get(&self) -> i128 {
-        self.0.0.iter().map(|change| i128::from(change.value)).sum()
+    /// Returns whether [`Data::clear`] would delete a value.
+    pub(super) fn has_change_seen_by<Op>(&self, update: AppliedUpdate<'_, Op>) -> bool {
+        self.0.0.iter().any(|change| change.is_seen_by(update))
     }
 }
 
-macro_rules! data_as_changes {
-    ($([$($generic:tt)*] $type:ty),*) => {$(
-        impl<$($generic)*> Data for $type {
-            fn forget(&mut self, seen: &Timestamp) {
-                self.0.forget(seen);
-            }
+impl<T: Datum> Data for Register<T> {
+    fn forget(&mut self, seen: &Timestamp) {
+        self.0.forget(seen);
+    }
 
-            fn is_empty(&self) -> bool {
-                self.0.0.is_empty()
-            }
+    fn is_empty(&self) -> bool {
+        self.0.0.is_empty()
+    }
 
-            fn merge_duplicate(&mut self, id: RequestId, ts: &Timestamp) {
-                self.0.merge_duplicate(id, ts);
-            }
-
-            fn resize_timestamps(&mut self, entries: usize) {
-                self.0.resize_timestamps(entries);
-            }
-        }
-    )*};
+    fn merge_duplicate(&mut self, id: RequestId, ts: &Timestamp) {
+        self.0.merge_duplicate(id, ts);
+    }
 }
-data_as_changes!([T: Datum] Register<T>, [] Sum);
 
 /// A map in which additions win over concurrent removals.
 ///
@@ -287,6 +315,37 @@ impl<K: Datum + Ord, V: Data> Map<K, V> {
         }
     }
 
+    /// Passes on a further timestamp of an update to one entry, with everything nested in it. Call it for
+    /// each key that the update has passed to [`Map::entry`].
+    ///
+    /// In contrast, [`Data::merge_duplicate`] visits all entries. In a [`List`], the only push of an update
+    /// has the key [`Place::end`].
+    pub fn merge_duplicate_at<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: &K) {
+        let Some(entry) = self.0.get_mut(key) else { return };
+        entry.used.merge_duplicate(update.id, update.ts);
+        entry.value.merge_duplicate(update.id, update.ts);
+    }
+
+    /// Returns the number of entries, in constant time.
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns whether the map has no entries.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the entries in a range of keys, in ascending order. For a page, begin behind the last key of
+    /// the page before: `map.range((Excluded(last), Unbounded)).take(100)`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the range ends before its start, as [`BTreeMap::range`] does.
+    pub fn range(&self, keys: impl RangeBounds<K>) -> impl DoubleEndedIterator<Item = (&K, &V)> {
+        self.0.range(keys).map(|(key, entry)| (key, &entry.value))
+    }
+
     /// Returns an entry.
     pub fn get(&self, key: &K) -> Option<&V> {
         self.0.get(key).map(|entry| &entry.value)
@@ -325,13 +384,6 @@ impl<K: Datum + Ord, V: Data> Data for Map<K, V> {
             entry.value.merge_duplicate(id, ts);
         }
     }
-
-    fn resize_timestamps(&mut self, entries: usize) {
-        for entry in self.0.values_mut() {
-            entry.used.resize_timestamps(entries);
-            entry.value.resize_timestamps(entries);
-        }
-    }
 }
 
 /// The empty value, which turns a [`Map`] into a set.
@@ -343,8 +395,6 @@ impl Data for () {
     }
 
     fn merge_duplicate(&mut self, _: RequestId, _: &Timestamp) {}
-
-    fn resize_timestamps(&mut self, _: usize) {}
 }
 
 /// A set in which additions win over concurrent removals: [`Map::entry`] adds an element, [`Map::remove`]
@@ -380,10 +430,30 @@ macro_rules! impl_data {
             fn merge_duplicate(&mut self, id: $crate::RequestId, ts: &$crate::Timestamp) {
                 $($crate::data::Data::merge_duplicate(&mut self.$field, id, ts);)+
             }
-
-            fn resize_timestamps(&mut self, entries: usize) {
-                $($crate::data::Data::resize_timestamps(&mut self.$field, entries);)+
-            }
         }
     };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn duplicate_by_key_equals_duplicate_for_all_entries() {
+        let [nothing, ts, duplicate] = [[0, 0], [1, 0], [0, 1]].map(Timestamp::from_iter);
+        let id = |key| RequestId::in_model(0, key);
+        let update = |key, ts| AppliedUpdate { op: &(), id: id(key), prev: &nothing, ts };
+        let mut by_key = Map::<u64, Register<()>>::default();
+        for key in 1..=3 {
+            by_key.entry(update(key, &ts), key).set(update(key, &ts), ());
+        }
+        let mut for_all = by_key.clone();
+
+        by_key.merge_duplicate_at(update(2, &duplicate), &2);
+        for_all.merge_duplicate(id(2), &duplicate);
+
+        assert_eq!(by_key, for_all);
+        assert_eq!(by_key.len(), 3);
+        assert_eq!(by_key.range(2..).map(|(key, _)| *key).collect::<Vec<_>>(), [2, 3]);
+    }
 }
