@@ -31,9 +31,13 @@ with socket.create_server(("127.0.0.1", 0)) as hanging:
     urls = [f"http://127.0.0.1:{hanging.getsockname()[1]}", *[first, second, third] * 5]
     assert Client(urls, session=client.session).get("python/visits") == [3 * 2**40]
 
-key = "python/long/" + "k" * 70_000
+key = "python/long/" + "k" * 16_000
 client.update({"put": {"key": key, "value": "é" * 400_000}})
 assert list(client.entries("python/long/")) == [(key, ["é" * 400_000])]
+
+for number in range(5):
+    client.update({"set_field": {"key": "python/fields", "field": str(number), "value": "v" * 20_000}})
+assert ["".join(page) for page in client.elements("python/fields")] == ["01", "23", "4"]
 
 threads = [threading.Thread(target=client.put, args=(f"python/many/{n:03}", "x" * 500)) for n in range(100)]
 [thread.start() for thread in threads]

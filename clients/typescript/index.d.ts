@@ -80,6 +80,12 @@ export class Client {
      */
     entries(prefix?: string): AsyncGenerator<[string, Value[]]>;
     /**
+     * Yields the set, map or list of this key in pages, also if `get` returns `too_large`.
+     * @param {string} key
+     * @returns {AsyncGenerator<Value>}
+     */
+    elements(key: string): AsyncGenerator<Value>;
+    /**
      * Yields a notification for the answer now, and one for each later change. If the connection ends, the client
      * continues at the next server, without gaps.
      * @param {{ query: unknown } | { key: string } | { prefix: string }} what

@@ -147,6 +147,21 @@ export class Client {
   }
 
   /**
+   * Yields the set, map or list of this key in pages, also if `get` returns `too_large`.
+   * @param {string} key
+   * @returns {AsyncGenerator<Value>}
+   */
+  async *elements(key) {
+    /** @type {{ key: string, after?: string }} */
+    const selection = { key };
+    do {
+      const { elements } = await this.query({ elements: selection });
+      yield* elements.values;
+      selection.after = elements.next;
+    } while (selection.after);
+  }
+
+  /**
    * Yields a notification for the answer now, and one for each later change. If the connection ends, the client
    * continues at the next server, without gaps.
    * @param {{ query: unknown } | { key: string } | { prefix: string }} what

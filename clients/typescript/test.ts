@@ -25,6 +25,11 @@ const found: string[] = [];
 for await (const [key] of client.entries("js/many/")) found.push(key);
 assert.deepEqual(found, keys);
 
+for (const field of "01234") await client.update({ set_field: { key: "js/fields", field, value: "v".repeat(20_000) } });
+const pages: string[] = [];
+for await (const page of client.elements("js/fields")) pages.push(Object.keys(page.map ?? {}).join(""));
+assert.deepEqual(pages, ["01", "23", "4"]);
+
 // A watcher gets each change, and continues at another server.
 const changes = reader.watch({ key: "js/door" });
 assert.deepEqual((await changes.next()).value.answer, { values });

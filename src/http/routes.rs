@@ -15,14 +15,14 @@ use crate::{
     },
     protocol::Service,
     protocol::{Datum, Order, RequestId},
-    services::{Page, Store, StoreAnswer, StoreOp, StoreQuery},
+    services::{Cursor, ElementPage, Page, Store, StoreAnswer, StoreOp, StoreQuery},
     session::{ClientError, Output},
     wire::{SessionError, Status},
 };
 use axum::{
     Extension, Router,
     body::{Body, HttpBody},
-    extract::{FromRequestParts, Path, Query, Request, State},
+    extract::{FromRequestParts, Path, Query, Request, State, rejection::QueryRejection},
     http::{HeaderMap, StatusCode, header::CONTENT_TYPE, request::Parts},
     middleware::{from_fn, from_fn_with_state},
     response::{IntoResponse, Response},
@@ -66,6 +66,7 @@ pub fn routes<S: Service>(
         .route("/v1/query", post(query::<S>))
         .route("/v1/kv", get(entries::<S>))
         .route("/v1/kv/{*key}", get(read::<S>).put(write::<S>).delete(delete::<S>))
+        .route("/v1/elements/{*key}", get(elements::<S>))
         .route("/v1/watch", get(watch::<S>).layer(Extension(subscriptions.map(Local::new))))
         .route("/v1/replicas", get(replicas::<S>))
         .route(
@@ -272,13 +273,35 @@ struct Selection {
 async fn entries<S: Service>(
     State(api): Api<S>,
     rights: Rights,
-    selection: std::result::Result<Query<Selection>, axum::extract::rejection::QueryRejection>,
+    selection: std::result::Result<Query<Selection>, QueryRejection>,
     headers: HeaderMap,
 ) -> Result {
     let selection = selection.map_err(|error| Problem::invalid(error.body_text()))?;
     let Query(Selection { prefix, after, limit }) = selection;
     let query = StoreQuery::Entries(Page { prefix, after, limit });
     let query = of_store::<S, _>(&query)?;
+    let (answer, seen) = ask(&api, &rights, &headers, query).await?;
+    Ok(seen.respond(written(json::write_data::<S>(&answer))?))
+}
+
+/// Selects a page of the elements of a key.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ElementSelection {
+    after: Option<Cursor>,
+    limit: Option<u32>,
+}
+
+async fn elements<S: Service>(
+    State(api): Api<S>,
+    rights: Rights,
+    Key(key): Key,
+    selection: std::result::Result<Query<ElementSelection>, QueryRejection>,
+    headers: HeaderMap,
+) -> Result {
+    let selection = selection.map_err(|error| Problem::invalid(error.body_text()))?;
+    let Query(ElementSelection { after, limit }) = selection;
+    let query = of_store::<S, _>(&StoreQuery::Elements(ElementPage { key, after, limit }))?;
     let (answer, seen) = ask(&api, &rights, &headers, query).await?;
     Ok(seen.respond(written(json::write_data::<S>(&answer))?))
 }

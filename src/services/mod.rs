@@ -24,7 +24,10 @@ pub use bulletin_board::{BulletinBoard, Post, Shown};
 pub use counter::Counter;
 pub use or_set::{OrSet, OrSetOp};
 pub use stamps::Stamps;
-pub use store::{PAGE_BYTES, Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
+pub use store::{
+    Cursor, ElementPage, Elements, NoCursor, PAGE_BYTES, Page, Store, StoreAnswer, StoreOp,
+    StoreQuery, StoreValue,
+};
 pub use transcript::Transcript;
 
 /// The services of the program `chinwag`, with the default first. The programs share this one compiled copy.

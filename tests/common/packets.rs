@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 pub const GROUP: Membership = Membership::of(3).and_read_only(1);
 
-const TYPES: ServiceTypes = ServiceTypes { version: 2, fingerprint: 7 };
+const TYPES: ServiceTypes = ServiceTypes { version: 3, fingerprint: 7 };
 
 pub fn codec() -> Codec {
     Codec::new(ClusterId::of("test", "kv", GROUP), GROUP)

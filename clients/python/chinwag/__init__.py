@@ -92,7 +92,7 @@ class _Local:
 
 
 class TooLarge:
-    """In a listing, stands for values that do not fit into an answer. `size` is their size in bytes."""
+    """Stands for `size` bytes of values that exceed one answer. `Client.elements` reads them in pages."""
 
     def __init__(self, size: int):
         self.size = size
@@ -165,6 +165,16 @@ class Client:
             for key, values in page:
                 yield key, _plain(values)
             selection["after"] = page[-1][0]
+
+    def elements(self, key: str) -> Iterator[Any]:
+        """Yields the set, map or list of this key in pages. Each page has the form of a value of `get`."""
+        selection = {"key": key}
+        while True:
+            page = self.query({"elements": selection})["elements"]
+            yield from _plain(page["values"])
+            if page["next"] is None:
+                return
+            selection["after"] = page["next"]
 
     def watch(
         self, query: Any = None, *, key: str | None = None, prefix: str | None = None, since: str | None = None

@@ -77,10 +77,10 @@ pub struct QueryArgs {
     /// Query only keys that begin with this.
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
-    /// Query only keys after this one, usually the last key of the previous page.
+    /// Query only keys after this one, usually the last key of the previous page, or elements after a cursor.
     #[arg(long, value_name = "KEY")]
     after: Option<String>,
-    /// Query at most this number of keys.
+    /// Query at most this number of keys or elements.
     #[arg(long, value_name = "NUMBER")]
     limit: Option<u32>,
 }

@@ -189,9 +189,10 @@ fn large_values_end_neither_listings_nor_watches() {
     drop(first);
 
     for number in 0..5 {
-        let insert =
-            json!({ "insert": { "key": "set", "element": number.to_string().repeat(1_000_000) } });
-        cluster.ask(0, "POST update", &[], &insert.to_string());
+        let field =
+            json!({ "key": "set", "field": number.to_string(), "value": "v".repeat(999_999) });
+        let write = json!({ "set_field": field });
+        cluster.ask(0, "POST update", &[], &write.to_string());
     }
 
     let page = json!({ "entries": [["set", [{ "too_large": "5000000" }]]] });
@@ -202,4 +203,5 @@ fn large_values_end_neither_listings_nor_watches() {
         event.len()
     );
     assert_eq!(cluster.ask(0, "GET kv", &[], "").body, page);
+    assert_eq!(cluster.ask(0, "GET kv/set", &[], "").body["values"], page["entries"][0][1]);
 }

@@ -40,6 +40,25 @@ fn keys_have_paths() {
 }
 
 #[test]
+fn elements_come_in_pages() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    for element in ["blue", "red"] {
+        let insert = json!({ "insert": { "key": "a/tags", "element": element } });
+        cluster.ask(0, "POST update", &[], &insert.to_string());
+    }
+
+    let [first, second, wrong] = ["limit=1", "after=set:blue", "after=blue"]
+        .map(|selection| cluster.ask(0, &format!("GET elements/a/tags?{selection}"), &[], ""));
+
+    let page = |element: &str, next: Option<&str>| {
+        let values = json!([{ "set": [element] }]);
+        json!({ "elements": { "values": values, "total": "2", "next": next } })
+    };
+    assert_eq!([first.body, second.body], [page("blue", Some("set:blue")), page("red", None)]);
+    assert_eq!(wrong.status, 400);
+}
+
+#[test]
 fn replicas_report_whether_they_cover_a_session() {
     let cluster = Cluster::start::<Store>(2, &open_to_all());
     let session = cluster.ask(0, "PUT kv/door", &[], "open").session;

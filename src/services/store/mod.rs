@@ -1,14 +1,40 @@
-//! A store of texts, counters, sets, maps and lists by key.
+//! A store of texts, counters, sets, maps and lists by key. This file has the row of each key, and
+//! `collection.rs` has the rows of additions and elements.
 
+mod collection;
+mod elements;
 mod requests;
+#[cfg(test)]
+mod tests;
 
-use requests::entry_bytes;
+pub use elements::{Cursor, ElementPage, Elements, NoCursor};
 pub use requests::{PAGE_BYTES, Page, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 
-use super::data::{Data, List, Map, Place, Register, Set, Sum};
-use crate::protocol::{AppliedUpdate, Encoding, Order, Service, Timestamp};
+use super::data::{Data, Place, Register};
+use crate::{
+    protocol::{AppliedUpdate, Encoding, Order, RequestId, Service, Timestamp},
+    types::{KEY_BYTES_MAX, Table, Tables},
+};
+use collection::{Collection, Tally};
+use elements::Position;
+use requests::entry_bytes;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, ops::Bound};
+use std::ops::Bound;
+
+/// Maximum size of a key, an element of a set or the name of a field, in bytes.
+const NAME_BYTES_MAX: usize = 16 << 10;
+
+/// Maximum number of steps in a place of a list.
+const PLACE_DEPTH_MAX: usize = 1_024;
+
+const _: () = assert!(2 * (NAME_BYTES_MAX + 1) <= KEY_BYTES_MAX);
+const _: () = assert!(NAME_BYTES_MAX + 1 + Place::key_bytes(PLACE_DEPTH_MAX) <= KEY_BYTES_MAX);
+
+/// Maximum number of elements of a collection that a query reads whole.
+const WHOLE_ELEMENTS_MAX: u64 = 1 << 16;
+
+/// Maximum size of a collection that a query reads whole, in bytes. No setting allows a larger answer.
+const WHOLE_BYTES_MAX: i128 = (32 << 20) + (16 << 10);
 
 /// A map from keys to values of five kinds: text, counter, set, map and list.
 ///
@@ -16,6 +42,10 @@ use std::{collections::BTreeMap, ops::Bound};
 /// kind replaces the value that its client had seen. Clients that write at the same time lose nothing: texts
 /// are kept beside each other until a client that has seen them writes again, and all other changes merge. A
 /// key whose last element or text is deleted takes no memory.
+///
+/// Each addition and each element has its own row in a [`Table`], so an operation does not read the other
+/// elements of its key, unless it deletes or replaces them. Keys, elements of sets and names of fields can
+/// have 16 KiB.
 ///
 /// ```
 /// # use chinwag::{*, services::{Store, StoreOp, StoreQuery, StoreAnswer, StoreValue}};
@@ -36,63 +66,117 @@ use std::{collections::BTreeMap, ops::Bound};
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Store {
     /// Invariant: no content is empty.
-    keys: BTreeMap<String, Content>,
+    keys: Table<String, Content>,
+    collections: Collections,
 }
 
+/// The row of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct Content {
     text: Register<String>,
-    /// The values of other kinds. They are boxed to save memory, because most keys have only a text.
-    other: Option<Box<Other>>,
+    /// `None` if the key has no rows in collections. Boxed, because most keys have only a text.
+    tallies: Option<Box<Tallies>>,
 }
 
-/// The values of a key other than texts. It has several only after concurrent operations of different kinds.
+/// The rows of one key in each collection. It has several kinds only after concurrent operations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-struct Other {
-    counter: Sum,
-    set: Set<String>,
-    map: Map<String, Register<String>>,
-    list: List<String>,
+struct Tallies {
+    counter: Tally,
+    set: Tally,
+    map: Tally,
+    list: Tally,
 }
 
-crate::impl_data!(Other { counter, set, map, list });
+/// The values of all keys other than texts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+struct Collections {
+    counters: Collection<RequestId, i128>,
+    sets: Collection<String, ()>,
+    maps: Collection<String, String>,
+    lists: Collection<Place, String>,
+}
 
 impl Service for Store {
     const NAME: &str = "kv";
-    const VERSION: u32 = 2;
+    const VERSION: u32 = 3;
     const ENCODING: Encoding = Encoding::Compact;
     type Op = StoreOp;
     type Query = StoreQuery;
     type Answer = StoreAnswer;
 
+    /// Accepts every removal, because removing a name that is too long changes nothing.
+    fn validate(op: &StoreOp) -> Result<(), String> {
+        if Self::frees_space(op) {
+            return Ok(());
+        }
+        check_name("key", op.key())?;
+        match op {
+            StoreOp::Insert { element, .. } => check_name("element", element),
+            StoreOp::SetField { field, .. } => check_name("name of the field", field),
+            StoreOp::PushBetween { after, before, .. } => {
+                after.iter().chain(before).try_for_each(|place| check_neighbour(place))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn apply(&mut self, update: AppliedUpdate<'_, StoreOp>) {
         let key = update.op.key();
-        if !self.keys.contains_key(key) {
-            self.keys.insert(key.to_owned(), Content::default());
-        }
-        let content = self.keys.get_mut(key).expect("it was inserted");
-        content.apply(update);
-        if content.text.is_empty() && content.other.is_none() {
+        let content = match update.op {
+            StoreOp::Unexpected(_) => None,
+            op if Self::frees_space(op) => self.keys.get_mut(key),
+            _ => Some(self.keys.or_default(key.to_owned())),
+        };
+        let Some(content) = content else { return };
+        content.apply(update, &mut self.collections);
+        if content.text.is_empty() && content.tallies.is_none() {
             self.keys.remove(key);
         }
     }
 
     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, StoreOp>) {
-        // The key is missing if an update that covers the first timestamp has deleted it.
-        let Some(content) = self.keys.get_mut(update.op.key()) else { return };
-        content.text.merge_duplicate(update.id, update.ts);
-        if let Some(other) = &mut content.other {
-            other.merge_duplicate(update.id, update.ts);
+        let Collections { counters, sets, maps, lists } = &mut self.collections;
+        match update.op {
+            StoreOp::Put { key, .. } | StoreOp::CompareAndSet { key, .. } => {
+                // The key is missing if an update that covers the first timestamp has deleted it.
+                if let Some(content) = self.keys.get_mut(key) {
+                    content.text.merge_duplicate(update.id, update.ts);
+                }
+            }
+            StoreOp::Add { key, .. } => counters.merge_duplicate(update, key, &update.id),
+            StoreOp::Insert { key, element } => sets.merge_duplicate(update, key, element),
+            StoreOp::SetField { key, field, .. } => maps.merge_duplicate(update, key, field),
+            StoreOp::Push { key, .. } | StoreOp::PushBetween { key, .. } => {
+                let (first, next) = first_place(update);
+                for place in lists.run(key, &first, next, update.id) {
+                    lists.merge_duplicate(update, key, &place);
+                }
+            }
+            StoreOp::Delete(_)
+            | StoreOp::Remove { .. }
+            | StoreOp::DeleteField { .. }
+            | StoreOp::Pull { .. }
+            | StoreOp::Unexpected(_) => {}
         }
     }
 
-    fn resize_timestamps(&mut self, entries: usize) {
-        for content in self.keys.values_mut() {
-            content.text.resize_timestamps(entries);
-            if let Some(other) = &mut content.other {
-                other.resize_timestamps(entries);
-            }
-        }
+    fn tables(&mut self, tables: &mut Tables<'_>) {
+        let Collections { counters, sets, maps, lists } = &mut self.collections;
+        tables.add("keys", &mut self.keys);
+        counters.add_to(tables, "counters");
+        sets.add_to(tables, "sets");
+        maps.add_to(tables, "maps");
+        lists.add_to(tables, "lists");
+    }
+
+    fn frees_space(op: &StoreOp) -> bool {
+        matches!(
+            op,
+            StoreOp::Delete(_)
+                | StoreOp::Remove { .. }
+                | StoreOp::DeleteField { .. }
+                | StoreOp::Pull { .. }
+        )
     }
 
     /// The store has no tombstones for `settled`, so it needs no copy.
@@ -103,7 +187,9 @@ impl Service for Store {
     fn concerns(op: &StoreOp, query: &StoreQuery) -> Option<bool> {
         match query {
             _ if matches!(op, StoreOp::Unexpected(_)) => Some(false),
-            StoreQuery::Get(key) => Some(op.key() == key),
+            StoreQuery::Get(key)
+            | StoreQuery::Elements(ElementPage { key, .. })
+            | StoreQuery::Element { key, .. } => Some(op.key() == key),
             StoreQuery::Keys(page) | StoreQuery::Entries(page) => {
                 let Page { prefix, after, .. } = page;
                 let is_listed = op.key().starts_with(prefix)
@@ -120,7 +206,9 @@ impl Service for Store {
 
     fn prefix_of_query(query: &StoreQuery) -> &str {
         match query {
-            StoreQuery::Get(key) => key,
+            StoreQuery::Get(key)
+            | StoreQuery::Elements(ElementPage { key, .. })
+            | StoreQuery::Element { key, .. } => key,
             StoreQuery::Keys(page) | StoreQuery::Entries(page) => &page.prefix,
         }
     }
@@ -130,12 +218,24 @@ impl Service for Store {
     }
 
     fn shortened(answer: &StoreAnswer) -> Option<StoreAnswer> {
-        let StoreAnswer::Entries(entries) = answer else { return None };
-        // A large entry always ends its page.
-        let (last, others) = entries.split_last()?;
-        let bytes = entry_bytes(last) - last.0.len();
-        let mark = (last.0.clone(), vec![StoreValue::TooLarge(bytes as u64)]);
-        Some(StoreAnswer::Entries([others, &[mark]].concat()))
+        match answer {
+            StoreAnswer::Values(values) => {
+                let shortened = |value: &StoreValue| match value.elements() {
+                    Some(_) => StoreValue::TooLarge(value.bytes() as u64),
+                    None => value.clone(),
+                };
+                let has_elements = values.iter().any(|value| value.elements().is_some());
+                has_elements.then(|| StoreAnswer::Values(values.iter().map(shortened).collect()))
+            }
+            StoreAnswer::Entries(entries) => {
+                // A large entry always ends its page.
+                let (last, others) = entries.split_last()?;
+                let bytes = entry_bytes(last) - last.0.len();
+                let mark = (last.0.clone(), vec![StoreValue::TooLarge(bytes as u64)]);
+                Some(StoreAnswer::Entries([others, &[mark]].concat()))
+            }
+            StoreAnswer::Keys(_) | StoreAnswer::Elements(_) => None,
+        }
     }
 
     fn order(op: &StoreOp) -> Order {
@@ -153,10 +253,9 @@ impl Service for Store {
         });
         let is_expected = match last {
             Some(value) => value == expected,
-            None => {
-                let values = self.keys.get(key).map(Content::values).unwrap_or_default();
-                values.iter().eq(&expected.clone().map(StoreValue::Text))
-            }
+            None => self.keys.get(key).map_or(expected.is_none(), |content| {
+                content.tallies.is_none() && content.text.values().eq(expected)
+            }),
         };
         if is_expected { op.clone() } else { StoreOp::Unexpected(key.clone()) }
     }
@@ -173,14 +272,23 @@ impl Service for Store {
     fn answer(&self, query: &StoreQuery) -> StoreAnswer {
         match query {
             StoreQuery::Get(key) => {
-                StoreAnswer::Values(self.keys.get(key).map(Content::values).unwrap_or_default())
+                let values = self.keys.get(key).map(|content| self.values(key, &content));
+                StoreAnswer::Values(values.unwrap_or_default())
             }
             StoreQuery::Keys(page) => {
                 StoreAnswer::Keys(self.page(page, |key, _| key.clone(), String::len))
             }
             StoreQuery::Entries(page) => {
-                let entry = |key: &String, content: &Content| (key.clone(), content.values());
+                let entry =
+                    |key: &String, content: &Content| (key.clone(), self.values(key, content));
                 StoreAnswer::Entries(self.page(page, entry, entry_bytes))
+            }
+            StoreQuery::Elements(page) => StoreAnswer::Elements(self.elements(page)),
+            StoreQuery::Element { key, name } => {
+                let Collections { sets, maps, .. } = &self.collections;
+                let element = sets.get(key, name).map(|()| StoreValue::Set(vec![name.clone()]));
+                let field = maps.get(key, name).map(|text| [(name.clone(), text)].into());
+                StoreAnswer::Values(element.into_iter().chain(field.map(StoreValue::Map)).collect())
             }
         }
     }
@@ -195,16 +303,16 @@ impl Store {
     ) -> Vec<T> {
         // Ignore `after` if it is before the prefix.
         let start = match after {
-            Some(after) if after >= prefix => Bound::Excluded(after.as_str()),
-            _ => Bound::Included(prefix.as_str()),
+            Some(after) if after >= prefix => Bound::Excluded(after.clone()),
+            _ => Bound::Included(prefix.clone()),
         };
-        let entries = self.keys.range::<str, _>((start, Bound::Unbounded));
+        let entries = self.keys.range((start, Bound::Unbounded));
         let entries = entries.take_while(|(key, _)| key.starts_with(prefix));
         let limit = limit.map_or(usize::MAX, |limit| limit as usize);
         let mut bytes = 0;
         let mut page = Vec::new();
         for (key, content) in entries.take(limit) {
-            let next = entry(key, content);
+            let next = entry(&key, &content);
             bytes += size(&next);
             page.push(next);
             if bytes >= PAGE_BYTES {
@@ -213,149 +321,150 @@ impl Store {
         }
         page
     }
+
+    fn values(&self, key: &str, content: &Content) -> Vec<StoreValue> {
+        let texts = content.text.values().cloned().map(StoreValue::Text);
+        let Some(tallies) = &content.tallies else { return texts.collect() };
+        let Tallies { counter, set, map, list } = &**tallies;
+        let Collections { sets, maps, lists, .. } = &self.collections;
+        let elements = || sets.after(key, set, None).map(|(element, ())| element);
+        let kinds = [
+            (counter.rows > 0).then_some(StoreValue::Counter(counter.total)),
+            whole(set, || StoreValue::Set(elements().collect())),
+            whole(map, || StoreValue::Map(maps.after(key, map, None).collect())),
+            whole(list, || StoreValue::List(lists.after(key, list, None).collect())),
+        ];
+        kinds.into_iter().flatten().chain(texts).collect()
+    }
+
+    fn elements(&self, ElementPage { key, after, limit }: &ElementPage) -> Elements {
+        let tallies = self.keys.get(key).and_then(|content| content.tallies.clone());
+        let Tallies { set, map, list, .. } = &*tallies.unwrap_or_default();
+        let Collections { sets, maps, lists, .. } = &self.collections;
+        // `None` skips a kind, and `Some(None)` reads it from its beginning.
+        let (in_set, in_map, in_list) = match after.as_ref().map(|cursor| &cursor.0) {
+            None => (Some(None), Some(None), None),
+            Some(Position::Set(element)) => (Some(Some(element)), Some(None), None),
+            Some(Position::Map(field)) => (None, Some(Some(field)), None),
+            Some(Position::List(place)) => (None, None, Some(place)),
+        };
+        let elements = in_set.into_iter().flat_map(|after| sets.after(key, set, after));
+        let fields = in_map.into_iter().flat_map(|after| maps.after(key, map, after));
+        let items = lists.after(key, list, in_list);
+        let all = elements
+            .map(|(element, ())| (Position::Set(element), String::new()))
+            .chain(fields.map(|(field, text)| (Position::Map(field), text)))
+            .chain(items.map(|(place, text)| (Position::List(place), text)));
+        Elements::take(all, *limit, set.rows + map.rows + list.rows)
+    }
 }
 
 impl Content {
-    fn apply(&mut self, update: AppliedUpdate<'_, StoreOp>) {
+    fn apply(&mut self, update: AppliedUpdate<'_, StoreOp>, collections: &mut Collections) {
         match update.op {
-            StoreOp::Put { value, .. } => {
-                self.clear(update);
+            StoreOp::Put { value, .. } | StoreOp::CompareAndSet { value: Some(value), .. } => {
+                self.clear(update, collections);
                 self.text.set(update, value.clone());
             }
-            StoreOp::Delete(_) => self.clear(update),
-            StoreOp::CompareAndSet { value, .. } => {
-                self.clear(update);
-                for value in value.iter() {
-                    self.text.set(update, value.clone());
-                }
+            StoreOp::Delete(_) | StoreOp::CompareAndSet { value: None, .. } => {
+                self.clear(update, collections);
             }
             StoreOp::Unexpected(_) => {}
-            StoreOp::Add { amount, .. } => {
-                self.only(update, |other| &mut other.counter).add(update, *amount);
+            StoreOp::Add { key, amount } => {
+                let tally = self.only(update, collections, |tallies| &mut tallies.counter);
+                let sum = |earlier: Option<&i128>| earlier.unwrap_or(&0) + i128::from(*amount);
+                collections.counters.write(update, key, tally, &update.id, sum);
             }
-            StoreOp::Insert { element, .. } => {
-                self.only(update, |other| &mut other.set).entry(update, element.clone());
+            StoreOp::Insert { key, element } => {
+                let tally = self.only(update, collections, |tallies| &mut tallies.set);
+                collections.sets.write(update, key, tally, element, |_| ());
             }
-            StoreOp::Remove { element, .. } => {
-                if let Some(other) = &mut self.other {
-                    other.set.remove(update, element);
-                }
+            StoreOp::SetField { key, field, value } => {
+                let tally = self.only(update, collections, |tallies| &mut tallies.map);
+                collections.maps.write(update, key, tally, field, |_| value.clone());
             }
-            StoreOp::SetField { field, value, .. } => {
-                let map = self.only(update, |other| &mut other.map);
-                map.entry(update, field.clone()).set(update, value.clone());
+            StoreOp::Push { key, value } | StoreOp::PushBetween { key, value, .. } => {
+                let tally = self.only(update, collections, |tallies| &mut tallies.list);
+                let (first, next) = first_place(update);
+                let last = collections.lists.run(key, &first, next, update.id).pop();
+                let place = last.map_or(first, |last| Place::between(Some(&last), next, update.id));
+                collections.lists.write(update, key, tally, &place, |_| value.clone());
             }
-            StoreOp::DeleteField { field, .. } => {
-                if let Some(other) = &mut self.other {
-                    other.map.remove(update, field);
-                }
+            StoreOp::Remove { key, element } => {
+                let Some(tallies) = &mut self.tallies else { return };
+                collections.sets.remove(update, key, &mut tallies.set, element);
             }
-            StoreOp::Push { value, .. } => {
-                self.only(update, |other| &mut other.list).push(update, value.clone());
+            StoreOp::DeleteField { key, field } => {
+                let Some(tallies) = &mut self.tallies else { return };
+                collections.maps.remove(update, key, &mut tallies.map, field);
             }
-            StoreOp::PushBetween { value, after, before, .. } => {
-                let list = self.only(update, |other| &mut other.list);
-                list.insert(update, after.as_deref(), before.as_deref(), value.clone());
-            }
-            StoreOp::Pull { place, .. } => {
-                if let Some(other) = &mut self.other {
-                    other.list.remove(update, place);
-                }
+            StoreOp::Pull { key, place } => {
+                let Some(tallies) = &mut self.tallies else { return };
+                collections.lists.remove(update, key, &mut tallies.list, place);
             }
         }
-        self.other.take_if(|other| other.is_empty());
+        self.tallies.take_if(|tallies| **tallies == Tallies::default());
     }
 
-    fn clear(&mut self, update: AppliedUpdate<'_, StoreOp>) {
+    /// Removes the values that the client had seen. It reads no collection whose tally is zero.
+    fn clear(&mut self, update: AppliedUpdate<'_, StoreOp>, collections: &mut Collections) {
         self.text.clear(update);
-        if let Some(other) = &mut self.other {
-            other.clear(update);
-        }
+        let Some(tallies) = &mut self.tallies else { return };
+        let key = update.op.key();
+        collections.counters.clear(update, key, &mut tallies.counter);
+        collections.sets.clear(update, key, &mut tallies.set);
+        collections.maps.clear(update, key, &mut tallies.map);
+        collections.lists.clear(update, key, &mut tallies.list);
     }
 
-    /// Returns the part of one kind for writing. Removes the values of other kinds that the client had seen.
-    fn only<T: Data>(
+    /// Returns the tally of one kind for writing. Removes the values of other kinds that the client had seen.
+    fn only(
         &mut self,
         update: AppliedUpdate<'_, StoreOp>,
-        kind: fn(&mut Other) -> &mut T,
-    ) -> &mut T {
-        let kept = self.other.as_mut().map(|other| std::mem::take(kind(other)));
-        self.clear(update);
-        let part = kind(self.other.get_or_insert_default());
-        *part = kept.unwrap_or_default();
-        part
-    }
-
-    fn values(&self) -> Vec<StoreValue> {
-        let other = self.other.iter().flat_map(|other| other.values());
-        let texts = self.text.values().cloned().map(StoreValue::Text);
-        other.chain(texts).collect()
+        collections: &mut Collections,
+        kind: fn(&mut Tallies) -> &mut Tally,
+    ) -> &mut Tally {
+        let kept = self.tallies.as_mut().map(|tallies| std::mem::take(kind(tallies)));
+        self.clear(update, collections);
+        let tally = kind(self.tallies.get_or_insert_default());
+        *tally = kept.unwrap_or_default();
+        tally
     }
 }
 
-impl Other {
-    fn values(&self) -> impl Iterator<Item = StoreValue> {
-        let Self { counter, set, map, list } = self;
-        let field = |(name, text): (&String, &Register<String>)| {
-            Some((name.clone(), text.latest()?.clone()))
-        };
-        let item = |(place, text): (&Place, &Register<String>)| {
-            Some((place.clone(), text.latest()?.clone()))
-        };
-        let kinds = [
-            (!counter.is_empty()).then(|| StoreValue::Counter(counter.get())),
-            (!set.is_empty()).then(|| {
-                StoreValue::Set(set.iter().map(|(element, ())| element.clone()).collect())
-            }),
-            (!map.is_empty()).then(|| StoreValue::Map(map.iter().filter_map(field).collect())),
-            (!list.is_empty()).then(|| StoreValue::List(list.iter().filter_map(item).collect())),
-        ];
-        kinds.into_iter().flatten()
-    }
+/// Returns the place for the first element that an update pushes, and the place of the element behind it.
+fn first_place(update: AppliedUpdate<'_, StoreOp>) -> (Place, Option<&Place>) {
+    let StoreOp::PushBetween { after, before, .. } = update.op else {
+        return (Place::end(update), None);
+    };
+    (Place::between(after.as_deref(), before.as_deref(), update.id), before.as_deref())
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::protocol::{ClientId, RequestId, Serial};
-
-    #[test]
-    fn long_list_of_keys_comes_in_pages() {
-        let mut store = Store::default();
-        let nothing = Timestamp::zero(1);
-        let key = |number| format!("{}{number:05}", if number < 9_000 { "a" } else { "b" });
-        for number in 0..10_000 {
-            let serial = Serial { incarnation: 0, number };
-            let id = RequestId { front_end: ClientId(0), serial };
-            let op = StoreOp::Put { key: key(number), value: String::new() };
-            let ts = Timestamp::from_iter([number + 1]);
-            store.apply(AppliedUpdate { op: &op, id, prev: &nothing, ts: &ts });
-        }
-
-        let pages = |query: fn(Page) -> StoreQuery, limit| {
-            let mut next = Some(query(Page { prefix: "a".into(), after: None, limit }));
-            std::iter::from_fn(|| {
-                let query = next.take()?;
-                let answer = store.answer(&query);
-                next = query.next_page(&answer);
-                Some(match answer {
-                    StoreAnswer::Keys(keys) => keys,
-                    StoreAnswer::Entries(entries) => {
-                        entries.into_iter().map(|(key, _)| key).collect()
-                    }
-                    StoreAnswer::Values(_) => panic!("{answer:?}"),
-                })
-            })
-            .collect::<Vec<_>>()
-        };
-        for query in [StoreQuery::Keys, StoreQuery::Entries] {
-            for (limit, pages_needed, count) in
-                [(None, 2, 9_000), (Some(7_000), 2, 7_000), (Some(3), 1, 3)]
-            {
-                let found = pages(query, limit);
-                assert_eq!(found.len(), pages_needed);
-                assert_eq!(found.concat(), (0..count).map(key).collect::<Vec<_>>());
-            }
-        }
+/// Reads a collection, unless it is empty or too large for one answer.
+fn whole(tally: &Tally, read: impl FnOnce() -> StoreValue) -> Option<StoreValue> {
+    if tally.rows > WHOLE_ELEMENTS_MAX || tally.total > WHOLE_BYTES_MAX {
+        return Some(StoreValue::TooLarge(tally.total as u64));
     }
+    (tally.rows > 0).then(read)
+}
+
+fn check_name(role: &str, name: &str) -> Result<(), String> {
+    let bytes = name.len();
+    if bytes <= NAME_BYTES_MAX {
+        return Ok(());
+    }
+    Err(format!(
+        "the {role} has {bytes} bytes, and the store allows {NAME_BYTES_MAX}: use a shorter one"
+    ))
+}
+
+fn check_neighbour(place: &Place) -> Result<(), String> {
+    let depth = place.depth();
+    if depth < PLACE_DEPTH_MAX {
+        return Ok(());
+    }
+    Err(format!(
+        "the place of a neighbour has {depth} steps, and the store allows fewer than {PLACE_DEPTH_MAX}: \
+         insert elsewhere, or write the list again"
+    ))
 }

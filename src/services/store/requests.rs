@@ -1,5 +1,6 @@
 //! The operations, queries and answers of the store.
 
+use super::{ElementPage, Elements};
 use crate::services::data::Place;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -121,12 +122,23 @@ impl StoreOp {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StoreQuery {
-    /// The values of this key.
+    /// The values of this key. [`StoreValue::TooLarge`] replaces a set, map or list that has more than 65,536
+    /// elements or does not fit into an answer.
     Get(String),
     /// The keys of a page.
     Keys(Page),
     /// The keys of a page, with their values.
     Entries(Page),
+    /// A page of the set, map or list of one key, and the number of all its elements.
+    Elements(ElementPage),
+    /// One element of a set or one field of a map. The answer has the values of the key without all other
+    /// elements, and so is empty if there is no such element.
+    Element {
+        /// The key of the set or map.
+        key: String,
+        /// The element, or the name of the field.
+        name: String,
+    },
 }
 
 impl StoreQuery {
@@ -134,6 +146,7 @@ impl StoreQuery {
     pub fn next_page(&self, answer: &StoreAnswer) -> Option<Self> {
         let (count, last, bytes) = match answer {
             StoreAnswer::Values(_) => return None,
+            StoreAnswer::Elements(elements) => return self.next_elements(elements),
             StoreAnswer::Keys(keys) => {
                 (keys.len(), keys.last()?, keys.iter().map(String::len).sum::<usize>())
             }
@@ -151,10 +164,17 @@ impl StoreQuery {
             })
         };
         match self {
-            Self::Get(_) => None,
+            Self::Get(_) | Self::Elements(_) | Self::Element { .. } => None,
             Self::Keys(page) => next(page).map(Self::Keys),
             Self::Entries(page) => next(page).map(Self::Entries),
         }
+    }
+
+    fn next_elements(&self, elements: &Elements) -> Option<Self> {
+        let Self::Elements(ElementPage { key, limit, .. }) = self else { return None };
+        let after = Some(elements.next.clone()?);
+        let limit = limit.map(|limit| limit.saturating_sub(elements.count() as u32));
+        (limit != Some(0)).then(|| Self::Elements(ElementPage { key: key.clone(), after, limit }))
     }
 }
 
@@ -184,6 +204,8 @@ pub enum StoreAnswer {
     Keys(Vec<String>),
     /// The keys with their values, in ascending order.
     Entries(Vec<(String, Vec<StoreValue>)>),
+    /// A page of the elements of one key.
+    Elements(Elements),
 }
 
 impl StoreAnswer {
@@ -212,7 +234,8 @@ pub enum StoreValue {
     Map(BTreeMap<String, String>),
     /// The elements in their order, each with its place.
     List(Vec<(Place, String)>),
-    /// In a page of entries, stands for values that do not fit into an answer: their size in bytes.
+    /// Stands for values that are too large for one answer: their size in bytes. [`StoreQuery::Elements`]
+    /// reads a set, map or list in pages.
     TooLarge(u64),
 }
 
@@ -223,8 +246,18 @@ impl<T: Into<String>> From<T> for StoreValue {
 }
 
 impl StoreValue {
+    /// Returns the number of elements of a set, map or list.
+    pub(super) fn elements(&self) -> Option<usize> {
+        match self {
+            Self::Text(_) | Self::Counter(_) | Self::TooLarge(_) => None,
+            Self::Set(elements) => Some(elements.len()),
+            Self::Map(fields) => Some(fields.len()),
+            Self::List(items) => Some(items.len()),
+        }
+    }
+
     /// About how many bytes the complete value takes in an answer.
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Text(text) => text.len(),
             Self::Counter(_) => 8,
@@ -243,4 +276,4 @@ pub(super) fn entry_bytes((key, values): &(String, Vec<StoreValue>)) -> usize {
 }
 
 /// A place in a list takes about this much.
-const PLACE_BYTES: usize = 20;
+pub(super) const PLACE_BYTES: usize = 20;

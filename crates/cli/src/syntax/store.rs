@@ -1,7 +1,7 @@
 //! The command-line syntax of the store.
 
 use super::{Syntax, parse_json, usage};
-use chinwag::services::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
+use chinwag::services::{ElementPage, Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 
 impl Syntax for Store {
     const USAGE: &str = "\
@@ -12,7 +12,8 @@ update add KEY NUMBER                             counters
 update insert KEY ELEMENT | remove KEY ELEMENT    sets
 update set KEY FIELD TEXT | unset KEY FIELD       maps
 update push KEY TEXT | pull KEY PLACE             lists
-query get KEY
+query get KEY | element KEY NAME
+query elements KEY                                --after CURSOR, --limit NUMBER
 query keys [PREFIX] | entries [PREFIX]            --after KEY, --limit NUMBER
 update JSON | query JSON";
 
@@ -56,6 +57,10 @@ update JSON | query JSON";
     fn parse_query(words: &[&str]) -> Result<StoreQuery, String> {
         match words {
             ["get", key] => Ok(StoreQuery::Get(key.to_string())),
+            ["element", key, name] => {
+                Ok(StoreQuery::Element { key: key.to_string(), name: name.to_string() })
+            }
+            ["elements", key, rest @ ..] => element_page(key, rest).map(StoreQuery::Elements),
             ["keys", rest @ ..] => page(rest).map(StoreQuery::Keys),
             ["entries", rest @ ..] => page(rest).map(StoreQuery::Entries),
             [json, ..] if json.starts_with('{') => parse_json(words),
@@ -70,6 +75,10 @@ update JSON | query JSON";
     fn render(answer: &StoreAnswer) -> String {
         let lines: Vec<_> = match answer {
             StoreAnswer::Values(values) => values.iter().flat_map(lines).collect(),
+            StoreAnswer::Elements(page) if page.values.is_empty() => {
+                vec![format!("(0 of {} elements)", page.total)]
+            }
+            StoreAnswer::Elements(page) => page.values.iter().flat_map(lines).collect(),
             StoreAnswer::Keys(keys) => keys.clone(),
             StoreAnswer::Entries(entries) => {
                 let line = |(key, values): &(String, Vec<StoreValue>)| {
@@ -86,6 +95,7 @@ update JSON | query JSON";
     fn is_empty(answer: &StoreAnswer) -> bool {
         match answer {
             StoreAnswer::Values(values) => values.is_empty(),
+            StoreAnswer::Elements(page) => page.total == 0,
             StoreAnswer::Keys(keys) => keys.is_empty(),
             StoreAnswer::Entries(entries) => entries.is_empty(),
         }
@@ -102,7 +112,7 @@ fn page(mut words: &[&str]) -> Result<Page, String> {
                 rest
             }
             ["--limit", limit, rest @ ..] => {
-                let wrong = |_| format!("--limit: {limit:?} is not a number of keys");
+                let wrong = |_| format!("--limit: {limit:?} is not a number of keys or elements");
                 page.limit = Some(limit.parse().map_err(wrong)?);
                 rest
             }
@@ -115,11 +125,22 @@ fn page(mut words: &[&str]) -> Result<Page, String> {
     }
 }
 
+fn element_page(key: &str, words: &[&str]) -> Result<ElementPage, String> {
+    let Page { prefix, after, limit } = page(words)?;
+    if !prefix.is_empty() {
+        return Err(usage::<Store>());
+    }
+    let cursor = |text: String| text.parse().map_err(|error| format!("--after {text:?}: {error}"));
+    Ok(ElementPage { key: key.to_owned(), after: after.map(cursor).transpose()?, limit })
+}
+
 fn lines(value: &StoreValue) -> Vec<String> {
     match value {
         StoreValue::Text(text) => vec![text.clone()],
         StoreValue::Counter(sum) => vec![sum.to_string()],
-        StoreValue::TooLarge(bytes) => vec![format!("(too large to show: about {bytes} bytes)")],
+        StoreValue::TooLarge(bytes) => vec![format!(
+            "(too large to show: about {bytes} bytes; `query elements KEY` reads it in pages)"
+        )],
         StoreValue::Set(elements) => elements.clone(),
         StoreValue::Map(fields) => {
             fields.iter().map(|(field, text)| format!("{field}={text}")).collect()

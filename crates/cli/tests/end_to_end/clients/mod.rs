@@ -44,7 +44,10 @@ impl Request {
     pub fn key(&self) -> &str {
         match self {
             Self::Update(op) => op.key(),
-            Self::Query { query: StoreQuery::Get(key), .. } => key,
+            Self::Query {
+                query: StoreQuery::Get(key) | StoreQuery::Element { key, .. }, ..
+            } => key,
+            Self::Query { query: StoreQuery::Elements(page), .. } => &page.key,
             Self::Query { query: StoreQuery::Keys(page) | StoreQuery::Entries(page), .. } => {
                 &page.prefix
             }
