@@ -150,7 +150,7 @@ fn indexes_of_blocked_requests_agree_with_the_log() {
             ids.retain(|id| id.front_end == front_end);
             ids.sort();
             assert!(replica.waiting_of(front_end).eq(ids));
-            let mark = replica.watermarks().get(&front_end).copied();
+            let mark = replica.watermarks().get(&front_end).map(|mark| *mark);
             assert_eq!(mark.unwrap_or_default(), replica.finished(front_end));
         }
     }

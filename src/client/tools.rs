@@ -26,7 +26,8 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         let ClientSetup { front_end, codec, replicas, .. } = self.session.setup();
         let address = replicas[of.index()].ok_or(BackupError::Silent(of))?;
         let ask = |transport: &mut T, request| {
-            let bytes = codec.encode(Sender::FrontEnd(front_end), &Packet::<S>::BackupRequest(request));
+            let bytes =
+                codec.encode(Sender::FrontEnd(front_end), &Packet::<S>::BackupRequest(request));
             // After an error, the request counts as lost.
             let _ = transport.send(address.into(), bytes.expect("the request is short"));
             let _ = transport.flush();

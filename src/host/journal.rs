@@ -386,7 +386,9 @@ impl<S: Service, D: Storage> Journal<S, D> {
         if self.running.is_none() && now >= self.checkpoint_from && self.is_checkpoint_due(now) {
             end = self.begin_checkpoint(replica, |checkpoint, _| checkpoint)?;
         }
-        match end.map_or_else(|| self.finish_checkpoint(replica, false, observer), |end| Ok(Some(end)))? {
+        match end
+            .map_or_else(|| self.finish_checkpoint(replica, false, observer), |end| Ok(Some(end)))?
+        {
             None => {}
             Some(CheckpointEnd::Durable) => {
                 self.snapshot_failure = None;
@@ -395,7 +397,9 @@ impl<S: Service, D: Storage> Journal<S, D> {
                 }
             }
             // The replica keeps appending to the journal.
-            Some(CheckpointEnd::NoSpace(_)) => self.checkpoint_from = now + CHECKPOINT_RETRY_INTERVAL,
+            Some(CheckpointEnd::NoSpace(_)) => {
+                self.checkpoint_from = now + CHECKPOINT_RETRY_INTERVAL
+            }
             Some(CheckpointEnd::Unencodable(why)) => self.on_unencodable(now, &why),
         }
         Ok(())
@@ -489,7 +493,8 @@ impl<S: Service, D: Storage> Journal<S, D> {
         self.running = Some(Running { frozen, root_bytes, batch_bytes });
         self.changes = None;
         let begun = checkpoint.map_err(StorageError::from);
-        let begun = begun.and_then(|checkpoint| self.storage.begin_checkpoint(amend(checkpoint, replica)));
+        let begun =
+            begun.and_then(|checkpoint| self.storage.begin_checkpoint(amend(checkpoint, replica)));
         begun.err().map(|error| self.abandon_checkpoint(replica, error)).transpose()
     }
 

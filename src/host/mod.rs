@@ -41,7 +41,9 @@ pub use admission::{Penalties, WAITING_UPDATES_MAX};
 pub use clients::QUERY_TIMEOUT;
 pub use config::{HostConfig, START_GRACE, replica_manager};
 pub use error::HostError;
-pub use journal::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, CHECKPOINT_WHEN_IDLE_FOR, SPACE_RETRY_INTERVAL};
+pub use journal::{
+    CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, CHECKPOINT_WHEN_IDLE_FOR, SPACE_RETRY_INTERVAL,
+};
 pub use observer::{Counters, DropReason, Observer, Step, StepInput};
 pub use peers::{
     HEARTBEAT_INTERVAL, LOST_AFTER, PULL_INTERVAL, PULLS_MAX, QUIET_GOSSIP_INTERVAL, SILENT_AFTER,
@@ -156,7 +158,12 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         catch_read_failure(|| Self::recover(config, storage, observer, now))?
     }
 
-    fn recover(config: HostConfig, storage: D, observer: O, now: Duration) -> Result<Self, HostError> {
+    fn recover(
+        config: HostConfig,
+        storage: D,
+        observer: O,
+        now: Duration,
+    ) -> Result<Self, HostError> {
         if let Some(place) = Schema::unprotected::<S>() {
             return Err(HostError::OpaqueType(place));
         }
@@ -217,7 +224,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     pub fn handle_input(&mut self, now: Duration, input: Input<'_>) -> Result<(), HostError> {
         self.admission.on_time(now);
         catch_read_failure(|| match input {
-            Input::Message { from, bytes } => self.on_bytes(now, from, bytes, !self.deferred.is_empty()),
+            Input::Message { from, bytes } => {
+                self.on_bytes(now, from, bytes, !self.deferred.is_empty())
+            }
             Input::Tick => self.handle_timeout(now),
         })?
     }
@@ -274,7 +283,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if self.lifecycle.is_installing() {
             return Ok(());
         }
-        catch_read_failure(|| self.journal.checkpoint(self.machine.replica_mut(), &mut self.observer))?
+        catch_read_failure(|| {
+            self.journal.checkpoint(self.machine.replica_mut(), &mut self.observer)
+        })?
     }
 
     // ---- reports of the event loop ----
@@ -514,7 +525,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             (Sender::Replica(peer), Packet::SnapshotChunk(chunk))
                 if self.lifecycle.is_copying() =>
             {
-                let progress = self.lifecycle.on_chunk(now, peer, &chunk, &self.machine, &mut self.journal)?;
+                let progress =
+                    self.lifecycle.on_chunk(now, peer, &chunk, &self.machine, &mut self.journal)?;
                 self.on_copy_progress(now, progress);
                 self.finish_copy(now)?;
             }
@@ -833,7 +845,12 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.subscribers.set_issuer(self.machine.replica());
     }
 
-    fn on_chunk_request(&mut self, now: Duration, to: Receiver, request: ChunkRequest) -> Option<DropReason> {
+    fn on_chunk_request(
+        &mut self,
+        now: Duration,
+        to: Receiver,
+        request: ChunkRequest,
+    ) -> Option<DropReason> {
         let Self { snapshots, machine, journal, outbox, .. } = self;
         snapshots.on_request(now, (to, request), machine.replica_mut(), journal, outbox)
     }

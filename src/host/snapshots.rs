@@ -74,8 +74,12 @@ impl Snapshots {
             (Receiver::Client(..), _) => &mut self.backup,
         };
         match place {
-            Some(transfer) if transfer.id == request.transfer && request.length == 0 => *place = None,
-            Some(transfer) if transfer.id == request.transfer => transfer.on_request(now, to, request),
+            Some(transfer) if transfer.id == request.transfer && request.length == 0 => {
+                *place = None
+            }
+            Some(transfer) if transfer.id == request.transfer => {
+                transfer.on_request(now, to, request)
+            }
             _ if request.length == 0 => {}
             _ if request.offset > 0 => send(to, Chunk::gone(request), outbox),
             _ => {
@@ -220,7 +224,9 @@ impl std::fmt::Debug for Source {
 fn send<S: Service>(to: Receiver, chunk: Chunk, outbox: &mut Outbox<S>) {
     match to {
         Receiver::Peer(peer) => outbox.queue_packet(peer, Packet::SnapshotChunk(chunk)),
-        Receiver::Client(_, address) => outbox.queue_addressed(address, &Packet::BackupChunk(chunk)),
+        Receiver::Client(_, address) => {
+            outbox.queue_addressed(address, &Packet::BackupChunk(chunk))
+        }
     }
 }
 
@@ -237,12 +243,18 @@ mod tests {
         }
 
         /// Returns the bytes of the reply to a request of a client, if there is one.
-        fn ask(&mut self, now: Duration, client: u8, offset: u64) -> Result<Option<Vec<u8>>, DropReason> {
+        fn ask(
+            &mut self,
+            now: Duration,
+            client: u8,
+            offset: u64,
+        ) -> Result<Option<Vec<u8>>, DropReason> {
             let Self(snapshots, parts) = self;
             let request = ChunkRequest { transfer: [client; 16], offset, length: 8 };
             let to = Receiver::Client(ClientId(client.into()), address(9).into());
             let Parts { machine, journal, outbox, .. } = parts;
-            let dropped = snapshots.on_request(now, (to, request), machine.replica_mut(), journal, outbox);
+            let dropped =
+                snapshots.on_request(now, (to, request), machine.replica_mut(), journal, outbox);
             snapshots.advance(now, journal, outbox).unwrap();
             let chunk = parts.sent().pop().map(|(_, packet)| match packet {
                 Packet::BackupChunk(chunk) => chunk.bytes,

@@ -47,8 +47,7 @@ impl<S: Service> StateMachine<S> {
         saved: Saved,
         observer: &mut impl Observer<S>,
     ) -> Result<(Self, Feed<S>, Vec<Timer>), HostError> {
-        let (replica, feed) =
-            replay(&node, &saved, &[], Vec::new())?;
+        let (replica, feed) = replay(&node, &saved, &[], Vec::new())?;
         observer.started(node.membership);
         for failure in replica.failures() {
             observer.event(&Event::Panicked(failure.panic.clone()));
@@ -166,12 +165,7 @@ impl<S: Service> StateMachine<S> {
         let empty = Replica::empty(self.node.membership.writable.into());
         drop(mem::replace(&mut self.state.replica, empty));
         let saved = journal.reload()?;
-        let (replica, _) = replay(
-            &self.node,
-            &saved,
-            journal.queued(),
-            failures,
-        )?;
+        let (replica, _) = replay(&self.node, &saved, journal.queued(), failures)?;
 
         let failed_update = new.map(|(_, id)| id);
         // A causal update is applied before its handler changes any other variable. Keeping them spares the

@@ -8,8 +8,7 @@
 //! | `Tell` | client | client |
 
 use super::{
-    LogRecord, Replica, RequestId, Sequencing, Service, ServiceTypes, Timestamp,
-    Update,
+    LogRecord, Replica, RequestId, Sequencing, Service, ServiceTypes, Timestamp, Update,
     record::{records_cmp, update_cmp},
 };
 use crate::protocol::Hashable;

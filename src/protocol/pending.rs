@@ -2,10 +2,7 @@
 
 use super::{ClientId, RecordKey, ReplicaId, RequestId, Serial, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::{
-    collections::BTreeSet,
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 /// The records that are not applied yet.
 ///

@@ -14,7 +14,8 @@ pub use restoring::{RESTORES_MAX, Restore};
 
 use super::{
     AppliedUpdate, ClientId, Datum, Interruption, LogRecord, ProcessedRecord, Proposal, RecordKey,
-    ReplicaId, RequestId, Rules, Serial, Service, ServicePanic, Table, Tables, Timestamp, View, Votes,
+    ReplicaId, RequestId, Rules, Serial, Service, ServicePanic, Table, Tables, Timestamp, View,
+    Votes,
     pending::Pending,
     rules::{Forgetting, Known},
 };
@@ -384,7 +385,12 @@ impl<S: Service> Replica<S> {
 
     /// Returns the largest part of `upto` that one change may discard, because it reads each record. It has
     /// at most `records` further ones, and ends with the one that reaches `bytes`.
-    pub(super) fn limit_discard(&self, upto: &Timestamp, mut records: u64, bytes: usize) -> Timestamp {
+    pub(super) fn limit_discard(
+        &self,
+        upto: &Timestamp,
+        mut records: u64,
+        bytes: usize,
+    ) -> Timestamp {
         let mut limited = upto.clone();
         let mut room = bytes;
         for (origin, last) in upto.entries() {
@@ -448,7 +454,11 @@ impl<S: Service> Replica<S> {
     /// Gives the timestamps of a stored record the length that messages need.
     fn widen(&self, record: Cow<'_, Arc<LogRecord<S>>>) -> Arc<LogRecord<S>> {
         let entries = self.replica_ts.len();
-        if record.ts.len() < entries { Arc::new(record.widened(entries)) } else { record.into_owned() }
+        if record.ts.len() < entries {
+            Arc::new(record.widened(entries))
+        } else {
+            record.into_owned()
+        }
     }
 
     /// Returns the records that are blocked on missing dependencies.

@@ -63,7 +63,12 @@ pub fn open<S: Service, D: Storage, O: Observer<S>>(
     })?;
     let [low, high, secret @ ..] = random;
     let config = HostConfig::new(config, u16::from_le_bytes([low, high]), secret);
-    Host::open(HostConfig { background: Background::Threads, ..config }, storage, observer, clock.now())
+    Host::open(
+        HostConfig { background: Background::Threads, ..config },
+        storage,
+        observer,
+        clock.now(),
+    )
 }
 
 /// Serves until `stop` is set. All acknowledged updates are durable when this function returns.

@@ -7,7 +7,8 @@ use crate::{
     host::{HostError, replica_manager},
     protocol::{ReplicaId, ReplicaManager, Service},
     storage::{
-        Checkpoint, Disk, FileStorage, Identity, Storage, background::catch_panic, migration::recover_from,
+        Checkpoint, Disk, FileStorage, Identity, Storage, background::catch_panic,
+        migration::recover_from,
     },
 };
 
@@ -41,7 +42,10 @@ pub fn record<S: Service>(config: &Config) -> Result<Recorded, HostError> {
         return Ok(Recorded::default());
     }
     if let Some(version) = version {
-        info!("{id:?}: migrating its data from {} {version}; this reads all rows that change", S::name());
+        info!(
+            "{id:?}: migrating its data from {} {version}; this reads all rows that change",
+            S::name()
+        );
     }
     let storage = FileStorage::open(directory, &found, false)?;
     let node = replica_manager(&all[epoch], replica);

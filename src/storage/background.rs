@@ -1,11 +1,8 @@
 //! Work whose duration depends on the size of the data, and which must therefore leave the replica's thread.
 
 use crate::{
-    encoding::erased::ServiceTable,
-    protocol::panic_message,
-    storage::StorageError,
-    types::ReadFailure,
-    wire::StateError,
+    encoding::erased::ServiceTable, protocol::panic_message, storage::StorageError,
+    types::ReadFailure, wire::StateError,
 };
 use std::{
     fmt,

@@ -6,8 +6,8 @@
 use crate::{
     protocol::{Replica, ReplicaId, ReplicaManager, Service, Timestamp},
     storage::{
-        Checkpoint, DirectoryDisk, Disk, FileStorage, Identity, Inspection, Progress, ReadAt, Storage,
-        StorageError, StreamReader,
+        Checkpoint, DirectoryDisk, Disk, FileStorage, Identity, Inspection, Progress, ReadAt,
+        Storage, StorageError, StreamReader,
         background::catch_panic,
         checkpoint::{Changes, Frozen, root_of},
         file_storage::random_number,
@@ -181,7 +181,9 @@ impl<W: Write> BackupWriter<W> {
             let text = toml::to_string(&header).expect("it has only text and numbers");
             let text = format!("{TITLE}{text}\n");
             let checksum = crc32fast::hash(text.as_bytes()).to_le_bytes();
-            self.out.write_all(&[text.as_bytes(), &checksum, &self.first].concat()).map_err(failed)?;
+            self.out
+                .write_all(&[text.as_bytes(), &checksum, &self.first].concat())
+                .map_err(failed)?;
             self.header = Some(header);
         }
         if !self.reader.is_complete() {
@@ -207,8 +209,12 @@ pub struct BackupFile {
 impl BackupFile {
     /// Creates a temporary file beside this path.
     pub fn create(path: &Path) -> Result<Self, BackupError> {
-        let file = tempfile::Builder::new().prefix(".chinwag-backup-").tempfile_in(directory_of(path));
-        Ok(Self { file: file.map_err(|error| BackupError::Io(path.into(), error))?, path: path.into() })
+        let file =
+            tempfile::Builder::new().prefix(".chinwag-backup-").tempfile_in(directory_of(path));
+        Ok(Self {
+            file: file.map_err(|error| BackupError::Io(path.into(), error))?,
+            path: path.into(),
+        })
     }
 
     /// Makes the file durable under its name. Fails if the name exists.
@@ -263,11 +269,16 @@ impl Backup {
         }
         found.verify_files(progress)?;
         let replica = found.replica::<S>(&no_progress())?;
-        let last = found.batches.last().map_or(super::TABLES.into(), |batch| journal_name(batch.file));
+        let last =
+            found.batches.last().map_or(super::TABLES.into(), |batch| journal_name(batch.file));
         let changed = fs::metadata(path.join(last)).and_then(|file| file.modified());
         let made = changed.unwrap_or_else(|_| SystemTime::now());
         let header = BackupHeader::of(&found.identity, replica.replica_ts(), made);
-        Ok(Self { header, source: Source::Directory(Box::new(found)), progress: Arc::clone(progress) })
+        Ok(Self {
+            header,
+            source: Source::Directory(Box::new(found)),
+            progress: Arc::clone(progress),
+        })
     }
 
     /// Opens a file, and verifies its checksums.
@@ -276,7 +287,9 @@ impl Backup {
         let file = fs::File::open(path).map_err(unreadable)?;
         let metadata = file.metadata().map_err(unreadable)?;
         if !metadata.is_file() {
-            return Err(unreadable(io::Error::other("not a regular file; save the backup in one first")));
+            return Err(unreadable(io::Error::other(
+                "not a regular file; save the backup in one first",
+            )));
         }
         Self::open(path, Arc::new(file), metadata.len(), progress)
     }
@@ -293,9 +306,11 @@ impl Backup {
         progress: &Progress,
     ) -> Result<Self, BackupError> {
         let read = |offset: u64| {
-            let count = usize::try_from(READ_BYTES.min(length - offset)).expect("it is at most 1 MiB");
+            let count =
+                usize::try_from(READ_BYTES.min(length - offset)).expect("it is at most 1 MiB");
             let mut bytes = vec![0; count];
-            file.read_at(offset, &mut bytes).map_err(|error| BackupError::Io(path.into(), error))?;
+            file.read_at(offset, &mut bytes)
+                .map_err(|error| BackupError::Io(path.into(), error))?;
             Ok::<_, BackupError>(bytes)
         };
         let (header, start) = parse_header(path, &read(0)?)?;
@@ -377,12 +392,16 @@ impl Backup {
                     written = write_rows(storage, replica);
                 }
             };
-            let restore = || saved.restored_in_steps(rules, entries, same_cluster, (self.name(), start), pause);
+            let restore = || {
+                saved.restored_in_steps(rules, entries, same_cluster, (self.name(), start), pause)
+            };
             let new = catch_interruption(restore)?;
             written?;
             write_rows(storage, &mut new.map_err(|stop| StateError::ServiceFailed(stop.panic))?)
         };
-        Ok(FileStorage::restore_on(disk, identity, number, |storage| catch_panic(|| fill(storage)))?)
+        Ok(FileStorage::restore_on(disk, identity, number, |storage| {
+            catch_panic(|| fill(storage))
+        })?)
     }
 
     /// Checks that the backup is of the service with this name.
@@ -410,7 +429,10 @@ impl Backup {
 }
 
 /// Writes a checkpoint of a replica, and frees the memory of its changes.
-fn write_rows<S: Service>(storage: &mut impl Storage, replica: &mut Replica<S>) -> Result<(), StorageError> {
+fn write_rows<S: Service>(
+    storage: &mut impl Storage,
+    replica: &mut Replica<S>,
+) -> Result<(), StorageError> {
     let frozen = Frozen::of(replica);
     let rows = storage.checkpoint(Checkpoint::of(replica)?)?;
     frozen.rebase(replica, &rows);

@@ -15,8 +15,8 @@ use crate::{
     protocol::{Replica, Service},
     storage::{Ingestion, StorageError, snapshot},
     types::{
-        AnyTable, DetachedTable, EncodedChanges, FrozenLayer, Key, Merge, ReadFailure, Rows, Tables,
-        keys_with,
+        AnyTable, DetachedTable, EncodedChanges, FrozenLayer, Key, Merge, ReadFailure, Rows,
+        Tables, keys_with,
     },
     wire::StateError,
 };
@@ -96,7 +96,11 @@ impl Checkpoint {
     }
 
     /// Writes the changes that turn the rows of `base` into those of this checkpoint.
-    pub(super) fn write(self, base: &Arc<dyn Rows>, out: &mut RowSink<'_>) -> Result<(), StorageError> {
+    pub(super) fn write(
+        self,
+        base: &Arc<dyn Rows>,
+        out: &mut RowSink<'_>,
+    ) -> Result<(), StorageError> {
         if let Some(check) = self.check {
             check()?;
         }
@@ -146,7 +150,9 @@ fn write_table(
     for (key, row) in changes {
         let row = row.transpose().map_err(unwritable)?;
         if key <= last {
-            return Err(unwritable("the encoded keys of a table have another order than the keys").into());
+            return Err(
+                unwritable("the encoded keys of a table have another order than the keys").into()
+            );
         }
         last.clone_from(&key);
         rows += usize::from(row.is_some());
@@ -269,9 +275,11 @@ impl Name<'_> {
 
 fn visit<S: Service>(replica: &mut Replica<S>, call: &mut dyn FnMut(Name<'_>, &mut dyn AnyTable)) {
     let encoding = S::encoding();
-    let visit = &mut |text: &str, table: &mut dyn AnyTable| call(Name { owner: PROTOCOL, text }, table);
+    let visit =
+        &mut |text: &str, table: &mut dyn AnyTable| call(Name { owner: PROTOCOL, text }, table);
     replica.own_tables(&mut Tables { encoding, visit });
-    let visit = &mut |text: &str, table: &mut dyn AnyTable| call(Name { owner: SERVICE, text }, table);
+    let visit =
+        &mut |text: &str, table: &mut dyn AnyTable| call(Name { owner: SERVICE, text }, table);
     replica.value_tables(&mut Tables { encoding, visit });
 }
 

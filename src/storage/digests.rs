@@ -45,7 +45,11 @@ impl<'a, S: Service> Digests<'a, S> {
         }
         for (origin, seq) in replica.discarded().clone().entries() {
             let key = |seq| RecordKey { origin, seq };
-            replica.lineage.earlier_digests.extract_if(key(0)..=key(seq), Some(key(u64::MAX)), |_| true);
+            replica.lineage.earlier_digests.extract_if(
+                key(0)..=key(seq),
+                Some(key(u64::MAX)),
+                |_| true,
+            );
         }
     }
 

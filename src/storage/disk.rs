@@ -59,7 +59,11 @@ pub trait Disk {
 
 /// Replaces a file atomically: after power loss, it has the old or the new content. Nothing has changed after
 /// [`StorageError::NoSpace`]. After any other error, the content of the disk is unknown.
-pub(super) fn replace_on(disk: &mut dyn Disk, name: &str, content: &[&[u8]]) -> Result<(), StorageError> {
+pub(super) fn replace_on(
+    disk: &mut dyn Disk,
+    name: &str,
+    content: &[&[u8]],
+) -> Result<(), StorageError> {
     let temporary = format!("{name}.new");
     let path = disk.path(&temporary);
     let mut write = || {
@@ -199,7 +203,11 @@ impl Disk for DirectoryDisk {
 
     fn remove(&mut self, name: &str) -> io::Result<()> {
         self.open.remove(name);
-        if name == TABLES { fs::remove_dir_all(self.path(name)) } else { fs::remove_file(self.path(name)) }
+        if name == TABLES {
+            fs::remove_dir_all(self.path(name))
+        } else {
+            fs::remove_file(self.path(name))
+        }
     }
 
     fn sync_directory(&mut self) -> io::Result<()> {

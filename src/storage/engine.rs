@@ -1,7 +1,10 @@
 //! The interface of the storage engine, and the engine for simulated disks. `lsm.rs` has the deployed one.
 
 use crate::{
-    storage::{Disk, RowSink, StorageError, background::catch_panic, disk::replace_on, journal_file::corrupt},
+    storage::{
+        Disk, RowSink, StorageError, background::catch_panic, disk::replace_on,
+        journal_file::corrupt,
+    },
     types::{EncodedRows, Merge, Rows},
 };
 use std::{collections::BTreeMap, fmt, ops::Range, sync::Arc};
@@ -85,7 +88,10 @@ impl Overlay {
         let mut changes = BTreeMap::new();
         catch_panic(|| {
             ingestion(base, &mut |key, row| {
-                assert!(changes.last_key_value().is_none_or(|(last, _)| *last < key), "keys ascend");
+                assert!(
+                    changes.last_key_value().is_none_or(|(last, _)| *last < key),
+                    "keys ascend"
+                );
                 changes.insert(key, row);
                 Ok(())
             })
@@ -126,7 +132,8 @@ impl FileEngine {
     /// Reads the file. There is none before the first ingestion.
     pub fn open(disk: &mut (impl Disk + ?Sized)) -> Result<Self, StorageError> {
         let path = disk.path(TABLES);
-        let Some(bytes) = disk.read(TABLES).map_err(super::disk::io_error("read it", &path))? else {
+        let Some(bytes) = disk.read(TABLES).map_err(super::disk::io_error("read it", &path))?
+        else {
             return Ok(Self { rows: MemoryRows::none(), running: None });
         };
         let intact = bytes.split_last_chunk().filter(|(rows, sum)| checksum(rows) == **sum);

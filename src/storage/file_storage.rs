@@ -308,7 +308,11 @@ impl<D: Disk> FileStorage<D> {
     }
 
     fn refuse_after_failure(&self, name: &str) -> Result<(), StorageError> {
-        if self.failed { Err(StorageError::FailedBefore { path: self.disk.path(name) }) } else { Ok(()) }
+        if self.failed {
+            Err(StorageError::FailedBefore { path: self.disk.path(name) })
+        } else {
+            Ok(())
+        }
     }
 
     /// Continues after the last frame of a file. All read data is written again, because the system may
@@ -421,7 +425,10 @@ impl<D: Disk> Storage for FileStorage<D> {
         self.running = Some(position);
         self.engine.begin(Box::new(move |base, out| {
             checkpoint.write(base, out)?;
-            out(POSITION.to_vec(), Some(postcard::to_allocvec(&position).expect("it has only numbers")))
+            out(
+                POSITION.to_vec(),
+                Some(postcard::to_allocvec(&position).expect("it has only numbers")),
+            )
         }));
         Ok(())
     }
@@ -480,7 +487,11 @@ pub(super) fn check_owner(
     path: &Path,
 ) -> Result<(), StorageError> {
     if position.owner.is_some_and(|owner| owner != owner_of(identity, number)) {
-        return Err(corrupt(path, 0, "the checkpoint was written for another directory or identity"));
+        return Err(corrupt(
+            path,
+            0,
+            "the checkpoint was written for another directory or identity",
+        ));
     }
     Ok(())
 }

@@ -77,7 +77,8 @@ impl Inspection {
             self.identity = next;
         }
         check_owner(position, &self.identity, number, &tables)?;
-        self.snapshot = catch_read_failure(|| root_of(&**tree))?.map(|root| (position.sequence, root));
+        self.snapshot =
+            catch_read_failure(|| root_of(&**tree))?.map(|root| (position.sequence, root));
         let mut journal = Journal::default();
         let result = journal.read(&self.identity.header(number), position, &mut read);
         self.batches = journal.batches;

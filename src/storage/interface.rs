@@ -3,7 +3,7 @@
 
 use crate::{
     protocol::{ReplicaId, ServiceTypes},
-    storage::{Checkpoint, Disk, engine::MemoryRows, checkpoint::root_of},
+    storage::{Checkpoint, Disk, checkpoint::root_of, engine::MemoryRows},
     types::{ReadFailure, Rows},
     wire::StateError,
 };
@@ -54,7 +54,10 @@ pub trait Storage {
     fn finish_checkpoint(&mut self, wait: bool) -> Result<Option<Arc<dyn Rows>>, StorageError>;
 
     /// Writes a checkpoint, and returns its rows when it is durable.
-    fn checkpoint(&mut self, checkpoint: impl Into<Checkpoint>) -> Result<Arc<dyn Rows>, StorageError> {
+    fn checkpoint(
+        &mut self,
+        checkpoint: impl Into<Checkpoint>,
+    ) -> Result<Arc<dyn Rows>, StorageError> {
         self.begin_checkpoint(checkpoint.into())?;
         Ok(self.finish_checkpoint(true)?.expect("a checkpoint is running"))
     }

@@ -5,7 +5,8 @@
 
 use crate::{
     storage::{
-        Chain, Frames, HEADER_BYTES, Header, StorageError, checkpoint::POSITION, frames::read_frames,
+        Chain, Frames, HEADER_BYTES, Header, StorageError, checkpoint::POSITION,
+        frames::read_frames,
     },
     types::Rows,
 };
@@ -76,7 +77,8 @@ pub(super) struct Journal {
 }
 
 /// Returns the path and the content of a file, or no content if the file does not exist.
-pub(super) type ReadFile<'a> = dyn FnMut(&str) -> Result<(PathBuf, Option<Vec<u8>>), StorageError> + 'a;
+pub(super) type ReadFile<'a> =
+    dyn FnMut(&str) -> Result<(PathBuf, Option<Vec<u8>>), StorageError> + 'a;
 
 impl Journal {
     /// Reads the files from a position on. After an error, the journal has all batches before the damage.
@@ -91,14 +93,22 @@ impl Journal {
             let before = self.files.last();
             if before.is_some_and(|before| !before.is_sealed) {
                 // A power failure can leave an empty successor, which the next checkpoint replaces.
-                let is_used = |bytes: Vec<u8>| bytes.iter().skip(HEADER_BYTES).any(|byte| *byte != 0);
+                let is_used =
+                    |bytes: Vec<u8>| bytes.iter().skip(HEADER_BYTES).any(|byte| *byte != 0);
                 if bytes.is_some_and(is_used) {
-                    return Err(corrupt(&path, 0, "the file before it ends early, as in an incomplete copy"));
+                    return Err(corrupt(
+                        &path,
+                        0,
+                        "the file before it ends early, as in an incomplete copy",
+                    ));
                 }
                 break;
             }
-            let bytes = bytes.ok_or_else(|| corrupt(&path, 0, "the file is missing, as in an incomplete copy"))?;
-            let header = Header::read(owner, &bytes).map_err(|problem| corrupt(&path, 0, problem))?;
+            let bytes = bytes.ok_or_else(|| {
+                corrupt(&path, 0, "the file is missing, as in an incomplete copy")
+            })?;
+            let header =
+                Header::read(owner, &bytes).map_err(|problem| corrupt(&path, 0, problem))?;
             let continues = before.map_or(header.base <= position.sequence, |before| {
                 header.base == before.chain.sequence
             });
@@ -107,7 +117,11 @@ impl Journal {
             }
             let file = self.read_file(&path, (number, header), bytes, position.sequence)?;
             if file.chain.sequence < position.sequence {
-                return Err(corrupt(&path, file.end, "it ends before the checkpoint, as in an incomplete copy"));
+                return Err(corrupt(
+                    &path,
+                    file.end,
+                    "it ends before the checkpoint, as in an incomplete copy",
+                ));
             }
             self.files.push(file);
         }
@@ -125,17 +139,27 @@ impl Journal {
         let body = &bytes[HEADER_BYTES..];
         let whole = read_frames(body, chain);
         let damage = whole.as_ref().err().copied();
-        let Frames { frames, end, chain, torn } =
-            whole.or_else(|at| read_frames(&body[..at], chain)).expect("the first damage is at this byte");
+        let Frames { frames, end, chain, torn } = whole
+            .or_else(|at| read_frames(&body[..at], chain))
+            .expect("the first damage is at this byte");
         let is_sealed = frames.last().is_some_and(|(_, _, batch)| batch.is_empty());
         for (sequence, offset, batch) in frames {
             if sequence > after && !batch.is_empty() {
                 let offset = (HEADER_BYTES + offset) as u64;
-                self.batches.push(FoundBatch { sequence, file: number, offset, bytes: batch.to_vec() });
+                self.batches.push(FoundBatch {
+                    sequence,
+                    file: number,
+                    offset,
+                    bytes: batch.to_vec(),
+                });
             }
         }
         if let Some(at) = damage {
-            return Err(corrupt(path, HEADER_BYTES + at, "a batch is damaged or missing, and it was synced"));
+            return Err(corrupt(
+                path,
+                HEADER_BYTES + at,
+                "a batch is damaged or missing, and it was synced",
+            ));
         }
         let end = HEADER_BYTES + end;
         Ok(JournalFile { number, header, bytes, end, chain, torn_bytes: torn, is_sealed })

@@ -109,7 +109,8 @@ struct View {
 impl LsmEngine {
     /// Opens the tree in this directory. With `may_create`, makes an empty one if there are no data.
     pub fn open(directory: &Path, may_create: bool) -> Result<Self, StorageError> {
-        let has_data = fs::read_dir(directory.join(INDEX_FOLDER)).is_ok_and(|mut files| files.next().is_some());
+        let has_data = fs::read_dir(directory.join(INDEX_FOLDER))
+            .is_ok_and(|mut files| files.next().is_some());
         if may_create && !has_data {
             let _ = fs::remove_dir_all(directory);
             create_private_directory(directory).map_err(io_error("make it", directory))?;
@@ -198,7 +199,11 @@ impl Drop for LsmEngine {
 }
 
 impl Shared {
-    fn ingest(&self, base: &Arc<dyn Rows>, ingestion: Ingestion) -> Result<Arc<Snapshot>, StorageError> {
+    fn ingest(
+        &self,
+        base: &Arc<dyn Rows>,
+        ingestion: Ingestion,
+    ) -> Result<Arc<Snapshot>, StorageError> {
         let failed = |error| self.error("write a checkpoint", error);
         let mut writer = self.tree.ingestion().map_err(failed)?;
         ingestion(base, &mut |key, row| {
@@ -322,7 +327,8 @@ impl Shared {
             }
             let mut views: Vec<_> = lock(&self.views).iter().filter_map(Weak::upgrade).collect();
             views.push(View::of(&self.tree, &self.directory));
-            let used: BTreeSet<_> = views.iter().flat_map(|view| &view.files).map(|file| &file.0).collect();
+            let used: BTreeSet<_> =
+                views.iter().flat_map(|view| &view.files).map(|file| &file.0).collect();
             for path in data_files(&self.directory).filter(|path| !used.contains(path)) {
                 // The next start deletes the file otherwise.
                 let _ = fs::remove_file(path);
@@ -350,8 +356,10 @@ impl View {
         let whole = tree.get_version_history_lock().latest_version();
         let version = tree.current_version();
         let path = |folder, id: u64| directory.join(folder).join(id.to_string());
-        let index = version.iter_tables().map(|file| (path(INDEX_FOLDER, file.id()), file.checksum()));
-        let blobs = version.blob_files.iter().map(|file| (path(BLOB_FOLDER, file.id()), file.checksum()));
+        let index =
+            version.iter_tables().map(|file| (path(INDEX_FOLDER, file.id()), file.checksum()));
+        let blobs =
+            version.blob_files.iter().map(|file| (path(BLOB_FOLDER, file.id()), file.checksum()));
         Arc::new(Self {
             directory: directory.into(),
             files: index.chain(blobs).map(|(path, sum)| (path, sum.into_u128())).collect(),
@@ -373,7 +381,9 @@ impl View {
     fn row(&self, item: &InternalValue) -> Option<Vec<u8>> {
         match item.key.value_type {
             ValueType::Value => Some(item.value.to_vec()),
-            ValueType::Indirection => Some(self.blob(item).unwrap_or_else(|failure| failure.unwind())),
+            ValueType::Indirection => {
+                Some(self.blob(item).unwrap_or_else(|failure| failure.unwind()))
+            }
             ValueType::Tombstone | ValueType::WeakTombstone => None,
         }
     }
@@ -390,7 +400,10 @@ impl View {
         let is_intact = bytes[BLOB_CHECKSUM] == xxh3_128(&bytes[BLOB_HEADER_BYTES..]).to_le_bytes()
             && bytes[BLOB_HEADER_BYTES..start] == *item.key.user_key;
         if !is_intact {
-            return Err(damaged(&path, format_args!("the row at byte {offset} has a wrong checksum")));
+            return Err(damaged(
+                &path,
+                format_args!("the row at byte {offset} has a wrong checksum"),
+            ));
         }
         bytes.drain(..start);
         Ok(bytes)
@@ -449,7 +462,10 @@ impl ReadOnlyTree {
                 fs::create_dir(links.path().join(folder))?;
             }
             for path in data_files(&real).chain([CURRENT, &list].map(|name| real.join(name))) {
-                symlink(&path, links.path().join(path.strip_prefix(&real).map_err(io::Error::other)?))?;
+                symlink(
+                    &path,
+                    links.path().join(path.strip_prefix(&real).map_err(io::Error::other)?),
+                )?;
             }
             Ok(links)
         };
@@ -506,7 +522,8 @@ fn open_tree(path: &Path, directory: &Path) -> Result<AnyTree, StorageError> {
 fn verify_list(directory: &Path) -> Result<u64, ReadFailure> {
     let current = directory.join(CURRENT);
     let bytes = fs::read(&current).map_err(|error| unreadable(&current, &error))?;
-    let fields = bytes.split_first_chunk().and_then(|(number, rest)| Some((number, rest.first_chunk()?)));
+    let fields =
+        bytes.split_first_chunk().and_then(|(number, rest)| Some((number, rest.first_chunk()?)));
     let (number, sum) = fields.ok_or_else(|| damaged(&current, "it is too short"))?;
     let number = u64::from_le_bytes(*number);
     let list = (directory.join(format!("v{number}")), u128::from_le_bytes(*sum));
@@ -526,7 +543,8 @@ fn listed_files(directory: &Path) -> Option<Vec<(PathBuf, u128)>> {
     // Each entry has a number, the kind of its checksum, the checksum, and some further bytes.
     let mut read = |mut from: &mut dyn Read, folder, further| {
         for _ in 0..u32::from_le_bytes(take(&mut from)?) {
-            let path = directory.join(folder).join(u64::from_le_bytes(take(&mut from)?).to_string());
+            let path =
+                directory.join(folder).join(u64::from_le_bytes(take(&mut from)?).to_string());
             take::<1>(&mut from)?;
             files.push((path, u128::from_le_bytes(take(&mut from)?)));
             from.read_exact(&mut vec![0; further]).ok()?;

@@ -50,13 +50,18 @@ pub(crate) fn recover_rows<S: Service>(
     let node = ReplicaManager::new(ReplicaId(0), Membership::of(writable));
     let saved = Saved::of(rows)?;
     if saved.snapshot.is_none() {
-        return Err(StateError::Unreadable { what: "checkpoint", why: "it has no root".into() }.into());
+        return Err(
+            StateError::Unreadable { what: "checkpoint", why: "it has no root".into() }.into()
+        );
     }
     recover_from(stored, &node, &saved)
 }
 
 /// Checks a replica that another process has made. This reads its whole log.
-pub(crate) fn check_sound<S: Service>(replica: &Replica<S>, writable: u16) -> Result<(), StateError> {
+pub(crate) fn check_sound<S: Service>(
+    replica: &Replica<S>,
+    writable: u16,
+) -> Result<(), StateError> {
     if !replica.is_sound(writable.into()) {
         let why = "its log and timestamps do not fit the cluster".into();
         return Err(StateError::Unreadable { what: "checkpoint", why });

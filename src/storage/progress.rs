@@ -27,7 +27,8 @@ impl Rows for Counted {
     }
 
     fn range(&self, keys: Range<Vec<u8>>) -> EncodedRows<'_> {
-        let report = |(key, row): &(Vec<u8>, Vec<u8>)| (self.progress)((key.len() + row.len()) as u64);
+        let report =
+            |(key, row): &(Vec<u8>, Vec<u8>)| (self.progress)((key.len() + row.len()) as u64);
         Box::new(self.rows.range(keys).inspect(report))
     }
 

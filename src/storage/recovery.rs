@@ -9,7 +9,10 @@ use crate::{
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Recovers a replica from a checkpoint and the batches after it.
-pub(crate) fn recover<S: Service>(node: &ReplicaManager, saved: &Saved) -> Result<Replica<S>, StateError> {
+pub(crate) fn recover<S: Service>(
+    node: &ReplicaManager,
+    saved: &Saved,
+) -> Result<Replica<S>, StateError> {
     replay(node, saved, &[], Vec::new()).map(|(replica, _)| replica)
 }
 
@@ -27,8 +30,10 @@ pub(crate) fn replay<S: Service>(
     let attempt = |failures| {
         let mut replica = match &saved.snapshot {
             None => Replica::empty(node.membership.writable.into()),
-            Some(snapshot) => snapshot::decode(snapshot)
-                .map_err(|why| StateError::Unreadable { what: "checkpoint", why: why.to_string() })?,
+            Some(snapshot) => snapshot::decode(snapshot).map_err(|why| StateError::Unreadable {
+                what: "checkpoint",
+                why: why.to_string(),
+            })?,
         };
         attach(&mut replica, &saved.rows)?;
         replica.resume(rules, failures);

@@ -6,23 +6,12 @@
 
 use crate::{
     protocol::{Replica, Service, Timestamp},
-    storage::{
-        Checkpoint, StorageError,
-        checkpoint::POSITION,
-        engine::Overlay,
-    },
+    storage::{Checkpoint, StorageError, checkpoint::POSITION, engine::Overlay},
     types::{EncodedRows, ReadFailure, Rows},
     wire::{Schema, StateError},
 };
 use serde::{Deserialize, Serialize};
-use std::{
-    fs::File,
-    io, iter, mem,
-    ops::Range,
-    os::unix::fs::FileExt,
-    path::PathBuf,
-    sync::Arc,
-};
+use std::{fs::File, io, iter, mem, ops::Range, os::unix::fs::FileExt, path::PathBuf, sync::Arc};
 
 /// A block ends with the row that reaches this size, in bytes.
 const BLOCK_BYTES: usize = 128 << 10;
@@ -58,9 +47,13 @@ pub struct StreamWriter {
 
 impl StreamWriter {
     /// Begins the stream of a replica whose tables rest on these rows. It copies the recent changes.
-    pub fn new<S: Service>(replica: &mut Replica<S>, rows: &Arc<dyn Rows>) -> Result<Self, StateError> {
+    pub fn new<S: Service>(
+        replica: &mut Replica<S>,
+        rows: &Arc<dyn Rows>,
+    ) -> Result<Self, StateError> {
         let schema = Schema::of::<S>().to_string();
-        let preamble = Preamble { version: S::version(), schema, holds: replica.replica_ts().clone() };
+        let preamble =
+            Preamble { version: S::version(), schema, holds: replica.replica_ts().clone() };
         let first = Some((preamble, Checkpoint::of(replica)?));
         Ok(Self { first, rows: Arc::clone(rows), next: Some(vec![0]), checksum: 0 })
     }
@@ -150,7 +143,8 @@ impl StreamReader {
             && let Some(block) = rest.split_off(..LENGTH_BYTES + length as usize + CHECKSUM_BYTES)
         {
             let offset = self.offset;
-            self.take_block(block).ok_or_else(|| format!("damaged: the block at byte {offset} is invalid"))?;
+            self.take_block(block)
+                .ok_or_else(|| format!("damaged: the block at byte {offset} is invalid"))?;
         }
         if self.is_complete && !rest.is_empty() {
             return Err("damaged: further bytes follow its end".into());
@@ -187,7 +181,12 @@ impl StreamReader {
             self.preamble = Some(postcard::from_bytes(content).ok()?);
         } else if let Some((first_key, _)) = rows_in(content)?.first() {
             let first_key = first_key.to_vec();
-            self.blocks.push(Block { first_key, offset: self.offset, bytes: block.len(), seed: self.checksum });
+            self.blocks.push(Block {
+                first_key,
+                offset: self.offset,
+                bytes: block.len(),
+                seed: self.checksum,
+            });
             for (key, _) in rows_in(content)? {
                 if *key <= *self.last_key || key >= POSITION {
                     return None;
@@ -234,10 +233,16 @@ struct StreamRows {
 impl StreamRows {
     fn read(&self, block: &Block, keys: &Range<Vec<u8>>) -> Vec<(Vec<u8>, Vec<u8>)> {
         let fail = |problem: &dyn std::fmt::Display| -> ! {
-            ReadFailure(format!("{}: {problem}. Check the disk, and try again", self.path.display())).unwind()
+            ReadFailure(format!(
+                "{}: {problem}. Check the disk, and try again",
+                self.path.display()
+            ))
+            .unwind()
         };
         let mut bytes = vec![0; block.bytes];
-        self.file.read_at(self.start + block.offset, &mut bytes).unwrap_or_else(|error| fail(&error));
+        self.file
+            .read_at(self.start + block.offset, &mut bytes)
+            .unwrap_or_else(|error| fail(&error));
         let rows = open_block(block.seed, &bytes).and_then(|(content, _)| rows_in(content));
         let rows = rows.unwrap_or_else(|| fail(&"the file has changed since it was verified"));
         let wanted = rows.into_iter().filter(|(key, _)| (&*keys.start..&*keys.end).contains(key));
@@ -251,7 +256,8 @@ impl Rows for StreamRows {
     }
 
     fn range(&self, keys: Range<Vec<u8>>) -> EncodedRows<'_> {
-        let first = self.blocks.partition_point(|block| block.first_key <= keys.start).saturating_sub(1);
+        let first =
+            self.blocks.partition_point(|block| block.first_key <= keys.start).saturating_sub(1);
         let end = self.blocks.partition_point(|block| block.first_key < keys.end);
         Box::new(self.blocks[first..end].iter().flat_map(move |block| self.read(block, &keys)))
     }

@@ -138,10 +138,10 @@ pub fn state_view<S: Service>(
     let stable =
         stable.take(rows_max - waiting.len()).map(|record| (record.key(), (record, false)));
     let log: BTreeMap<_, _> =
-        waiting.iter().map(|record| (record.key(), (*record, true))).chain(stable).collect();
+        waiting.iter().map(|record| (record.key(), (record.clone(), true))).chain(stable).collect();
     let log = log.values().map(|(record, waits)| log_row(record, *waits, value_ts, &op));
     let executed = replica.executed().iter().take(rows_max);
-    let executed = executed.map(|(id, ts)| json!({ "id": shows(id), "ts": entries(ts) }));
+    let executed = executed.map(|(id, ts)| json!({ "id": shows(&*id), "ts": entries(&ts) }));
     let peers = (0..).map(ReplicaId).zip(&state.known_by_peer);
     let peers = peers.map(|(peer, ts)| json!({ "id": shows(&peer), "ts": entries(ts) }));
     let queries = state.waiting.iter().take(rows_max).map(|(id, query)| {

@@ -33,7 +33,8 @@ mod token;
 
 pub use crate::protocol::ServiceTypes;
 pub use chunks::{
-    CHUNK_BYTES_MAX, Chunk, ChunkRequest, IncomingSnapshot, SNAPSHOT_IDLE_TIMEOUT, TRANSFER_ID_BYTES, TransferId,
+    CHUNK_BYTES_MAX, Chunk, ChunkRequest, IncomingSnapshot, SNAPSHOT_IDLE_TIMEOUT,
+    TRANSFER_ID_BYTES, TransferId,
 };
 pub use cluster_id::{ClusterId, WRITABLE_MAX};
 pub use codec::{Codec, SERVICE_VERSIONS_APART_MAX, WIRE_VERSION};

@@ -4,8 +4,7 @@ use crate::{
     protocol::{Gossip, LogRecord, Message, RequestId, Restore, Sender, Service},
     wire::{
         CHUNK_BYTES_MAX, Chunk, Codec, DecodeError, Direction, InstanceId, KIND_AT, Packet,
-        PeerReport, Poll, Reader, RestoreOffer, Writer, compact, comparison,
-        sequencing,
+        PeerReport, Poll, Reader, RestoreOffer, Writer, compact, comparison, sequencing,
         status_payload::{read_status, write_status},
     },
 };

@@ -163,7 +163,7 @@ impl Hook<Transcript> for Ghost {
         for (_, message) in &fx.sends {
             self.said(me, &after.replica, message);
         }
-        let ids = |state: &ManagerState<_>| state.replica.executed().keys().copied().collect();
+        let ids = |state: &ManagerState<_>| state.replica.executed().keys().map(|id| *id).collect();
         let had: BTreeSet<RequestId> = ids(before);
         let has: BTreeSet<RequestId> = ids(after);
         self.forgotten[me.index()].extend(had.difference(&has));

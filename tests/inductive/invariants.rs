@@ -53,7 +53,7 @@ pub static INVARIANTS: &[Invariant] = &[
         name: "the value reflects every timestamp in the deduplication table",
         holds: |s| {
             let replica = &s.after.replica;
-            replica.executed().values().all(|ts| replica.value_ts().covers(ts))
+            replica.executed().values().all(|ts| replica.value_ts().covers(&ts))
         },
         seeded_bug: "never advances the value timestamp",
     },
@@ -179,7 +179,7 @@ fn what_ran_is_known(s: Step<'_>) -> bool {
 /// Uses the table before the step, because another invariant covers the identifiers that this step removes.
 fn nothing_known_runs_again(s: Step<'_>) -> bool {
     let ran = &s.after.replica.value().0[s.before.replica.value().0.len()..];
-    let mut known: BTreeSet<_> = s.before.replica.executed().keys().collect();
+    let mut known: BTreeSet<_> = s.before.replica.executed().keys().map(|id| *id).collect();
     ran.iter().all(|id| known.insert(id))
 }
 

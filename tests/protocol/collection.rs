@@ -288,7 +288,11 @@ fn blocked_records_stay_and_are_not_settled() {
 
     assert_eq!(replica.log().map(|record| record.update.op).collect::<Vec<_>>(), [10, 11]);
     assert_eq!(*replica.value(), Settling(vec![20], Some(ts([0, 2]))));
-    assert_eq!(replica.records_beyond(&ts([0, 0])).count(), 0, "every peer has them");
+    assert_eq!(
+        (0..2).flat_map(|origin| replica.records_after(rm(origin), 0)).count(),
+        0,
+        "every peer has them"
+    );
 }
 
 #[test]

@@ -190,7 +190,7 @@ fn stable_update_is_applied_and_remembered() {
     let replica = cluster.replica(rm(0));
     assert_eq!(replica.value().0, ["a"]);
     assert_eq!(*replica.value_ts(), ts([1, 0]));
-    assert_eq!(replica.executed().get(&id), Some(&ts([1, 0])));
+    assert_eq!(replica.executed().get(&id).as_deref(), Some(&ts([1, 0])));
 }
 
 /// Statements 36 and 37 of `docs/protocol.md`.
@@ -222,7 +222,7 @@ fn gossip_is_the_log_and_the_replica_timestamp() {
     cluster.tick(rm(0), rm(1));
 
     let Message::Gossip(gossip) = &cluster.network[0].message else { panic!("gossip") };
-    assert_eq!(gossip.log, cluster.replica(rm(0)).log().cloned().collect::<Vec<_>>());
+    assert_eq!(gossip.log, cluster.replica(rm(0)).log().collect::<Vec<_>>());
     assert_eq!(gossip.ts, *cluster.replica(rm(0)).replica_ts());
     assert!(gossip.complete && gossip.asks && gossip.table.is_empty());
 }
@@ -297,7 +297,10 @@ fn an_identifier_outlives_its_record_until_it_is_acknowledged() {
     cluster.settle();
 
     for manager in cluster.membership.members() {
-        assert_eq!(cluster.replica(manager).executed().keys().collect::<Vec<_>>(), [&next]);
+        assert_eq!(
+            cluster.replica(manager).executed().keys().map(|id| *id).collect::<Vec<_>>(),
+            [next]
+        );
     }
     cluster.arrive(late);
     assert_eq!(cluster.ran(rm(0)), ["a", "b"]);

@@ -181,7 +181,10 @@ pub fn restore(args: &RestoreArgs) -> Result<(), CliError> {
 /// A backup from a file, or made of a copy of a data directory.
 fn read(path: &Path, bar: &Bar) -> Result<Backup, CliError> {
     let backup = if path.is_dir() {
-        bar.begin("verifying the files", chinwag::storage::inspect(path).map_or(0, |found| found.table_bytes()));
+        bar.begin(
+            "verifying the files",
+            chinwag::storage::inspect(path).map_or(0, |found| found.table_bytes()),
+        );
         Backup::of_directory::<ErasedService>(path, &bar.progress())
     } else {
         read_file(path, bar)

@@ -86,7 +86,9 @@ impl Comparison {
             member.report = reports.get(id).cloned();
             match member.report.as_ref().map(|report| &report.digest) {
                 None | Some(Ok(_) | Err(NoDigest::OtherTimestamp)) => {}
-                Some(Err(NoDigest::RateLimited | NoDigest::Running)) => member.was_rate_limited = true,
+                Some(Err(NoDigest::RateLimited | NoDigest::Running)) => {
+                    member.was_rate_limited = true
+                }
                 Some(Err(NoDigest::Starting)) => member.link_error = Some("still starting".into()),
                 Some(Err(NoDigest::OptedOut)) => {
                     member.link_error =

@@ -24,7 +24,9 @@ pub fn verify_and_print(
     verify_tables(&mut replica).map_err(|error| CliError::new(1, error))?;
     bar.clear();
     let mut out = BufWriter::new(io::stdout().lock());
-    let write = || if json { write_json(&mut out, &replica, all) } else { write_text(&mut out, &replica, all) };
+    let write = || {
+        if json { write_json(&mut out, &replica, all) } else { write_text(&mut out, &replica, all) }
+    };
     let written = catch_read_failure(write).map_err(|error| CliError::new(1, error))?;
     match written.and_then(|()| out.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
@@ -49,14 +51,22 @@ fn write_text(out: &mut impl Write, replica: &Replica<ErasedService>, all: bool)
 fn write_json(out: &mut impl Write, replica: &Replica<ErasedService>, all: bool) -> io::Result<()> {
     let [replica_ts, value_ts, discarded] =
         [replica.replica_ts(), replica.value_ts(), replica.discarded()].map(|ts| json!(ts));
-    write!(out, r#"{{"replica":{{"replica_ts":{replica_ts},"value_ts":{value_ts},"discarded":{discarded}"#)?;
+    write!(
+        out,
+        r#"{{"replica":{{"replica_ts":{replica_ts},"value_ts":{value_ts},"discarded":{discarded}"#
+    )?;
     if all {
         write_list(out, "log", replica.log())?;
         write_list(out, "dedup_entries", replica.executed().iter())?;
         out.write_all(br#","value":"#)?;
         write_json_or_text(out, replica.value())?;
     } else {
-        write!(out, r#","log":{},"dedup_entries":{}"#, replica.log_len(), replica.executed().len())?;
+        write!(
+            out,
+            r#","log":{},"dedup_entries":{}"#,
+            replica.log_len(),
+            replica.executed().len()
+        )?;
     }
     writeln!(out, "}}}}")
 }

@@ -71,7 +71,8 @@ fn dump_all(found: &Inspection, json: bool) -> Result<(), CliError> {
         let offset = batch.offset;
         let file = journal_name(batch.file);
         let as_json = crate::contents::json_or_text(&changes);
-        let value = json!({ "number": sequence, "file": file, "offset": offset, "changes": as_json });
+        let value =
+            json!({ "number": sequence, "file": file, "offset": offset, "changes": as_json });
         print(json, "batch", &value, || {
             let mut lines = vec![format!("batch {sequence} at byte {offset} of {file}")];
             lines.extend(changes.iter().flat_map(describe));

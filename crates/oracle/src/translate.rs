@@ -14,6 +14,7 @@ use chinwag::{
     },
 };
 use std::{
+    borrow::Borrow,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
@@ -106,9 +107,9 @@ impl<S: Hashable> Names<S> {
         Self::among(replica, records.map(|record| &record.update).collect(), Vec::new())
     }
 
-    fn among<'a>(
-        replica: &'a chinwag::protocol::Replica<S>,
-        mut updates: Vec<&'a Update<S>>,
+    fn among(
+        replica: &chinwag::protocol::Replica<S>,
+        updates: Vec<&Update<S>>,
         mut ids: Vec<RequestId>,
     ) -> Self {
         let mut serials: BTreeMap<ClientId, BTreeSet<Serial>> = BTreeMap::new();
@@ -117,12 +118,12 @@ impl<S: Hashable> Names<S> {
             let zero = || BTreeSet::from([Serial::default()]);
             serials.entry(front_end).or_insert_with(zero).insert(serial);
         };
-        updates.extend(replica.log().map(|record| &record.update));
-        ids.extend(replica.executed().keys().copied());
+        let log: Vec<_> = replica.log().collect();
+        ids.extend(replica.executed().keys().map(|id| *id));
         for (front_end, low) in replica.watermarks().iter() {
             name(*front_end, *low);
         }
-        for update in updates {
+        for update in updates.into_iter().chain(log.iter().map(|record| &record.update)) {
             name(update.id.front_end, update.id.serial);
             name(update.id.front_end, update.acknowledged);
             ops.insert(&update.op);
@@ -191,8 +192,8 @@ impl<S: Hashable> Names<S> {
         Record { origin, ts: ts(&record.ts), id, acknowledged, prev, op }
     }
 
-    pub fn records<'a>(&self, records: impl Iterator<Item = &'a Arc<LogRecord<S>>>) -> Vec<Record> {
-        records.map(|record| self.record(record)).collect()
+    pub fn records(&self, records: impl Iterator<Item: Borrow<Arc<LogRecord<S>>>>) -> Vec<Record> {
+        records.map(|record| self.record(record.borrow())).collect()
     }
 
     /// Translates the durable replica and the timestamp table. The value stays empty, because the oracle
@@ -204,7 +205,7 @@ impl<S: Hashable> Names<S> {
         table: &[Timestamp],
     ) -> Replica {
         let waits: BTreeSet<_> = from.pending().map(|record| record.key()).collect();
-        let executed = from.executed().iter().map(|(id, stamp)| (self.id(*id), ts(stamp)));
+        let executed = from.executed().iter().map(|(id, stamp)| (self.id(*id), ts(&stamp)));
         let lows = from.watermarks().iter();
         Replica {
             me,

@@ -1,6 +1,9 @@
 //! The disk of a simulated replica, with a record of its use. The storage on this disk is the deployed one.
 
-use crate::{mutations::{DiskMutation, StorageMutation}, random::Random};
+use crate::{
+    mutations::{DiskMutation, StorageMutation},
+    random::Random,
+};
 use chinwag::{
     ReplicaId, Service,
     protocol::{Change, Membership},

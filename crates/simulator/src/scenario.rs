@@ -8,6 +8,7 @@ use crate::{
     disk::{SimDisk, SimStorage},
     mutations::StorageMutation,
     node::{ClusterConfig, EXTENT},
+    random::Random,
 };
 use chinwag::{
     ReplicaId,
@@ -128,6 +129,8 @@ impl Followers {
             me: (id, membership),
             written: Rc::default(),
             late: None,
+            random: Random::of(&[]),
+            polls_left: 0,
             service: PhantomData,
         };
         let host = Host::open(config.clone(), storage, (), now);

@@ -33,7 +33,7 @@ fn describe_replica(local: &ReplicaNodeState) -> Value {
         "value": replica.value().order.iter().map(|tag| name(*tag)).collect::<Vec<_>>(),
         "value_ts": entries(replica.value_ts()),
         "replica_ts": entries(replica.replica_ts()),
-        "log": replica.log().map(|r| log_line(r, replica.value_ts(), local)).collect::<Vec<_>>(),
+        "log": replica.log().map(|r| log_line(&r, replica.value_ts(), local)).collect::<Vec<_>>(),
         "discarded": entries(replica.discarded()),
         "executed": executed.collect::<Vec<_>>(),
         "table": rows.collect::<Map<_, _>>(),

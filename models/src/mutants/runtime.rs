@@ -28,7 +28,7 @@ pub enum StorageMutation {
     IgnoresJournal,
     /// The storage does not check for free space before it writes a batch.
     ReservesNothing,
-    /// A checkpoint does nothing, but the host treats the data that it should contain as synced.
+    /// A checkpoint does nothing, but the host drops the changed rows that it should contain.
     SkipsCheckpoints,
     /// Recovery empties the journal before it writes the same data again.
     RecoversByRewriting,

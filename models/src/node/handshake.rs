@@ -270,10 +270,7 @@ impl ReplicaNode {
 }
 
 /// Adds the records of a step to the digests on the disk, as a host does.
-pub(super) fn add_digests(
-    next: &mut ReplicaNodeState,
-    journal: &[Change<Application>],
-) {
+pub(super) fn add_digests(next: &mut ReplicaNodeState, journal: &[Change<Application>]) {
     if next.handshake.is_some() && !journal.is_empty() {
         Digests::add(&mut next.disk, journal);
         Digests::discard(&mut next.disk);
@@ -344,8 +341,7 @@ fn shows_loss(local: &ReplicaNodeState, me: ReplicaId, answer: &Answer) -> bool 
     let is_lost = |record: &Record| {
         let key = record.key();
         let is_compared = key.seq <= answer.held.get(me);
-        key.seq > held.get(me)
-            || is_compared && disk.record(key).is_some_and(|own| **own != *record)
+        key.seq > held.get(me) || is_compared && disk.record(key).is_some_and(|own| *own != *record)
     };
     let Promises { view, ballot, barrier } = answer.promises;
     let votes = disk.votes();

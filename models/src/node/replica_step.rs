@@ -156,7 +156,8 @@ impl ReplicaStep<'_> {
             && replica.log().map(|record| record.update.id.front_end).all(|client| {
                 let blocked = replica.pending().filter(|r| r.update.id.front_end == client);
                 replica.waiting_of(client).count() == blocked.count()
-                    && replica.watermarks().get(&client) == Some(&replica.finished(client))
+                    && replica.watermarks().get(&client).as_deref()
+                        == Some(&replica.finished(client))
             })
     }
 
@@ -247,12 +248,12 @@ impl ReplicaStep<'_> {
     }
 
     /// The records that were in the log before, or came in this step.
-    fn records(&self) -> impl Iterator<Item = &Arc<LogRecord<Application>>> {
+    fn records(&self) -> impl Iterator<Item = Arc<LogRecord<Application>>> {
         let came = self.fx.journal.iter().flat_map(|change| match change {
             Change::Log { records, .. } => records.as_slice(),
             _ => &[],
         });
-        self.before.replica.log().chain(came)
+        self.before.replica.log().chain(came.cloned())
     }
 
     /// Identifiers leave the deduplication table only when a log record that acknowledges them is
@@ -260,7 +261,7 @@ impl ReplicaStep<'_> {
     fn drops_acknowledged_identifiers(&self) -> bool {
         let was = &self.before.replica;
         let is = &self.after.replica;
-        let gone = |r: &&Arc<LogRecord<_>>| is.record(r.key()).is_none();
+        let gone = |r: &Arc<LogRecord<_>>| is.record(r.key()).is_none();
         let mut acknowledged = BTreeMap::new();
         for record in self.records().filter(gone) {
             let upto: &mut Serial = acknowledged.entry(record.update.id.front_end).or_default();
@@ -269,8 +270,8 @@ impl ReplicaStep<'_> {
         let is_over =
             |id: &RequestId| acknowledged.get(&id.front_end).is_some_and(|upto| id.serial < *upto);
         let stays = |id: &RequestId| is.executed().contains_key(id);
-        was.executed().keys().all(|id| stays(id) || is_over(id))
-            && is.executed().keys().all(|id| !is_over(id) || is.known(*id).waiting)
+        was.executed().keys().all(|id| stays(&id) || is_over(&id))
+            && is.executed().keys().all(|id| !is_over(&id) || is.known(*id).waiting)
     }
 
     /// The value comes from the one before by the operations that ran, each with the dependencies and the
@@ -278,7 +279,7 @@ impl ReplicaStep<'_> {
     fn computes_its_value(&self) -> bool {
         let was = self.before.replica.value();
         let is = self.after.replica.value();
-        let has_run = |r: &&Arc<LogRecord<_>>| {
+        let has_run = |r: &Arc<LogRecord<_>>| {
             self.before.replica.record(r.key()).is_some()
                 && self.before.replica.pending().all(|waiting| waiting.key() != r.key())
         };

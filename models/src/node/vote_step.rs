@@ -389,7 +389,7 @@ impl<'a> VoteStep<'a> {
                 || self.is.view != self.was.view
         });
         let leaves = self.after.sequencer.requests.iter().all(|(id, request)| {
-            let is_immediate = |op| Application::order(op) == Order::Immediate;
+            let is_immediate = |op| Application::order(&op) == Order::Immediate;
             let waits = request.replies && replica.decided(*id).is_some_and(is_immediate);
             replica.timestamp_of(*id).is_none_or(|ts| waits && !self.is_everywhere(&ts))
         });

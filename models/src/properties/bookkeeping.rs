@@ -20,7 +20,7 @@ pub fn is_well_formed(view: &View<'_>) -> bool {
                 && replica.replica_ts().len() == entries
                 && table.len() == usize::from(view.constants.membership.replicas)
                 && replica.log().all(|r| r.ts.len() == entries && r.update.prev.len() == entries)
-                && replica.executed().values().all(|ts| replica.value_ts().covers(ts))
+                && replica.executed().values().all(|ts| replica.value_ts().covers(&ts))
         })
 }
 

@@ -16,7 +16,7 @@ pub fn nothing_ready_is_blocked(view: &View<'_>) -> bool {
         let waits = |r: &LogRecord<_>| {
             !value_ts.covers(&r.update.prev) || r.awaited_barrier(value_ts).is_some()
         };
-        replica.pending().all(|r| waits(r))
+        replica.pending().all(|r| waits(&r))
             && m.state.waiting.values().all(|q| !value_ts.covers(&q.prev))
     })
 }
@@ -133,12 +133,12 @@ pub fn acknowledged_identifiers<S: Service>(replica: &Replica<S>) -> usize {
     count_acknowledged(replica).count()
 }
 
-fn count_acknowledged<S: Service>(replica: &Replica<S>) -> impl Iterator<Item = &RequestId> {
-    let is_needless = |id: &&RequestId| {
+fn count_acknowledged<S: Service>(replica: &Replica<S>) -> impl Iterator<Item = RequestId> {
+    let is_needless = |id: &RequestId| {
         let finished = replica.finished(id.front_end);
         let is_abandoned =
-            replica.decided(**id).is_some() && id.serial.incarnation < finished.incarnation;
+            replica.decided(*id).is_some() && id.serial.incarnation < finished.incarnation;
         id.serial < finished && !is_abandoned
     };
-    replica.executed().keys().filter(is_needless)
+    replica.executed().keys().map(|id| *id).filter(is_needless)
 }

@@ -142,9 +142,9 @@ fn manager<F: SystemUnderTest>(
         let waits = waiting.contains(&record.key());
         let awaited =
             waits.then(|| first_beyond(&record.update.prev, replica.value_ts())).flatten();
-        out.push(log_line(cluster, record, awaited));
+        out.push(log_line(cluster, &record, awaited));
     }
-    for (id, ts) in replica.executed() {
+    for (id, ts) in replica.executed().iter() {
         out.push(format!("applied {} at {ts:?}", cluster.request_name(*id)));
     }
     for (id, query) in &local.state.waiting {

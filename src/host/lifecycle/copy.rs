@@ -3,7 +3,10 @@
 use crate::{
     host::{HostError, journal::Journal},
     protocol::{Replica, ReplicaId, Service, Votes},
-    storage::{Disk, ReadAt, Storage, StorageError, StreamReader, disk::io_error, file_storage::COPY, migration::recover_rows},
+    storage::{
+        Disk, ReadAt, Storage, StorageError, StreamReader, disk::io_error, file_storage::COPY,
+        migration::recover_rows,
+    },
     wire::{Chunk, IncomingSnapshot, Packet, StateError},
 };
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
@@ -195,12 +198,16 @@ mod tests {
         let mut copying = Copying::<Counter>::new(Duration::ZERO, 7);
         let mut journal = Parts::new(&config()).journal;
         for now in (0..100).map(|step| PAUSE_AFTER_FAILURE * step) {
-            let Some((_, Packet::SnapshotRequest(request))) = copying.ask(now, &MEMBERS) else { continue };
+            let Some((_, Packet::SnapshotRequest(request))) = copying.ask(now, &MEMBERS) else {
+                continue;
+            };
             for (from, stream) in MEMBERS.into_iter().zip(streams).rev() {
                 let rest = stream.iter().skip(request.offset.try_into().unwrap());
                 let bytes = rest.take(request.length as usize).copied().collect();
                 let chunk = Chunk { bytes, ..Chunk::gone(request) };
-                if let Some(copy) = copying.on_chunk(now, (from, &MEMBERS), &chunk, 3, &mut journal).unwrap() {
+                if let Some(copy) =
+                    copying.on_chunk(now, (from, &MEMBERS), &chunk, 3, &mut journal).unwrap()
+                {
                     return copy;
                 }
             }

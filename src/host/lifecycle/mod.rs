@@ -15,7 +15,10 @@ mod restore;
 mod secret;
 
 use super::{
-    HostConfig, HostError, Observer, journal::{CheckpointEnd, Journal}, outbox::Outbox, state_machine::StateMachine,
+    HostConfig, HostError, Observer,
+    journal::{CheckpointEnd, Journal},
+    outbox::Outbox,
+    state_machine::StateMachine,
 };
 use crate::{
     protocol::{
@@ -306,11 +309,12 @@ impl<S: Service> Lifecycle<S> {
     ) -> Result<CopyProgress, HostError> {
         let Phase::Copying(copying) = &mut self.phase else { return Ok(CopyProgress::Pending) };
         let writable = machine.node().membership.writable;
-        let mut replica = match copying.on_chunk(now, (from, &self.peers), chunk, writable, journal)? {
-            None => return Ok(CopyProgress::Pending),
-            Some(Err(why)) => return Ok(CopyProgress::Unreadable(from, why)),
-            Some(Ok(replica)) => replica,
-        };
+        let mut replica =
+            match copying.on_chunk(now, (from, &self.peers), chunk, writable, journal)? {
+                None => return Ok(CopyProgress::Pending),
+                Some(Err(why)) => return Ok(CopyProgress::Unreadable(from, why)),
+                Some(Ok(replica)) => replica,
+            };
         replica.add_votes(copying.votes().chain([machine.replica().votes()]));
         replica.lineage.secret = machine.secret();
         match journal.begin_checkpoint_of_copy(&mut replica, writable)? {

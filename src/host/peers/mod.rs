@@ -497,7 +497,8 @@ impl Peers {
         for fragment in fragments {
             let has_records = !fragment.log.is_empty();
             let flow = Flow { number: peer.replication.begin_fragment(&fragment), ..flow.clone() };
-            let bytes = outbox.release_gossip(address, fragment, flow, &machine.digests(), observer);
+            let bytes =
+                outbox.release_gossip(address, fragment, flow, &machine.digests(), observer);
             peer.replication.end_fragment(now, if has_records { bytes as u64 } else { 0 });
         }
     }

@@ -2,7 +2,8 @@
 
 use super::{ManagerState, ReplicaManager};
 use crate::protocol::{
-    Change, Destination, Effects, Gossip, Message, LogRecord, RecordKey, Replica, ReplicaId, Service, Timer, Timestamp,
+    Change, Destination, Effects, Gossip, LogRecord, Message, RecordKey, Replica, ReplicaId,
+    Service, Timer, Timestamp,
 };
 use std::sync::Arc;
 

@@ -352,7 +352,8 @@ impl ReplicaManager {
         let known: Vec<_> = self.needed(state).collect();
         let replica = &state.replica;
         let upto = self.rules.discardable(&known, replica.replica_ts(), replica.first_pending());
-        let upto = replica.limit_discard(&upto, self.limits.discard_records, self.limits.discard_bytes);
+        let upto =
+            replica.limit_discard(&upto, self.limits.discard_records, self.limits.discard_bytes);
         if self.rules.collects(!replica.discarded().covers(&upto), replica.has_applied_late()) {
             self.commit(state, Change::Discard { upto }, fx);
         }

@@ -190,7 +190,8 @@ impl Operator {
         if !is_complete && cluster.now < download.deadline {
             return;
         }
-        let Some(Download { source, address, is_for_restore, writer, .. }) = self.download.take() else {
+        let Some(Download { source, address, is_for_restore, writer, .. }) = self.download.take()
+        else {
             return;
         };
         cluster.external_clients.remove(&address);
@@ -198,7 +199,8 @@ impl Operator {
         if !is_complete {
             return;
         }
-        let backup = Backup::parse(Path::new("backup"), &writer.into_inner()).expect("a backup can be read");
+        let backup =
+            Backup::parse(Path::new("backup"), &writer.into_inner()).expect("a backup can be read");
         let updates = updates_of(&backup.replica::<Ledger>().expect("a backup can be read"));
         cluster.log(|| format!("the backup of rm{} has {updates:?}", source.0));
         cluster.counts.add(Feature::Backup);

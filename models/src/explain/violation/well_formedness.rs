@@ -52,7 +52,8 @@ pub fn nonexistent_updates(view: &View<'_>) -> Vec<String> {
         let one = [("The replica timestamp", replica.replica_ts())].into_iter();
         let one = one.chain([("The value timestamp", replica.value_ts())]);
         let all = one.chain(a.state.known_by_peer.iter().map(|row| ("The timestamp table", row)));
-        let all = all.chain(replica.log().map(|r| ("A record in the log", &r.update.prev)));
+        let log: Vec<_> = replica.log().collect();
+        let all = all.chain(log.iter().map(|r| ("A record in the log", &r.update.prev)));
         let first = all.into_iter().find_map(|(what, ts)| Some((what, made(ts, k, m)?)));
         found.extend(first.map(|(what, counts)| told(format!("{i:?}"), what, k, counts)));
     }
