@@ -127,7 +127,8 @@ impl<S: Service> CommutativityTest<S> {
     ///
     /// The order is: all pairs of concurrent updates after all short histories, the shortest first; then
     /// random histories of three replicas and three sessions, in which two replicas may record the same
-    /// update.
+    /// update. After each short history, it also tests that no update concerns a query whose
+    /// [prefix](Service::prefix_of_query) excludes its key.
     pub fn check(&self) -> Coverage {
         let name = type_name::<S>().rsplit("::").next().unwrap_or_default();
         match self.find() {
@@ -175,6 +176,7 @@ impl<S: Service> CommutativityTest<S> {
         loop {
             for past in &pasts {
                 pairs += past.commutes(&self.queries)?;
+                past.respects_prefixes(&self.queries)?;
                 if let Some(shows) = &self.shows {
                     past.takes_effect(shows)?;
                 }
@@ -307,4 +309,53 @@ impl Arbitrary for History {
 fn execute<S: Service>(value: &mut S, executed: &mut BTreeSet<RequestId>, record: &Record<S::Op>) {
     let update = record.applied();
     if executed.insert(update.id) { value.apply(update) } else { value.merge_duplicate(update) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::AppliedUpdate;
+    use serde::{Deserialize, Serialize};
+
+    /// A set of keys. The query `size` wrongly reads all keys, and `concerns` is wrong for the query `all`.
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+    struct Keys(BTreeSet<String>);
+
+    impl Service for Keys {
+        type Op = String;
+        type Query = String;
+        type Answer = usize;
+
+        fn apply(&mut self, update: AppliedUpdate<'_, String>) {
+            self.0.insert(update.op.clone());
+        }
+
+        fn answer(&self, query: &String) -> usize {
+            self.0.iter().filter(|key| key.starts_with(query) || query == "size").count()
+        }
+
+        fn concerns(_: &String, query: &String) -> Option<bool> {
+            (query == "all").then_some(true)
+        }
+
+        fn key_of_update(op: &String) -> &str {
+            op
+        }
+
+        fn prefix_of_query(query: &String) -> &str {
+            query
+        }
+    }
+
+    #[test]
+    fn update_outside_the_prefix_is_reported() {
+        let test = |query: &str| {
+            let test = CommutativityTest::<Keys>::new().operations(|_| vec!["door".into()]);
+            test.queries([query.into()]).histories(0)
+        };
+
+        let found = ["do", "window", "size", "all"].map(|query| test(query).find().is_err());
+
+        assert_eq!(found, [false, false, true, true]);
+    }
 }

@@ -154,6 +154,37 @@ impl<S: Service> CommonPrefix<S> {
         Ok(())
     }
 
+    /// Fails if an update concerns a query whose prefix excludes its key, because subscribers would miss it.
+    pub fn respects_prefixes(&self, queries: &[S::Query]) -> Result<(), Counterexample> {
+        for record in self.concurrent(1) {
+            let key = S::key_of_update(&record.op);
+            if key.is_empty() {
+                continue;
+            }
+            let after = self.after(&[&record]);
+            for query in queries {
+                let prefix = S::prefix_of_query(query);
+                let fault = if key.starts_with(prefix) {
+                    continue;
+                } else if S::concerns(&record.op, query) == Some(true) {
+                    "`Service::concerns` returns `Some(true)` for"
+                } else if after.answer(query) != self.value.answer(query) {
+                    "it changes the answer to"
+                } else {
+                    continue;
+                };
+                let all = self.updates.iter().chain([&record]).map(|record| format!("{record:?}"));
+                let all = all.collect::<Vec<_>>().join("\n  ");
+                return Err(Counterexample(format!(
+                    "the last of these updates has the key {key:?}, but {fault} {query:?}, whose prefix is \
+                     {prefix:?}. Subscribers would miss it. Return a shorter prefix from \
+                     `Service::prefix_of_query`, or an empty key from `Service::key_of_update`\n  {all}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Fails if a session that has seen nothing makes an update after the whole history, and no effect is
     /// seen.
     pub fn takes_effect(&self, shows: &Shows<S>) -> Result<(), Counterexample> {
