@@ -286,6 +286,9 @@ pub trait Service: Datum + Default {
     /// - `Some(false)`: the update never changes this answer.
     /// - `None`, the default: subscribers are told if the answer has changed. A change that was undone
     ///   at once can be left out. The replica has to answer the query after each update to find out.
+    ///
+    /// The replica need not ask about an update whose [key](Service::key_of_update) is outside the
+    /// [prefix](Service::prefix_of_query) of the query, so the result for it must not be `Some(true)`.
     fn concerns(op: &Self::Op, query: &Self::Query) -> Option<bool> {
         let _ = (op, query);
         None
@@ -293,7 +296,9 @@ pub trait Service: Datum + Default {
 
     /// Returns the key that an update changes, or an empty text if it can change anything.
     ///
-    /// Clients of the HTTP API can have rights for keys with a certain prefix.
+    /// An update with a key must change only the answers of queries whose [prefix](Service::prefix_of_query)
+    /// starts this key, because the replica skips the subscribers of all other queries. The commutativity
+    /// test checks this. Clients of the HTTP API can have rights for keys with a certain prefix.
     fn key_of_update(op: &Self::Op) -> &str {
         let _ = op;
         ""
@@ -308,7 +313,11 @@ pub trait Service: Datum + Default {
         (Self::order(op) != Order::Causal).then(|| Self::key_of_update(op))
     }
 
-    /// Returns the prefix of all keys whose values can be in the answer.
+    /// Returns the prefix of all keys whose values can be in the answer, or can influence it.
+    ///
+    /// Subscribers of the query can miss an update whose [key](Service::key_of_update) is not empty and does
+    /// not start with this prefix. The default, an empty prefix, is always correct, but then every update
+    /// costs time for this query's subscribers.
     fn prefix_of_query(query: &Self::Query) -> &str {
         let _ = query;
         ""

@@ -1,22 +1,23 @@
 //! Holds the polls of subscribers in other processes until there is a notification for them. `builder.rs`
 //! makes the notifications, and `mod.rs` serves the subscribers in this process.
 
-use super::builder::{Due, NotificationBuilder};
+use super::{
+    builder::{Due, NotificationBuilder},
+    schedule::{Prefix, Schedule, State},
+};
 use crate::{
     encoding,
     host::{DropReason, Envelope, Observer, lifecycle::Lifecycle, outbox::Outbox},
     net::{Address, Shares},
-    protocol::{ClientId, Refusal, Replica, RequestId, Service, ServiceTypes, Timestamp},
+    protocol::{
+        ClientId, Refusal, Replica, RequestId, Service, ServicePanic, ServiceTypes, Timestamp,
+    },
     wire::{
         Codec, Cursor, Notification, NotificationKind, POLL_HELD_FOR, Packet, Poll, PollError,
         PollResult, Reader,
     },
 };
-use std::{
-    collections::{BTreeMap, VecDeque},
-    net::IpAddr,
-    time::Duration,
-};
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 /// Maximum number of subscribers in other processes.
 pub const POLLS_MAX: usize = 12_000;
@@ -28,18 +29,16 @@ const REPLY_OVERHEAD: usize = 88;
 /// subscribers at one address.
 const ADDRESS_FACTOR: usize = 7;
 
-/// How often the replica looks for polls that it has held long enough.
+/// How often an idle replica looks for polls that it has held long enough.
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The polls that a replica holds, one for each client.
 pub(super) struct Polls<S: Service> {
-    held: BTreeMap<ClientId, HeldPoll<S>>,
+    held: Schedule<ClientId, HeldPoll<S>>,
     /// The number of held polls, by IP address and session.
     shares: Shares<IpAddr, Address>,
-    /// The polls that may be due, in the order in which they are checked. Exactly these have `is_queued`.
-    queue: VecDeque<ClientId>,
-    /// Every poll that is not queued was checked at this value timestamp.
-    checked: Option<Timestamp>,
+    /// The held polls by their `until`, without those that were queued because they have expired.
+    expiries: BTreeSet<(Duration, ClientId)>,
     expire_at: Duration,
     /// The encoded results that leave with the next commit.
     replies: Vec<(Address, RequestId, Vec<u8>)>,
@@ -49,25 +48,33 @@ struct HeldPoll<S: Service> {
     id: RequestId,
     address: Address,
     query: S::Query,
-    from: Cursor,
     until: Duration,
-    is_queued: bool,
 }
 
 impl<S: Service> Polls<S> {
     pub fn new() -> Self {
-        let (held, queue, replies) = Default::default();
+        let (expiries, replies) = Default::default();
         let shares = Shares::new(POLLS_MAX, ADDRESS_FACTOR);
-        Self { held, shares, queue, checked: None, expire_at: Duration::ZERO, replies }
+        Self { held: Schedule::new(), shares, expiries, expire_at: Duration::ZERO, replies }
     }
 
     /// Returns when to call [`Polls::reply`] again, or `None` if no poll is held.
     pub fn deadline(&self, now: Duration) -> Option<Duration> {
-        (!self.is_empty()).then_some(if self.queue.is_empty() { self.expire_at } else { now })
+        (!self.is_empty()).then_some(if self.held.has_queued() { now } else { self.expire_at })
     }
 
     pub fn is_empty(&self) -> bool {
         self.held.is_empty()
+    }
+
+    /// Queues the polls that updates of these keys can concern. `reached` is the end of the feed before them.
+    pub fn wake_for(&mut self, keys: &[&str], reached: &Timestamp) {
+        self.held.wake_for(keys, reached);
+    }
+
+    /// Queues all polls, because the feed that ends at `reached` is replaced.
+    pub fn wake_all(&mut self, reached: &Timestamp) {
+        self.held.wake_all(reached);
     }
 
     /// Holds a poll, or refuses it. Returns the reason if the poll is not held.
@@ -78,6 +85,7 @@ impl<S: Service> Polls<S> {
         codec: &Codec,
         replica: &Replica<S>,
         lifecycle: &Lifecycle<S>,
+        panics: &mut Vec<ServicePanic>,
     ) -> Option<DropReason> {
         let is_unknown =
             codec.names_other_cluster(envelope.bytes) || !poll.is_issued_with(codec.secret);
@@ -87,7 +95,7 @@ impl<S: Service> Polls<S> {
         let held = if is_unknown {
             Err(Refusal::UnknownSession)
         } else {
-            self.hold(envelope, poll, codec, replica)
+            self.hold(envelope, poll, codec, replica, panics)
         };
         let reason = held.err()?;
         self.replies.push((envelope.from, poll.id, encode_error(PollError::Refused(reason))));
@@ -100,6 +108,7 @@ impl<S: Service> Polls<S> {
         poll: &Poll,
         codec: &Codec,
         replica: &Replica<S>,
+        panics: &mut Vec<ServicePanic>,
     ) -> Result<(), Refusal> {
         if replica.has_lost(&poll.ts) {
             return Err(Refusal::Restored);
@@ -116,7 +125,7 @@ impl<S: Service> Polls<S> {
         };
         let client = poll.id.front_end;
         let address = envelope.from;
-        let earlier = self.held.get(&client).map(|held| held.address);
+        let earlier = self.held.get(client).map(|held| held.address);
         if earlier != Some(address) {
             if !self.shares.take(&(address.machine(), address), 1) {
                 return Err(Refusal::Overloaded);
@@ -126,11 +135,13 @@ impl<S: Service> Polls<S> {
             }
         }
         let until = envelope.now + POLL_HELD_FOR;
-        let held =
-            HeldPoll { id: poll.id, address, query, from: poll.start(), until, is_queued: true };
-        if !self.held.insert(client, held).is_some_and(|earlier| earlier.is_queued) {
-            self.queue.push_back(client);
+        if let Some(earlier) = self.held.get(client) {
+            self.expiries.remove(&(earlier.until, client));
         }
+        self.expiries.insert((until, client));
+        let prefix = Prefix::of::<S>(&query, panics);
+        let held = HeldPoll { id: poll.id, address, query, until };
+        self.held.enqueue(client, held, poll.start(), prefix);
         Ok(())
     }
 
@@ -146,44 +157,42 @@ impl<S: Service> Polls<S> {
         if self.is_empty() {
             return;
         }
-        self.enqueue(now, builder.feed.reached());
+        self.wake_expired(now, builder.feed.reached());
         let limit = builder.codec.answer_bytes_max() - REPLY_OVERHEAD;
-        while !builder.must_pause()
-            && let Some(client) = self.queue.pop_front()
-        {
-            let held = self.held.get_mut(&client).expect("a queued poll is held");
-            held.is_queued = false;
-            let reply = match builder.due(&held.query, &held.from) {
-                Due::Wait if now < held.until => continue,
-                Due::Nothing(place) if now < held.until => {
-                    held.from = Cursor::ResumePoint(place);
-                    continue;
-                }
-                // This replica is behind the subscriber, which turns to another one if it gets no reply.
-                Due::Wait => None,
-                Due::Nothing(place) => Some(encode(&builder.progress(&place).notification, limit)),
-                Due::Notify(built, _) => Some(encode(&built.notification, limit)),
-                Due::Failed => Some(encode_error(PollError::Refused(Refusal::ServiceFailed))),
-            };
-            self.replies.extend(reply.map(|reply| (held.address, held.id, reply)));
-            self.shares.release(&(held.address.machine(), held.address), 1);
-            self.held.remove(&client);
+        while self.held.has_queued() && !builder.must_pause() {
+            self.held.serve_next(|held, from| {
+                let reply = match builder.due(&held.query, from) {
+                    Due::Wait if now < held.until => return Some(State::Ahead),
+                    Due::Nothing(place) if now < held.until => {
+                        *from = Cursor::ResumePoint(place);
+                        return Some(State::Idle);
+                    }
+                    // This replica is behind the subscriber, which turns to another one if it gets no reply.
+                    Due::Wait => None,
+                    Due::Nothing(place) => {
+                        Some(encode(&builder.progress(&place).notification, limit))
+                    }
+                    Due::Notify(built, _) => Some(encode(&built.notification, limit)),
+                    Due::Failed => Some(encode_error(PollError::Refused(Refusal::ServiceFailed))),
+                };
+                self.replies.extend(reply.map(|reply| (held.address, held.id, reply)));
+                self.shares.release(&(held.address.machine(), held.address), 1);
+                self.expiries.remove(&(held.until, held.id.front_end));
+                None
+            });
         }
     }
 
-    /// Queues all polls after a change of the value, and otherwise the expired ones.
-    fn enqueue(&mut self, now: Duration, reached: &Timestamp) {
-        let has_changed = self.checked.as_ref() != Some(reached);
-        if !has_changed && now < self.expire_at {
-            return;
+    /// Queues the polls that were held long enough.
+    fn wake_expired(&mut self, now: Duration, reached: &Timestamp) {
+        if now >= self.expire_at {
+            self.expire_at = now + EXPIRE_INTERVAL;
         }
-        self.checked = Some(reached.clone());
-        self.expire_at = now + EXPIRE_INTERVAL;
-        for (client, held) in &mut self.held {
-            if !held.is_queued && (has_changed || now >= held.until) {
-                held.is_queued = true;
-                self.queue.push_back(*client);
-            }
+        while let Some(&(until, client)) = self.expiries.first()
+            && until <= now
+        {
+            self.expiries.pop_first();
+            self.held.wake(client, reached);
         }
     }
 }
@@ -216,4 +225,87 @@ fn encode_error(error: PollError) -> Vec<u8> {
 
 fn encode_result(result: PollResult) -> Vec<u8> {
     postcard::to_allocvec(&result).expect("numbers can be encoded")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::tests::{CALLS, Counted, Replica as Harness},
+        *,
+    };
+    use crate::protocol::{Sender, Serial};
+    use std::net::SocketAddr;
+
+    /// Sends the poll of a client that watches its own number, and has seen this many updates.
+    fn poll(replica: &mut Harness, client: u64, seen: u64) {
+        let id =
+            RequestId { front_end: ClientId(client), serial: Serial { incarnation: 0, number: 1 } };
+        let types = ServiceTypes { version: 1, fingerprint: 0 };
+        let query = encoding::encode::<Counted, _>(&client.to_string()).unwrap();
+        let ts = Timestamp::from_iter([seen]);
+        let poll = Poll { id, types, ts, answer: Some(0), proof: 0, query };
+        let from = SocketAddr::from(([10, 0, 0, 1], 1)).into();
+        let sender = Sender::FrontEnd(id.front_end);
+        let envelope = Envelope { now: replica.now, sender, from, bytes: &[] };
+        let polls = &mut replica.subscribers.polls;
+        polls.hold(envelope, &poll, &replica.codec, &Replica::empty(1), &mut Vec::new()).unwrap();
+        replica.publish();
+    }
+
+    /// Returns the clients that get a reply, each with the kind of its notification.
+    fn replies(replica: &mut Harness) -> Vec<(u64, NotificationKind)> {
+        let kind = |bytes: &[u8]| {
+            let bytes = &bytes[encode_result(Ok(())).len()..];
+            encoding::decode::<Counted, Notification<Counted>>(bytes).unwrap().kind
+        };
+        let all = replica.subscribers.polls.replies.drain(..);
+        all.map(|(_, id, bytes)| (id.front_end.0, kind(&bytes))).collect()
+    }
+
+    #[test]
+    fn update_skips_polls_of_other_keys() {
+        let mut replica = Harness::new();
+        for client in 100..200 {
+            poll(&mut replica, client, 0);
+        }
+        CALLS.set(0);
+
+        for key in [200, 1, 300, 150] {
+            replica.put(key, 1);
+        }
+
+        assert_eq!(CALLS.get(), 2, "one call of `concerns` and one of `answer`");
+        assert_eq!(replies(&mut replica), [(150, NotificationKind::Changed)]);
+    }
+
+    #[test]
+    fn poll_ahead_of_the_replica_keeps_its_position() {
+        let mut replica = Harness::new();
+        poll(&mut replica, 7, 2);
+
+        replica.put(7, 1);
+        replica.put(7, 1);
+        let seen_before = replies(&mut replica);
+        replica.put(7, 1);
+
+        assert_eq!(seen_before, []);
+        assert_eq!(replies(&mut replica), [(7, NotificationKind::Changed)]);
+    }
+
+    #[test]
+    fn repeated_poll_expires_once_at_its_later_time() {
+        let mut replica = Harness::new();
+        poll(&mut replica, 7, 0);
+        replica.now = POLL_HELD_FOR / 2;
+        poll(&mut replica, 7, 0);
+
+        let found = [2, 3, 4].map(|halves| {
+            replica.now = POLL_HELD_FOR / 2 * halves;
+            replica.put(8, 1);
+            replies(&mut replica)
+        });
+
+        assert_eq!(found, [vec![], vec![(7, NotificationKind::Progress)], vec![]]);
+        assert!(replica.subscribers.polls.expiries.is_empty());
+    }
 }
