@@ -11,15 +11,19 @@ use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 enum Call {
     Append,
     Sync,
-    Checkpoint,
+    /// Begins a checkpoint. The one before ends first.
+    Begin,
+    /// Ends the running checkpoint, if there is one.
+    Finish,
 }
 
 use Call::*;
 
-/// Batches with and without a sync of their own, and checkpoints after either kind.
-const SCRIPT: [Call; 14] = [
-    Append, Sync, Append, Append, Append, Sync, Checkpoint, Append, Sync, Append, Append,
-    Checkpoint, Append, Sync,
+/// Batches with and without a sync of their own, checkpoints after either kind, and batches during a
+/// checkpoint.
+const SCRIPT: [Call; 16] = [
+    Append, Sync, Append, Append, Append, Sync, Begin, Append, Sync, Finish, Append, Append, Begin,
+    Finish, Append, Sync,
 ];
 
 /// The size of a journal extent. It is so small that the script needs several.
@@ -77,9 +81,13 @@ fn try_run(
                 storage.append(&batch(progress.tried))?;
             }
             Sync => storage.sync()?,
-            Checkpoint => storage.checkpoint(&snapshot(progress.tried))?,
+            Begin => {
+                storage.finish_checkpoint(true)?;
+                storage.begin_checkpoint(snapshot(progress.tried).into())?;
+            }
+            Finish => drop(storage.finish_checkpoint(true)?),
         }
-        if !matches!(call, Append) {
+        if matches!(call, Sync | Begin) {
             progress.synced = progress.tried;
         }
     }
@@ -122,8 +130,11 @@ fn goes_on(disk: &mut FaultyDisk, count: usize, what: &str) {
     assert_eq!(recovered(&storage.load().unwrap()), count, "{what}: not durable once read");
     storage.append(&batch(count + 1)).unwrap();
     storage.sync().unwrap();
-    let mut disk = disk.lose_power(PIECE, || false);
-    assert_eq!(recovered(&reopen(&mut disk).unwrap()), count + 1, "{what}: cannot continue");
+    let mut left = storage.disk().lose_power(PIECE, || false);
+    assert_eq!(recovered(&reopen(&mut left).unwrap()), count + 1, "{what}: cannot continue");
+    storage.checkpoint(snapshot(count + 1)).unwrap();
+    let mut left = disk.lose_power(PIECE, || false);
+    assert_eq!(recovered(&reopen(&mut left).unwrap()), count + 1, "{what}: makes no checkpoint");
 }
 
 /// Returns all disks that power loss may leave or, if there are too many, a sample of them. The flag tells
@@ -190,7 +201,7 @@ fn power_loss_while_recovering_from_power_loss_changes_nothing() {
 }
 
 fn call() -> impl Strategy<Value = Call> {
-    prop_oneof![2 => Just(Append), 1 => Just(Sync), 1 => Just(Checkpoint)]
+    prop_oneof![2 => Just(Append), 1 => Just(Sync), 1 => Just(Begin), 1 => Just(Finish)]
 }
 
 proptest! {
@@ -222,7 +233,7 @@ fn a_sync_that_failed_is_not_tried_again() {
     assert!(matches!(storage.sync(), Err(StorageError::Io { .. })));
     assert!(matches!(storage.sync(), Err(StorageError::FailedBefore { .. })));
     assert!(matches!(storage.append(&batch(3)), Err(StorageError::FailedBefore { .. })));
-    assert!(matches!(storage.checkpoint(&snapshot(2)), Err(StorageError::FailedBefore { .. })));
+    assert!(matches!(storage.checkpoint(snapshot(2)), Err(StorageError::FailedBefore { .. })));
 
     // The next process has read the batch. From then on, power loss must not remove it.
     assert_eq!(recovered(&reopen(&mut disk).unwrap()), 2);
@@ -244,13 +255,16 @@ fn full_disk_is_detected_before_a_batch_is_written() {
         storage.sync().unwrap();
     }
     assert!(matches!(storage.reserve(20), Err(StorageError::NoSpace { .. })));
-    assert!(matches!(storage.checkpoint(&snapshot(count)), Err(StorageError::NoSpace { .. })));
-    let left_behind = storage.disk().read("journal.new").unwrap();
-    assert_eq!(left_behind, None, "the very thing that fills the disk");
+    assert!(matches!(storage.checkpoint(snapshot(count)), Err(StorageError::NoSpace { .. })));
+    let names = storage.disk().names().unwrap();
+    assert!(
+        !names.iter().any(|name| name.ends_with(".new")),
+        "they would fill the disk: {names:?}"
+    );
     storage.disk().space = Some(2_000);
     count += 1;
     storage.append(&batch(count)).unwrap();
-    storage.checkpoint(&snapshot(count)).unwrap();
+    storage.checkpoint(snapshot(count)).unwrap();
     let mut disk = disk.lose_power(PIECE, || false);
     let saved = reopen(&mut disk).unwrap();
     assert_eq!((saved.snapshot, saved.batches.len()), (Some(snapshot(count)), 0));
@@ -266,7 +280,8 @@ fn files_of_two_times_or_directories_are_not_mixed() {
             match call {
                 Append => storage.append(&batch(i)).unwrap(),
                 Sync => storage.sync().unwrap(),
-                Checkpoint => storage.checkpoint(b"image").unwrap(),
+                Begin => storage.begin_checkpoint(b"image".into()).unwrap(),
+                Finish => drop(storage.finish_checkpoint(true).unwrap()),
             }
         }
         disk
@@ -277,14 +292,22 @@ fn files_of_two_times_or_directories_are_not_mixed() {
         disk.write_at(name, 0, &bytes).unwrap();
         reopen(disk)
     };
-    let calls: [Call; 6] = [Append, Sync, Checkpoint, Append, Sync, Checkpoint];
+    let calls = [Append, Sync, Begin, Append, Sync, Finish];
 
-    let refused = take(&mut run(1, &calls), "journal", &mut run(2, &calls));
-    assert!(matches!(refused, Err(StorageError::Corrupt { offset: 0, .. })), "another directory's");
-
-    // The second copy of the checkpoint belongs to another directory, so it cannot repair the first one.
-    let mut damaged = run(1, &calls);
-    damaged.damage("journal", 61, 1);
-    let refused = take(&mut damaged, "image", &mut run(2, &calls));
-    assert!(matches!(refused, Err(StorageError::Corrupt { offset: 36, .. })), "{refused:?}");
+    for name in ["journal.2", "tables"] {
+        let refused = take(&mut run(1, &calls), name, &mut run(2, &calls));
+        assert!(
+            matches!(refused, Err(StorageError::Corrupt { offset: 0, .. })),
+            "{name}: {refused:?}"
+        );
+    }
+    let refused = take(
+        &mut run(1, &[Append, Begin, Append, Finish, Begin, Finish]),
+        "tables",
+        &mut run(1, &calls),
+    );
+    assert!(
+        matches!(refused, Err(StorageError::Corrupt { .. })),
+        "an earlier checkpoint: {refused:?}"
+    );
 }

@@ -7,11 +7,13 @@ use chinwag::{
     protocol::{ClientId, Membership, Serial},
     services::Counter,
     storage::{
-        Disk, FaultyDisk, FileStorage, Identity, MemoryStorage, Saved, Storage, StorageError,
+        Checkpoint, Disk, FaultyDisk, FileStorage, Identity, MemoryStorage, Saved, Storage,
+        StorageError,
     },
+    types::Rows,
     wire::ClusterId,
 };
-use std::{fs, io, path::Path, time::Duration};
+use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
 mod copies;
 
@@ -20,8 +22,8 @@ const HEADER: usize = 36;
 /// Bytes of a frame that are not its batch.
 const OVERHEAD: usize = 24;
 
-/// The offset of the first batch in a journal without a checkpoint. An empty checkpoint precedes it.
-const FIRST: usize = HEADER + OVERHEAD;
+/// The offset of the first batch in a file of the journal.
+const FIRST: usize = HEADER;
 
 pub fn identity() -> Identity {
     let cluster = "test".into();
@@ -64,7 +66,7 @@ fn directory_with(batches: &[&[u8]]) -> (tempfile::TempDir, Vec<usize>) {
 fn torn_write_loses_only_the_last_batch() {
     let batches: [&[u8]; 3] = [b"one", b"two", b"a third batch"];
     let (directory, ends) = directory_with(&batches);
-    let journal = directory.path().join("journal");
+    let journal = directory.path().join("journal.1");
     let whole = fs::read(&journal).unwrap();
 
     for length in ends[1]..ends[2] {
@@ -86,7 +88,7 @@ fn torn_write_loses_only_the_last_batch() {
 fn unwritten_sectors_lose_the_last_batch() {
     let batches: [&[u8]; 3] = [b"one", b"two", &[7; 2_000]];
     let (directory, ends) = directory_with(&batches);
-    let journal = directory.path().join("journal");
+    let journal = directory.path().join("journal.1");
     let whole = fs::read(&journal).unwrap();
 
     for hole in (ends[1]..ends[2]).step_by(512) {
@@ -101,7 +103,7 @@ fn unwritten_sectors_lose_the_last_batch() {
 #[test]
 fn flipped_bit_is_reported_with_its_offset() {
     let (directory, ends) = directory_with(&[b"one", b"two", b"three"]);
-    let journal = directory.path().join("journal");
+    let journal = directory.path().join("journal.1");
     let whole = fs::read(&journal).unwrap();
 
     for bit in 0..ends[1] * 8 {
@@ -110,7 +112,6 @@ fn flipped_bit_is_reported_with_its_offset() {
         fs::write(&journal, damaged).unwrap();
         let start = match bit / 8 {
             at if at < HEADER => 0,
-            at if at < FIRST => HEADER,
             at if at < ends[0] => FIRST,
             _ => ends[0],
         };
@@ -126,7 +127,7 @@ fn flipped_bit_is_reported_with_its_offset() {
 #[test]
 fn a_batch_that_is_missing_is_noticed() {
     let (directory, ends) = directory_with(&[b"one", b"two", b"three"]);
-    let journal = directory.path().join("journal");
+    let journal = directory.path().join("journal.1");
     let whole = fs::read(&journal).unwrap();
 
     fs::write(&journal, [&whole[..ends[0]], &whole[ends[1]..]].concat()).unwrap();
@@ -172,14 +173,14 @@ fn lost_identity_file_is_no_first_start() {
     }
 }
 
-/// The format of version 4. After a change here, the directory needs a new version number.
+/// The format of version 5. After a change here, the directory needs a new version number.
 #[test]
-fn format_of_version_4_is_unchanged() {
+fn format_of_version_5_is_unchanged() {
     let mut disk = FaultyDisk::default();
     let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
     storage.load().unwrap();
     storage.append(b"batch").unwrap();
-    let journal = disk.read("journal").unwrap().unwrap();
+    let journal = disk.read("journal.1").unwrap().unwrap();
     let hex: String = journal[..FIRST + OVERHEAD + 5].iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(
         hex,
@@ -195,16 +196,16 @@ fn format_of_version_4_is_unchanged() {
 fn directory_of_a_later_version_is_rejected_unchanged() {
     let (directory, _) = directory_with(&[b"one"]);
     let identity = directory.path().join("identity");
-    let later = fs::read_to_string(&identity).unwrap().replace("format = 4", "format = 5");
+    let later = fs::read_to_string(&identity).unwrap().replace("format = 5", "format = 6");
     fs::write(&identity, &later).unwrap();
-    let journal = fs::read(directory.path().join("journal")).unwrap();
+    let journal = fs::read(directory.path().join("journal.1")).unwrap();
 
     let refused = open(directory.path()).unwrap_err().to_string();
     let both =
-        "written in format 5, and this program reads format 4 only. Use the program that wrote";
+        "written in format 6, and this program reads format 5 only. Use the program that wrote";
     assert!(refused.contains("identity") && refused.contains(both), "{refused}");
     assert_eq!(fs::read_to_string(&identity).unwrap(), later);
-    assert_eq!(fs::read(directory.path().join("journal")).unwrap(), journal);
+    assert_eq!(fs::read(directory.path().join("journal.1")).unwrap(), journal);
 }
 
 // ---- storage with a host ----
@@ -254,8 +255,12 @@ impl Storage for Failing {
         Ok(())
     }
 
-    fn checkpoint(&mut self, _: &[u8]) -> Result<(), StorageError> {
+    fn begin_checkpoint(&mut self, _: Checkpoint) -> Result<(), StorageError> {
         Ok(())
+    }
+
+    fn finish_checkpoint(&mut self, _: bool) -> Result<Option<Arc<dyn Rows>>, StorageError> {
+        Ok(None)
     }
 }
 
@@ -298,7 +303,6 @@ fn frame_of_four_gibibytes_is_refused_without_loss() {
     storage.append(b"before").unwrap();
     let huge = vec![0; chinwag::storage::FRAME_BYTES_MAX + 1];
 
-    assert!(matches!(storage.checkpoint(&huge), Err(StorageError::TooLarge { .. })));
     assert!(matches!(storage.append(&huge), Err(StorageError::TooLarge { .. })));
 
     storage.append(b"after").unwrap();

@@ -12,6 +12,7 @@ mod disk;
 mod durability;
 mod embedded;
 mod encoding;
+mod engine;
 mod faults;
 mod inductive;
 mod journal;

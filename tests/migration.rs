@@ -10,7 +10,7 @@ use chinwag::{
     },
     server::replacement,
     session::{ClientSetup, Operation, Session},
-    storage::{Backup, FileStorage, StorageError, inspect},
+    storage::{Backup, FileStorage, StorageError, inspect, no_progress},
     wire::{DecodeError, LinkError, Packet},
 };
 use serde::{Deserialize, Serialize};
@@ -170,14 +170,16 @@ fn every_reader_of_stored_data_names_the_change() {
     type Changed = variant_in_the_middle::List;
     let directory = written(true);
     let path = directory.path();
-    let mut file = Vec::new();
-    Backup::of_directory::<first::List>(path).unwrap().write(&mut file).unwrap();
+    let found = inspect(path).unwrap();
+    let replica = found.replica::<first::List>(&no_progress()).unwrap();
+    let file = crate::common::hosts::backup_of(replica, found.identity.clone());
+    drop(found);
     let backup = Backup::parse(path, &file).unwrap();
 
     let errors = [
         refused::<Changed>(path),
         backup.replica::<Changed>().unwrap_err().to_string(),
-        inspect(path).unwrap().replica::<Changed>().unwrap_err().to_string(),
+        inspect(path).unwrap().replica::<Changed>(&no_progress()).unwrap_err().to_string(),
     ];
 
     let change = "`value.ops.item` was `enum Add, Check`, and is now `enum Add, Rename, Check`";

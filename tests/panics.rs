@@ -585,7 +585,7 @@ fn updates_behind_a_failed_one_fill_only_the_log() {
     let cluster = Cluster::of(2);
     let [mut ann, _] = cluster.overflow();
     for host in &mut cluster.0.borrow_mut().hosts {
-        host.set_log_capacity(20);
+        host.set_log_records_max(20);
     }
 
     let accepted = (0..50).take_while(|_| {

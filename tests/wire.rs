@@ -9,7 +9,7 @@ use chinwag::{
     storage::MemoryStorage,
     wire::{
         COUNT_MAX, Chunk, ClusterId, Codec, DecodeError, INSTANCE_ID_BYTES, MESSAGE_BYTES_MAX,
-        Packet, SNAPSHOT_BYTES_MAX, SNAPSHOT_ID_BYTES,
+        Packet, TRANSFER_ID_BYTES,
     },
 };
 use proptest::{collection::vec, prelude::*};
@@ -321,15 +321,14 @@ fn query_with_false_dependencies_expires() {
 #[test]
 fn chunks_outside_of_a_snapshot_are_rejected() {
     let read = |total, offset| {
-        let digest = [1; SNAPSHOT_ID_BYTES];
+        let transfer = [1; TRANSFER_ID_BYTES];
         let bytes = vec![0; 10];
-        let part = Chunk { digest, total, offset, bytes };
+        let part = Chunk { transfer, total, offset, bytes };
         let packet = Packet::<Store>::SnapshotChunk(part);
         let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
         codec().decode::<Store>(&bytes).map(|_| ())
     };
-    assert_eq!(read(SNAPSHOT_BYTES_MAX, SNAPSHOT_BYTES_MAX - 10), Ok(()));
-    assert_eq!(read(SNAPSHOT_BYTES_MAX + 1, 0), Err(DecodeError::Count));
+    assert_eq!(read(1 << 40, (1 << 40) - 10), Ok(()));
     assert_eq!(read(20, 11), Err(DecodeError::Count), "its end is beyond");
     assert_eq!(read(20, 21), Err(DecodeError::Count), "its start is beyond");
 }

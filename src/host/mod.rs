@@ -316,6 +316,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
     }
 
+    /// Changes [`HostConfig::log_records_max`], for tests.
+    pub fn set_log_records_max(&mut self, records: u64) {
+        self.admission.set_log_records_max(records);
+    }
+
     /// Sets how many datagrams the transport has dropped by itself, for the status.
     pub fn set_transport_drops(&mut self, count: u64) {
         self.observer.0.set_transport_drops(count);
@@ -1036,6 +1041,7 @@ mod tests {
     use super::*;
     use crate::{
         config::MissingDependencies,
+        protocol::ClientId,
         services::Counter,
         storage::Durability,
         wire::{Codec, Rejection, Since},
@@ -1112,6 +1118,46 @@ mod tests {
         host.commit(2 * SECOND).unwrap();
 
         assert_eq!([before, next()], [None, Some(1)]);
+    }
+
+    #[test]
+    fn updates_wait_for_a_slow_checkpoint_but_queries_do_not() {
+        let mut host =
+            open(HostConfig { checkpoint_bytes_min: 1, ..config() }, TestStorage::default());
+        host.storage_mut().is_slow = true;
+        let mut replies = |message| {
+            deliver(&mut host, Sender::FrontEnd(ClientId(1)), &Packet::Message(message))
+                .unwrap()
+                .messages
+                .len()
+        };
+        let id = |number| RequestId::in_model(1, number);
+        let updates =
+            (0..3).map(|number| Message::Update(Update { id: id(number), ..update(1, 0) }));
+
+        let of_updates: Vec<_> = updates.map(&mut replies).collect();
+        let of_query = replies(Message::Query { id: id(3), prev: MEMBERS.zero(), query: () });
+        host.storage_mut().is_slow = false;
+        let wake_at = host.commit(MS).unwrap().wake_at;
+        let later = host.handle(MS, Input::Tick).unwrap().messages;
+
+        assert_eq!((of_updates, of_query, wake_at), (vec![1, 1, 0], 1, MS));
+        assert!(later.iter().any(|(to, _)| *to == address(1).into()));
+        assert_eq!(host.status().value_ts.get(ReplicaId(0)), 3);
+    }
+
+    #[test]
+    fn idle_replica_writes_its_changed_rows_once() {
+        let mut host = open(config(), TestStorage::default());
+        let update = Packet::Message(Message::Update(update(1, 0)));
+        deliver(&mut host, Sender::FrontEnd(ClientId(1)), &update).unwrap();
+
+        let batches = [CHECKPOINT_WHEN_IDLE_FOR, CHECKPOINT_WHEN_IDLE_FOR + MS].map(|now| {
+            host.commit(now).unwrap();
+            host.storage_mut().load().unwrap().batches.len()
+        });
+
+        assert_eq!(batches, [1, 0]);
     }
 
     /// Returns a host that was restored from backup 1, and offers the start 1,000.

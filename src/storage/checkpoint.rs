@@ -315,3 +315,6 @@ fn miscounted() -> StateError {
     let why = "a table has another number of rows than it states".into();
     StateError::Unreadable { what: "checkpoint", why }
 }
+
+#[cfg(test)]
+mod tests;

@@ -527,7 +527,9 @@ fn verify_list(directory: &Path) -> Result<u64, ReadFailure> {
     let (number, sum) = fields.ok_or_else(|| damaged(&current, "it is too short"))?;
     let number = u64::from_le_bytes(*number);
     let list = (directory.join(format!("v{number}")), u128::from_le_bytes(*sum));
-    verify_files(&[list], &|_| {}).map(|()| number)
+    let blame =
+        |failure| ReadFailure(format!("{} names a list of files: {failure}", current.display()));
+    verify_files(&[list], &|_| {}).map(|()| number).map_err(blame)
 }
 
 /// Returns the paths and checksums in the list of files, for a tree that cannot be opened.

@@ -3,10 +3,12 @@
 use chinwag::{
     ReplicaId, RequestId, Service, Timestamp,
     host::{Counters, Host, HostConfig},
+    protocol::Replica,
     protocol::{
         ClientId, ClusterSecret, Membership, Message, ReplicaManager, Sender, Serial, Update,
     },
     services::Counter,
+    storage::{BackupWriter, Identity, Saved, StreamWriter},
     storage::{MemoryStorage, Storage},
     wire::{ClusterId, Codec, Packet},
 };
@@ -70,3 +72,11 @@ pub fn update(membership: Membership, id: RequestId, prev: Timestamp, op: i64) -
 }
 
 pub type MemoryHost = Host<Counter, MemoryStorage, Counters>;
+
+/// Returns the backup file of a replica whose tables are in memory.
+pub fn backup_of<S: Service>(mut replica: Replica<S>, identity: Identity) -> Vec<u8> {
+    let stream = StreamWriter::new(&mut replica, &Saved::default().rows).unwrap().read(usize::MAX);
+    let mut writer = BackupWriter::new(identity, Vec::new(), "backup".as_ref());
+    assert!(writer.push::<S>(&stream.unwrap()).unwrap().is_some());
+    writer.into_inner()
+}

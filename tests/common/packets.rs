@@ -10,7 +10,7 @@ use chinwag::{
     wire::{
         COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, DurabilityLevel, InstanceId,
         LinkError, LostPeer, NoDigest, Packet, PanicReport, PeerLink, PeerReport, Poll, Rejection,
-        RestoreOffer, SNAPSHOT_BYTES_MAX, SNAPSHOT_ID_BYTES, Status, ValueReport,
+        RestoreOffer, Status, TRANSFER_ID_BYTES, ValueReport,
     },
 };
 use proptest::{collection::vec, prelude::*};
@@ -268,20 +268,18 @@ fn instance() -> impl Strategy<Value = InstanceId> {
 }
 
 fn wanted() -> impl Strategy<Value = ChunkRequest> {
-    any::<([u8; SNAPSHOT_ID_BYTES], u64, u32)>().prop_map(|(digest, offset, length)| ChunkRequest {
-        digest,
-        offset,
-        length,
-    })
+    any::<([u8; TRANSFER_ID_BYTES], u64, u32)>()
+        .prop_map(|(transfer, offset, length)| ChunkRequest { transfer, offset, length })
 }
 
 pub fn copy_part() -> impl Strategy<Value = Chunk> {
     let bytes = vec(any::<u8>(), 0..1_000);
-    (any::<[u8; SNAPSHOT_ID_BYTES]>(), 0..SNAPSHOT_BYTES_MAX / 2, 0..SNAPSHOT_BYTES_MAX / 4, bytes)
-        .prop_map(|(digest, offset, beyond, bytes)| {
+    (any::<[u8; TRANSFER_ID_BYTES]>(), 0..1u64 << 40, 0..1u64 << 40, bytes).prop_map(
+        |(transfer, offset, beyond, bytes)| {
             let total = offset + bytes.len() as u64 + beyond;
-            Chunk { digest, total, offset, bytes }
-        })
+            Chunk { transfer, total, offset, bytes }
+        },
+    )
 }
 
 pub fn from_front_end() -> impl Strategy<Value = Packet<Store>> {

@@ -10,8 +10,8 @@ use chinwag::{
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
     wire::{
         Chunk, ChunkRequest, ClusterId, Codec, Conflict, DurabilityLevel, Flow, InstanceId,
-        LinkError, LostPeer, NoDigest, Packet, PeerLink, Rejection, RestoreOffer,
-        SNAPSHOT_ID_BYTES, Status, ValueReport,
+        LinkError, LostPeer, NoDigest, Packet, PeerLink, Rejection, RestoreOffer, Status,
+        TRANSFER_ID_BYTES, ValueReport,
     },
 };
 use std::sync::Arc;
@@ -56,10 +56,10 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
     let values = ["open", "", "ü"].map(StoreValue::from).to_vec();
     let answer = StoreAnswer::Values(values);
     let query = StoreQuery::Get("door".into());
-    let digest = [3; SNAPSHOT_ID_BYTES];
+    let transfer = [3; TRANSFER_ID_BYTES];
     let bytes = vec![7; 40];
-    let copy = Chunk { digest, total: 1_000, offset: 900, bytes };
-    let wanted = ChunkRequest { digest, offset: 900, length: 40 };
+    let copy = Chunk { transfer, total: 1_000, offset: 900, bytes };
+    let wanted = ChunkRequest { transfer, offset: 900, length: 40 };
     let proposal = RestoreOffer { backup: 1 << 60, start: 1 << 51, agreed: false };
     let to = InstanceId { directory: 7, process: 1 };
     let restore = Restore { backup: 1 << 60, kept: ts.clone(), start: 1 << 51, agreed: true };

@@ -9,12 +9,11 @@ use chinwag::{
     protocol::{Change, LogRecord, Replica, View, rules::STANDARD},
     services::Store,
     storage::{
-        Backup, Disk, FaultyDisk, FileStorage, Identity, Storage, StorageError, decode_changes,
-        encode_changes,
+        Backup, BackupWriter, Disk, FaultyDisk, FileStorage, Identity, Saved, Storage,
+        StorageError, StreamWriter, decode_changes, encode_changes, verify_tables,
     },
     wire::Schema,
 };
-use sha2::{Digest, Sha256};
 use std::{path::Path, sync::LazyLock};
 
 /// The journal grows in small steps, so that it fits into a short input.
@@ -29,7 +28,7 @@ static IDENTITY: LazyLock<Identity> = LazyLock::new(|| Identity {
     types: Schema::of::<Store>(),
 });
 
-/// The input is the file `journal`: once as it is, and once with correct checksums.
+/// The input is a file of the journal: once as it is, and once with correct checksums.
 pub fn journal(bytes: &[u8]) -> bool {
     let is_intact = load_journal(bytes);
     let repaired = with_checksums(bytes.to_vec());
@@ -39,7 +38,7 @@ pub fn journal(bytes: &[u8]) -> bool {
 
 /// A journal that can be loaded can also be continued.
 fn load_journal(bytes: &[u8]) -> bool {
-    let mut storage = open(disk_with("journal", bytes)).unwrap();
+    let mut storage = open(disk_with("journal.1", bytes)).unwrap();
     let Ok(mut saved) = bounded(bytes, || storage.load()) else { return false };
     storage.append(b"next").and_then(|()| storage.sync()).unwrap();
     saved.batches.push(b"next".to_vec());
@@ -51,16 +50,6 @@ fn load_journal(bytes: &[u8]) -> bool {
 
 /// Corrects the checksums of the header and of each frame. `src/storage/frames.rs` describes the layout.
 fn with_checksums(mut bytes: Vec<u8>) -> Vec<u8> {
-    /// Writes the checksum of `length` bytes behind them. Returns it with the remaining bytes.
-    fn seal(seed: u32, length: usize, bytes: &mut [u8]) -> Option<(u32, &mut [u8])> {
-        let (content, rest) = bytes.split_at_mut_checked(length)?;
-        let (checksum, rest) = rest.split_first_chunk_mut()?;
-        let mut hasher = crc32fast::Hasher::new_with_initial(seed);
-        hasher.update(content);
-        let crc = hasher.finalize();
-        *checksum = crc.to_le_bytes();
-        Some((crc, rest))
-    }
     fn seal_all(bytes: &mut [u8]) -> Option<()> {
         let (seed, mut rest) = seal(0, 32, bytes)?;
         let mut crc = seed;
@@ -74,13 +63,24 @@ fn with_checksums(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
+/// Writes the checksum of `length` bytes behind them. Returns it with the remaining bytes.
+fn seal(seed: u32, length: usize, bytes: &mut [u8]) -> Option<(u32, &mut [u8])> {
+    let (content, rest) = bytes.split_at_mut_checked(length)?;
+    let (checksum, rest) = rest.split_first_chunk_mut()?;
+    let mut hasher = crc32fast::Hasher::new_with_initial(seed);
+    hasher.update(content);
+    let crc = hasher.finalize();
+    *checksum = crc.to_le_bytes();
+    Some((crc, rest))
+}
+
 pub fn journal_seeds() -> Vec<Vec<u8>> {
     let mut storage = new_storage();
     storage.load().unwrap();
     for batch in ["first", "second", "third"] {
         storage.append(batch.as_bytes()).and_then(|()| storage.sync()).unwrap();
     }
-    let valid = storage.disk().read("journal").unwrap().unwrap();
+    let valid = storage.disk().read("journal.1").unwrap().unwrap();
     // The number before the first frame is the highest possible one.
     let mut overflowing = valid.clone();
     overflowing[24..32].fill(0xff);
@@ -121,28 +121,34 @@ pub fn snapshot_seeds() -> Vec<Vec<u8>> {
     vec![encoding::encode::<Store, _>(&replica).unwrap()]
 }
 
-/// The input is a backup file without its checksum.
-pub fn backup(content: &[u8]) -> bool {
+/// The input is the stream in a backup file, whose checksums are corrected.
+pub fn backup(stream: &[u8]) -> bool {
+    static TEXT: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        let stream = &backup_seeds()[0];
+        let mut writer = BackupWriter::new(IDENTITY.clone(), Vec::new(), Path::new("backup"));
+        writer.push::<Store>(stream).unwrap();
+        writer.into_inner().strip_suffix(stream.as_slice()).unwrap().to_vec()
+    });
     let parse = |bytes: &[u8]| Backup::parse(Path::new("backup"), bytes).ok();
-    let bytes = [content, &Sha256::digest(content)].concat();
-    assert!(parse(&[content, &[0; 32]].concat()).is_none(), "a wrong checksum is accepted");
+    let _ = bounded(stream, || parse(stream));
+    let mut bytes = [&TEXT, stream].concat();
+    let mut rest = &mut bytes[TEXT.len()..];
+    let mut checksum = 0;
+    while let Some(length) = rest.first_chunk().map(|length| u32::from_le_bytes(*length) as usize)
+        && let Some(next) = seal(checksum, 4 + length, rest)
+    {
+        (checksum, rest) = next;
+    }
     let Some(backup) = bounded(&bytes, || parse(&bytes)) else { return false };
-    let mut written = Vec::new();
-    backup.write(&mut written).unwrap();
-    assert_eq!(parse(&written).as_ref(), Some(&backup));
-    bounded(&bytes, || backup.replica::<Store>()).is_ok()
+    bounded(&bytes, || {
+        backup.replica::<Store>().is_ok_and(|mut replica| verify_tables(&mut replica).is_ok())
+    })
 }
 
 pub fn backup_seeds() -> Vec<Vec<u8>> {
-    let directory = tempfile::tempdir().unwrap();
-    let mut storage = FileStorage::open(directory.path(), &IDENTITY, true).unwrap();
-    storage.load().unwrap();
-    storage.append(&encode_changes(&[log()]).unwrap()).unwrap();
-    drop(storage);
-    let mut bytes = Vec::new();
-    Backup::of_directory::<Store>(directory.path()).unwrap().write(&mut bytes).unwrap();
-    bytes.truncate(bytes.len() - Sha256::output_size());
-    vec![bytes]
+    let mut replica = Replica::empty(GROUP.writable.into());
+    replica.commit(&STANDARD, &log());
+    vec![StreamWriter::new(&mut replica, &Saved::default().rows).unwrap().read(usize::MAX).unwrap()]
 }
 
 pub fn identity(bytes: &[u8]) -> bool {

@@ -180,7 +180,7 @@ fn what_ran_is_known(s: Step<'_>) -> bool {
 fn nothing_known_runs_again(s: Step<'_>) -> bool {
     let ran = &s.after.replica.value().0[s.before.replica.value().0.len()..];
     let mut known: BTreeSet<_> = s.before.replica.executed().keys().map(|id| *id).collect();
-    ran.iter().all(|id| known.insert(id))
+    ran.iter().all(|id| known.insert(*id))
 }
 
 fn discarded_is_known_everywhere(s: Step<'_>) -> bool {

@@ -1,79 +1,78 @@
-//! Copies of a directory that is in use, and the second copy of its checkpoint.
+//! Copies of a directory that is in use, whose files are from different moments.
 
-use super::{HEADER, directory_with, open};
-use chinwag::storage::{FileStorage, Saved, Storage, StorageError};
-use std::fs;
+use super::identity;
+use chinwag::storage::{Disk, FaultyDisk, FileStorage, Storage, StorageError, journal_number};
 
-/// Copies the files of a live directory one by one, in each order, with `between` after each.
-fn copies(between: impl Fn(&mut FileStorage)) -> Vec<(tempfile::TempDir, Vec<Vec<u8>>)> {
-    let names = ["identity", "image", "journal"];
-    let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
-    let copy = |order: [usize; 3]| {
-        let (live, _) = directory_with(&[b"one"]);
-        let (mut storage, _) = open(live.path()).unwrap();
-        storage.checkpoint(b"image of one").unwrap();
-        let copy = tempfile::tempdir().unwrap();
-        for name in order.map(|i| names[i]) {
-            fs::copy(live.path().join(name), copy.path().join(name)).unwrap();
-            between(&mut storage);
+/// Returns the disk after each step of two checkpoints, with the number of batches that it has.
+fn moments() -> Vec<(FaultyDisk, usize)> {
+    let mut storage =
+        FileStorage::on(FaultyDisk::default(), &identity(), Some(9)).unwrap().with_extent(96);
+    storage.load().unwrap();
+    let mut moments = Vec::new();
+    let mut batches = 0;
+    for step in 0..11 {
+        match step % 4 {
+            1 => storage.begin_checkpoint(vec![1; batches].into()).unwrap(),
+            3 => drop(storage.finish_checkpoint(true).unwrap()),
+            _ => {
+                storage.append(&[1]).and_then(|()| storage.sync()).unwrap();
+                batches += 1;
+            }
         }
-        let (_, Saved { snapshot, batches, .. }) =
-            open(copy.path()).expect("a copy can be restored");
-        (copy, snapshot.into_iter().chain(batches).collect())
-    };
-    orders.into_iter().map(copy).collect()
+        moments.push((storage.disk().clone(), batches));
+    }
+    moments
 }
 
+/// The checkpoint and the first file of the journal are copied at any two moments, and the other files at a
+/// third one.
 #[test]
-fn live_directory_can_be_copied_in_any_order() {
-    for (_, found) in copies(|storage| storage.checkpoint(b"a later image").unwrap()) {
-        assert!([b"image of one".as_slice(), b"a later image"].contains(&&*found[0]), "{found:?}");
-    }
-    for (_, found) in copies(|storage| storage.append(b"two").unwrap()) {
-        assert_eq!(found[0], b"image of one");
-        assert!(found[1..].iter().all(|batch| batch == b"two") && found.len() <= 3, "{found:?}");
-    }
-}
-
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn damaged_checkpoint_is_repaired_from_its_second_copy() {
-    let (directory, _) = directory_with(&[b"one"]);
-    let (mut storage, _) = open(directory.path()).unwrap();
-    storage.checkpoint(b"image").unwrap();
-    storage.append(b"two").unwrap();
-    storage.sync().unwrap();
-    drop(storage);
-    let [journal, snapshot] = ["journal", "image"].map(|name| directory.path().join(name));
-    let whole = fs::read(&journal).unwrap();
-    let spare = fs::read(&snapshot).unwrap();
-
-    for at in HEADER..spare.len() {
-        let mut damaged = whole.clone();
-        damaged[at] ^= 0x10;
-        fs::write(&journal, &damaged).unwrap();
-        let (_, saved) = open(directory.path()).unwrap();
-        assert_eq!(saved.snapshot.as_deref(), Some(b"image".as_slice()), "byte {at}");
-        assert_eq!(saved.batches, [b"two"], "byte {at}");
-        assert_eq!(fs::read(&journal).unwrap(), whole, "byte {at} is not repaired");
-
-        fs::write(&journal, &damaged).unwrap();
-        for bad in [&damaged[..spare.len()], &spare[..at], &[]] {
-            fs::write(&snapshot, bad).unwrap();
-            assert!(matches!(open(directory.path()), Err(StorageError::Corrupt { .. })));
+fn mixed_copy_is_refused_or_has_all_that_its_oldest_file_had() {
+    let moments = moments();
+    let mut outcomes = [0, 0];
+    for choice in 0..moments.len().pow(3) {
+        let chosen =
+            [0, 1, 2].map(|digit| &moments[choice / moments.len().pow(digit) % moments.len()]);
+        let mut copy = FaultyDisk::default();
+        for (group, (disk, _)) in chosen.iter().enumerate() {
+            let group_of =
+                |name: &String| journal_number(name).map_or(0, |number| 1 + number as usize % 2);
+            for name in disk.names().unwrap().iter().filter(|name| group_of(name) == group) {
+                let bytes = disk.clone().read(name).unwrap().unwrap();
+                copy.create(name).and_then(|()| copy.write_at(name, 0, &bytes)).unwrap();
+            }
         }
-        fs::write(&snapshot, &spare).unwrap();
+
+        let loaded = FileStorage::on(copy, &identity(), None).unwrap().load();
+
+        outcomes[usize::from(loaded.is_ok())] += 1;
+        match loaded {
+            Ok(saved) => {
+                let count = saved.snapshot.unwrap_or_default().len() + saved.batches.len();
+                assert!(
+                    chosen.iter().any(|(_, batches)| *batches == count),
+                    "copy {choice}: {count}"
+                );
+            }
+            Err(error) => {
+                assert!(matches!(error, StorageError::Corrupt { .. }), "copy {choice}: {error}")
+            }
+        }
     }
+    assert!(outcomes.iter().all(|count| *count > 100), "{outcomes:?}");
 }
 
 #[test]
-fn damaged_second_copy_of_the_checkpoint_does_not_matter() {
-    let (directory, _) = directory_with(&[b"one"]);
-    let (mut storage, _) = open(directory.path()).unwrap();
-    storage.checkpoint(b"image").unwrap();
-    drop(storage);
+fn copy_without_one_of_its_files_is_refused() {
+    for (moment, (disk, _)) in moments().into_iter().enumerate() {
+        for name in disk.names().unwrap() {
+            let mut copy = disk.clone();
+            copy.remove(&name).unwrap();
 
-    fs::write(directory.path().join("image"), b"damaged").unwrap();
+            let loaded =
+                FileStorage::on(copy, &identity(), None).and_then(|mut storage| storage.load());
 
-    assert_eq!(open(directory.path()).unwrap().1.snapshot.as_deref(), Some(b"image".as_slice()));
+            assert!(loaded.is_err(), "without {name} at moment {moment}");
+        }
+    }
 }

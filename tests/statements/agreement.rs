@@ -160,7 +160,7 @@ fn timestamp_of_a_record_adds_one_to_its_dependencies() {
     let acknowledged = id.serial;
     let update = Update { id, acknowledged, prev: ts([1, 0, 0]), op: "b".into() };
     let expected = LogRecord::new(rm(2), ts([1, 0, 1]), update);
-    assert_eq!(record, Some(&Arc::new(expected)));
+    assert_eq!(record, Some(Arc::new(expected)));
 }
 
 /// Statement 32 of `docs/protocol.md`.

@@ -82,18 +82,18 @@ fn chinwag(words: &[&str], directory: &Path) -> (i32, String, String) {
 #[test]
 fn verify_and_dump_do_not_change_a_directory() {
     let directory = directory();
-    let before = fs::read(directory.path().join("journal")).unwrap();
+    let before = fs::read(directory.path().join("journal.2")).unwrap();
 
     let (code, out, _) = chinwag(&["verify"], directory.path());
     assert_eq!(code, 0);
-    assert!(out.contains("rm0 of cluster \"test\"") && out.contains("checkpoint 4 of"), "{out}");
-    assert!(out.contains("batches 5 to 7 in the journal, 0 bytes of a torn end"), "{out}");
+    assert!(out.contains("rm0 of cluster \"test\"") && out.contains("checkpoint 3 of"), "{out}");
+    assert!(out.contains("batches 4 to 6 in the journal, 0 bytes of a torn end"), "{out}");
     assert!(out.contains("intact: received [5], applied [5]"), "{out}");
 
     let (code, out, _) = chinwag(&["dump"], directory.path());
     assert_eq!(code, 0);
     assert!(
-        out.contains("batch 6 at byte") && out.contains("rm0:4 [4] fe5#4 7 after [0]"),
+        out.contains("batch 5 at byte") && out.contains("rm0:4 [4] fe5#4 7 after [0]"),
         "{out}"
     );
 
@@ -101,18 +101,18 @@ fn verify_and_dump_do_not_change_a_directory() {
     assert_eq!(code, 0);
     let lines: Vec<serde_json::Value> =
         out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(lines[0]["directory"]["image"]["number"], 4);
-    assert_eq!(lines[1]["batch"]["number"], 5);
+    assert_eq!(lines[0]["directory"]["image"]["number"], 3);
+    assert_eq!(lines[1]["batch"]["number"], 4);
     assert_eq!(lines.last().unwrap()["replica"]["value"], 35);
 
-    assert_eq!(fs::read(directory.path().join("journal")).unwrap(), before);
+    assert_eq!(fs::read(directory.path().join("journal.2")).unwrap(), before);
     drop(open(directory.path(), false));
 }
 
 #[test]
 fn incomplete_last_batch_is_no_damage() {
     let directory = directory();
-    let journal = directory.path().join("journal");
+    let journal = directory.path().join("journal.2");
     let mut bytes = fs::read(&journal).unwrap();
     let last = bytes.iter().rposition(|byte| *byte != 0).unwrap();
     bytes[last] ^= 1;
@@ -120,7 +120,7 @@ fn incomplete_last_batch_is_no_damage() {
 
     let (code, out, _) = chinwag(&["verify"], directory.path());
     assert_eq!(code, 0);
-    assert!(out.contains("batches 5 to 6 in the journal") && !out.contains(" 0 bytes of"), "{out}");
+    assert!(out.contains("batches 4 to 5 in the journal") && !out.contains(" 0 bytes of"), "{out}");
     assert!(out.contains("intact: received [4]"), "{out}");
 }
 
@@ -128,32 +128,35 @@ fn incomplete_last_batch_is_no_damage() {
 fn damage_is_located_and_earlier_data_stay_readable() {
     let directory = directory();
     let path = |name| directory.path().join(name);
-    let journal = fs::read(path("journal")).unwrap();
+    let journal = fs::read(path("journal.2")).unwrap();
     let length = |at: usize| u32::from_le_bytes(*journal[at..].first_chunk().unwrap()) as usize;
-    let first = HEADER + 24 + length(HEADER);
-    let second = first + 24 + length(first);
+    let second = HEADER + 24 + length(HEADER);
     let mut damaged = journal.clone();
     damaged[second + 30] ^= 0x40;
-    fs::write(path("journal"), damaged).unwrap();
+    fs::write(path("journal.2"), damaged).unwrap();
 
     for words in [vec!["verify"], vec!["dump"], vec!["dump", "--json"]] {
         let (code, out, why) = chinwag(&words, directory.path());
         assert_eq!(code, 1);
-        assert!(why.contains(&format!("journal: corrupt at byte {second}")), "{why}");
-        assert!(words == ["verify"] || out.contains("batch 5") || out.contains("\"number\":5"));
+        assert!(why.contains(&format!("journal.2: corrupt at byte {second}")), "{why}");
+        assert!(words == ["verify"] || out.contains("batch 4") || out.contains("\"number\":4"));
     }
 
-    let mut damaged = journal.clone();
-    damaged[HEADER + 25] ^= 1;
-    fs::write(path("journal"), &damaged).unwrap();
-    let (code, out, why) = chinwag(&["verify"], directory.path());
-    assert!(code == 0 && out.contains("intact: received [5]"), "one copy is intact: {why}");
-    fs::remove_file(path("image")).unwrap();
+    fs::write(path("journal.2"), &journal).unwrap();
+    let table = fs::read_dir(path("tables/tables")).unwrap().next().unwrap().unwrap().path();
+    let intact = fs::read(&table).unwrap();
+    for at in [40, intact.len() / 2, intact.len() - 1] {
+        fs::write(&table, [&intact[..at], &[!intact[at]], &intact[at + 1..]].concat()).unwrap();
+        let (code, _, why) = chinwag(&["verify"], directory.path());
+        assert!(code == 1 && why.contains(&format!("{}: corrupt", table.display())), "{at}: {why}");
+    }
+    fs::write(&table, intact).unwrap();
+    fs::remove_file(path("journal.2")).unwrap();
     let (code, _, why) = chinwag(&["verify"], directory.path());
-    assert!(code == 1 && why.contains("corrupt at byte 36: the checkpoint is damaged"), "{why}");
-    fs::remove_file(path("journal")).unwrap();
-    let (code, _, why) = chinwag(&["verify"], directory.path());
-    assert!(code == 1 && why.contains("journal: corrupt at byte 0: the file is missing"), "{why}");
+    assert!(
+        code == 1 && why.contains("journal.2: corrupt at byte 0: the file is missing"),
+        "{why}"
+    );
 }
 
 #[test]

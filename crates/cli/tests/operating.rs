@@ -385,7 +385,7 @@ fn files_are_private_with_any_umask() {
             left.extend(about.is_dir().then_some(path));
         }
     }
-    for name in ["ann", "journal", "identity", "lock", "keys.toml", "rm0.00000.jsonl"] {
+    for name in ["ann", "journal.1", "identity", "lock", "keys.toml", "rm0.00000.jsonl"] {
         assert!(found.iter().any(|file| file == name), "{name}: {found:?}");
     }
 }

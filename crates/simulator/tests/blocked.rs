@@ -17,7 +17,7 @@ fn cluster() -> Shared<Counter> {
     let cluster = Shared::starting(4, 3);
     cluster.pass(1_000 * MS);
     for replica in 0..4 {
-        cluster.host(replica).set_log_capacity(LOG_RECORDS_MAX);
+        cluster.host(replica).set_log_records_max(LOG_RECORDS_MAX);
     }
     cluster
 }

@@ -298,7 +298,7 @@ fn without_rm2() -> Shared<Counter> {
 fn full_log_refuses_updates_until_absent_replica_returns() {
     let cluster = without_rm2();
     for replica in 0..3 {
-        cluster.host(replica).set_log_capacity(30);
+        cluster.host(replica).set_log_records_max(30);
     }
     let mut client = cluster.client(0, TIMEOUT, PLAIN);
 
@@ -317,7 +317,7 @@ fn full_log_refuses_updates_until_absent_replica_returns() {
 #[test]
 fn update_fails_over_to_a_replica_with_log_space() {
     let cluster = without_rm2();
-    cluster.host(0).set_log_capacity(1);
+    cluster.host(0).set_log_records_max(1);
     cluster.pass(100 * MS);
 
     cluster.client(0, TIMEOUT, PLAIN).update(1).unwrap();

@@ -12,7 +12,7 @@ use crate::{
         BankAccount, BankOp, BulletinBoard, Counter, OrSet, OrSetOp, Page, Post, Store, StoreOp,
         StoreQuery,
     },
-    storage::{encode_changes, migration::recover_from, snapshot},
+    storage::{Saved, encode_changes, migration::recover_from, snapshot},
     wire::Schema,
 };
 use serde::{Deserialize, Serialize};
@@ -268,7 +268,8 @@ fn migrate<S: Service>() -> [String; 4] {
     let snapshot = snapshot::encode(&old).unwrap();
     let batch = encode_changes(&[record::<Titles>(2, &"logged".to_owned())]).unwrap();
     let node = ReplicaManager::new(ReplicaId(0), Membership::of(2));
-    let replica = recover_from::<S>(&Schema::of::<Titles>(), &node, Some(&snapshot), &[batch]);
+    let saved = Saved { snapshot: Some(snapshot), batches: vec![batch], ..Saved::default() };
+    let replica = recover_from::<S>(&Schema::of::<Titles>(), &node, &saved);
     let replica = replica.unwrap();
     let earlier = Earlier::find::<S>(1).unwrap();
     let op = encoding::encode::<Titles, _>(&"sent".to_owned()).unwrap();

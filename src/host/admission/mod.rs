@@ -258,6 +258,10 @@ impl Admission {
 
     // ---- the log ----
 
+    pub fn set_log_records_max(&mut self, records: u64) {
+        self.log_records_max = records;
+    }
+
     pub fn is_log_full(&self) -> bool {
         self.is_log_full
     }
@@ -370,7 +374,7 @@ mod tests {
         let limits: [(Refusal, ReachLimit); 3] = [
             (Refusal::DiskFull, |host| host.parts.journal.storage_mut().is_full = true),
             (Refusal::LogFull, |host| {
-                host.admission.log_records_max = 1;
+                host.admission.set_log_records_max(1);
                 host.admission.measure_log(&host.parts.machine, |_| false);
             }),
             (Refusal::Overloaded, |host| {

@@ -265,6 +265,10 @@ impl Rows for Disk {
         self.rows.get(key).cloned()
     }
 
+    fn bytes(&self) -> u64 {
+        0
+    }
+
     fn range(&self, keys: Range<Vec<u8>>) -> EncodedRows<'_> {
         Box::new(self.rows.range(keys).map(|(key, row)| {
             self.reads.fetch_add(1, Relaxed);

@@ -668,3 +668,37 @@ impl<'de, K: Key + Clone + Deserialize<'de>, V: Clone + Deserialize<'de>> Deseri
         Ok(rows.into_iter().collect())
     }
 }
+
+#[cfg(test)]
+impl<V: Clone> Table<u8, V> {
+    pub(crate) fn frozen_layers(&self) -> usize {
+        match self.base.as_ref().map(|base| &*base.layer) {
+            Some(Layer::Frozen(table)) => 1 + table.frozen_layers(),
+            Some(Layer::Stored(_)) | None => 0,
+        }
+    }
+
+    /// Describes all layers without their values.
+    pub(crate) fn write_shape(&self, out: &mut Vec<u8>) {
+        let slots = self.recent.iter();
+        out.extend(
+            slots.flat_map(|(key, slot)| [*key, slot.row.is_some().into(), slot.hides.into()]),
+        );
+        out.push(u8::MAX);
+        let Some(base) = &self.base else { return out.push(u8::MAX) };
+        out.extend(base.gaps.values());
+        match &*base.layer {
+            Layer::Frozen(table) => {
+                out.push(u8::MAX - 1);
+                table.write_shape(out);
+            }
+            Layer::Stored(stored) => {
+                out.push(u8::MAX - 2);
+                out.extend(
+                    stored.range::<u8>((Bound::Unbounded, Bound::Unbounded)).map(|(key, _)| key),
+                );
+                out.push(u8::MAX);
+            }
+        }
+    }
+}
