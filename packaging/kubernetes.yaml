@@ -72,7 +72,7 @@ spec:
           startupProbe:
             httpGet: { path: /healthz, port: metrics }
             periodSeconds: 1
-            # Recovery reads the image and the journal first.
+            # Recovery reads the journal first.
             failureThreshold: 300
           livenessProbe:
             httpGet: { path: /healthz, port: metrics }

@@ -16,6 +16,8 @@ use chinwag::{
 use serde::{Deserialize, Serialize};
 use std::{net::SocketAddr, path::Path, time::Duration};
 
+mod tables;
+
 /// Defines a service whose value is the list of its operations.
 macro_rules! service {
     ($module:ident $version:literal { $($variant:tt)* } $($field:ident)? => $($migrations:tt)*) => {
@@ -113,22 +115,24 @@ fn open<S: Service>(directory: &Path, init: bool) -> Result<Host<S, FileStorage>
     Host::open(host, storage, (), Duration::ZERO)
 }
 
+fn send<S: Service>(host: &mut Host<S, FileStorage>, number: u64, op: S::Op) {
+    let front_end = ClientId(5);
+    let serial = Serial { incarnation: 0, number };
+    let id = RequestId { front_end, serial };
+    let update = Update::<S> { id, acknowledged: serial, prev: Membership::of(1).zero(), op };
+    let packet = Packet::Message(Message::Update(update));
+    let bytes = config(Path::new("")).codec().encode(Sender::FrontEnd(front_end), &packet).unwrap();
+    let from = SocketAddr::from(([127, 0, 0, 1], 9));
+    host.handle(Duration::ZERO, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
+}
+
 /// Creates a directory with one operation in the journal and, if requested, one in a checkpoint.
 fn written(checkpoint: bool) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     let mut host = open::<first::List>(directory.path(), true).unwrap();
     for (number, op) in [first::Op::Add("milk".into()), first::Op::Check(7)].into_iter().enumerate()
     {
-        let front_end = ClientId(5);
-        let serial = Serial { incarnation: 0, number: number as u64 };
-        let id = RequestId { front_end, serial };
-        let prev = Membership::of(1).zero();
-        let update = Update::<first::List> { id, acknowledged: serial, prev, op };
-        let packet = Packet::Message(Message::Update(update));
-        let config = config(directory.path());
-        let bytes = config.codec().encode(Sender::FrontEnd(front_end), &packet).unwrap();
-        let from = SocketAddr::from(([127, 0, 0, 1], 9));
-        host.handle(Duration::ZERO, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
+        send(&mut host, number as u64, op);
         if checkpoint && number == 0 {
             host.checkpoint().unwrap();
         }

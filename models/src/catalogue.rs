@@ -292,6 +292,8 @@ pub const CATALOGUE: &[Model] = &[
     handshake::READ_ONLY,
     handshake::TWO_PEERS,
     corner_cases::LIMIT_UPDATES,
+    corner_cases::LIMIT_BACKLOG,
+    corner_cases::LIMIT_LAG,
     corner_cases::LIMIT_QUERIES,
     corner_cases::TWO_BLOCKED_RECORDS,
     corner_cases::LIMIT_IN_FLIGHT,

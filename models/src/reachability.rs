@@ -57,7 +57,10 @@ const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["limit-updates"], &[UPDATE_WAITS, APPLIED_EVERYWHERE]),
     (&["limit-queries"], &[QUERY_WAITS]),
     (&["two-blocked-records"], &[RECORDED_TWICE, UPDATE_WAITS]),
-    (&["limit-in-flight", "concurrent-retries"], &[APPLIED_EVERYWHERE]),
+    (
+        &["limit-in-flight", "limit-backlog", "limit-lag", "concurrent-retries"],
+        &[APPLIED_EVERYWHERE],
+    ),
     (&["long-timestamps"], &[RECORDED_TWICE, IDENTIFIER_DROPPED, APPLIED_EVERYWHERE]),
     (&["gossip-fan-out", "blocked-update"], &[UPDATE_WAITS]),
     (

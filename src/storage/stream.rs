@@ -1,7 +1,8 @@
 //! A replica as a stream of bytes, for backups and for the copy that a new replica receives. Neither side
 //! holds more than a few blocks in memory.
 //!
-//! A block is `length u32 | content | CRC-32`, and each checksum continues the one before. The first block is
+//! A block is `length u32 | inverted length u32 | content | CRC-32`. The second length keeps a reader from
+//! buffering gigabytes after damage to the first. Each checksum continues the one before. The first block is
 //! the [`Preamble`], the last one is empty, and the others have rows in ascending order of their keys.
 
 use crate::{
@@ -16,7 +17,7 @@ use std::{fs::File, io, iter, mem, ops::Range, os::unix::fs::FileExt, path::Path
 /// A block ends with the row that reaches this size, in bytes.
 const BLOCK_BYTES: usize = 128 << 10;
 
-const LENGTH_BYTES: usize = 4;
+const LENGTH_BYTES: usize = 8;
 const CHECKSUM_BYTES: usize = 4;
 
 /// The description of the replica in a stream.
@@ -101,7 +102,8 @@ impl StreamWriter {
     /// Moves the content of a block to the end of `out`.
     fn put_block(&mut self, content: &mut Vec<u8>, out: &mut Vec<u8>) -> Result<(), StorageError> {
         let start = out.len();
-        out.extend(super::frames::frame_length(content)?.to_le_bytes());
+        let length = super::frames::frame_length(content)?;
+        out.extend([length, !length].map(u32::to_le_bytes).as_flattened());
         out.append(content);
         self.checksum = super::frames::crc(self.checksum, &out[start..]);
         out.extend(self.checksum.to_le_bytes());
@@ -139,12 +141,17 @@ impl StreamReader {
         buffer.extend_from_slice(bytes);
         let mut rest = buffer.as_slice();
         while !self.is_complete
-            && let Some(length) = rest.first_chunk().map(|length| u32::from_le_bytes(*length))
-            && let Some(block) = rest.split_off(..LENGTH_BYTES + length as usize + CHECKSUM_BYTES)
+            && let ([length, inverted, ..], _) = rest.as_chunks()
         {
             let offset = self.offset;
-            self.take_block(block)
-                .ok_or_else(|| format!("damaged: the block at byte {offset} is invalid"))?;
+            let damage = || format!("damaged: the block at byte {offset} is invalid");
+            let length = u32::from_le_bytes(*length);
+            if !length != u32::from_le_bytes(*inverted) {
+                return Err(damage());
+            }
+            let bytes = LENGTH_BYTES + length as usize + CHECKSUM_BYTES;
+            let Some(block) = rest.split_off(..bytes) else { break };
+            self.take_block(block).ok_or_else(damage)?;
         }
         if self.is_complete && !rest.is_empty() {
             return Err("damaged: further bytes follow its end".into());

@@ -105,7 +105,7 @@ fn summary_json(found: &Inspection) -> Value {
         "replica": identity.replica.0,
         "replicas": identity.membership.replicas,
         "writable": identity.membership.writable,
-        "image": found.snapshot.as_ref().map(|(number, root)| {
+        "checkpoint": found.snapshot.as_ref().map(|(number, root)| {
             json!({ "number": number, "bytes": found.table_bytes(), "root_bytes": root.len() })
         }),
         "batches": found.batches.len(),

@@ -12,7 +12,7 @@ use chinwag::{
     host::lagging_replicas,
     net,
     protocol::Membership,
-    wire::{LinkError, LostPeer, PanicReport, Status},
+    wire::{LinkError, LostPeer, NoDigest, PanicReport, Status},
 };
 use clap::Args;
 use serde_json::json;
@@ -144,7 +144,15 @@ fn compare(
     loop {
         comparison.on_reports(&candidates, None, &client.value_reports(&candidates, None, wait));
         if let Some((membership, at)) = comparison.next() {
-            let reports = client.value_reports(&membership, Some(&at), wait.max(DIGEST_TIMEOUT));
+            // The digest of a large value takes minutes. A replica keeps it, even if its value changes.
+            let reports = loop {
+                let reports =
+                    client.value_reports(&membership, Some(&at), wait.max(DIGEST_TIMEOUT));
+                if reports.values().all(|report| report.digest != Err(NoDigest::Running)) {
+                    break reports;
+                }
+                thread::sleep(COMPARE_INTERVAL);
+            };
             comparison.on_reports(&membership, Some(&at), &reports);
         }
         if comparison.is_complete() || Instant::now() >= end {

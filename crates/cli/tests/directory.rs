@@ -101,7 +101,7 @@ fn verify_and_dump_do_not_change_a_directory() {
     assert_eq!(code, 0);
     let lines: Vec<serde_json::Value> =
         out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(lines[0]["directory"]["image"]["number"], 3);
+    assert_eq!(lines[0]["directory"]["checkpoint"]["number"], 3);
     assert_eq!(lines[1]["batch"]["number"], 4);
     assert_eq!(lines.last().unwrap()["replica"]["value"], 35);
 

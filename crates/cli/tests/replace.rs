@@ -7,6 +7,7 @@ use chinwag::{
 };
 
 mod restoring;
+mod tables;
 
 use std::{
     collections::BTreeSet, fs, os::unix::fs::PermissionsExt, path::Path, process::Output,

@@ -26,6 +26,29 @@ pub const LIMIT_UPDATES: Model = Model {
     ..DEFAULTS
 };
 
+/// Logs on both sides with more bytes than one message or one step may take.
+pub const LIMIT_BACKLOG: Model = Model {
+    name: "limit-backlog",
+    purpose: "operations so large that one fills a gossip message, or a step that discards",
+    scripts: &["uu", "uu"],
+    replica_choice: ReplicaChoice::Home(&[0, 1]),
+    limits: Limits { gossip_bytes: 1, discard_bytes: 1, ..Limits::STANDARD },
+    expected_size: (1, 1),
+    ..DEFAULTS
+};
+
+/// A peer that falls so far behind that it gets no batches, and whose answer frees many records.
+pub const LIMIT_LAG: Model = Model {
+    name: "limit-lag",
+    purpose: "a peer that lags too far for batches, and steps that discard one record",
+    scripts: &["uuu"],
+    replica_choice: ReplicaChoice::Home(&[0]),
+    batch: 1,
+    limits: Limits { batch_lag: 1, discard_records: 1, ..Limits::STANDARD },
+    expected_size: (1, 1),
+    ..DEFAULTS
+};
+
 /// Blocked queries beyond the limit.
 pub const LIMIT_QUERIES: Model = Model {
     name: "limit-queries",

@@ -237,10 +237,14 @@ impl ReplicaStep<'_> {
     /// cannot learn from. Otherwise both sides would send the same first part forever.
     fn remembers_claims(&self) -> bool {
         let mut claimed = self.before.claimed.clone();
+        let limits = self.node.limits;
+        // A model that limits the bytes leaves room for no record.
+        let room = if limits.gossip_bytes == 1 { 0 } else { limits.gossip_records };
+        let is_long = self.records().count() > room;
         if let Some((from, gossip)) = self.accepted_gossip() {
             if self.after.replica.replica_ts().covers(&gossip.ts) {
                 claimed.remove(&from);
-            } else if gossip.complete && self.records().count() > self.node.limits.gossip_records {
+            } else if gossip.complete && is_long {
                 claimed.insert(from, gossip.ts.clone());
             }
         }
@@ -342,7 +346,11 @@ impl ReplicaStep<'_> {
                 known.merge(claimed);
             }
             known.merge(replica.discarded());
-            let lacking = replica.log().filter(|r| r.key().seq > known.get(r.origin)).count();
+            let lacking = replica.log().filter(|r| r.key().seq > known.get(r.origin));
+            let mut origins: Vec<_> = lacking.map(|record| record.origin).collect();
+            if limits.gossip_bytes == 1 {
+                origins.dedup();
+            }
             let keys: BTreeSet<_> = gossip.log.iter().map(|r| r.key()).collect();
             let leaves_no_gap = keys.iter().all(|key| {
                 let previous = chinwag::protocol::RecordKey { seq: key.seq - 1, ..*key };
@@ -352,7 +360,7 @@ impl ReplicaStep<'_> {
             let table = if self.node.relays { self.after.known_by_peer.as_slice() } else { &[] };
             leaves_no_gap
                 && keys.len() == gossip.log.len()
-                && keys.len() == lacking.min(max)
+                && keys.len() == origins.len().min(max)
                 && gossip.complete
                 && gossip.ts == *held
                 && gossip.epoch == self.node.membership.epoch
@@ -478,7 +486,7 @@ impl ReplicaStep<'_> {
             && count(self.after) > count(self.before)
     }
 
-    /// The update that fills a batch sends it to every partner.
+    /// The update that fills a batch sends it to every partner that is not far behind.
     fn sends_full_batches(&self) -> bool {
         let Input::Message(Sender::FrontEnd(_), Message::Update(_)) = self.input else {
             return true;
@@ -487,16 +495,31 @@ impl ReplicaStep<'_> {
         let is_full = self.node.batch > 0 && unsent >= self.node.batch;
         let to: Vec<_> = self.gossip().map(|(to, _)| to).collect();
         if is_full {
-            to == self.node.partners && self.after.unsent == 0
+            let is_near = |peer: &&ReplicaId| {
+                let known = &self.after.known_by_peer[peer.index()];
+                let held = self.after.replica.replica_ts().entries();
+                let lag: u64 = held.map(|(origin, n)| n.saturating_sub(known.get(origin))).sum();
+                lag <= self.node.limits.batch_lag
+            };
+            to.iter().eq(self.node.partners.iter().filter(is_near)) && self.after.unsent == 0
         } else {
             to.is_empty() && self.after.unsent == unsent
         }
     }
 
     /// Each record that is left in the log still waits here, or some peer is not known to hold it. A
-    /// read-only replica keeps nothing for another one.
+    /// read-only replica keeps nothing for another one. If a model limits the discards, each change discards
+    /// one record, and the timer for gossip continues.
     fn discards_all_it_can(&self) -> bool {
         let replica = &self.after.replica;
+        if self.node.limits.discard_records == 1 || self.node.limits.discard_bytes == 1 {
+            let count = |state: &State| state.replica.discarded().counts().sum::<u64>();
+            let changes = self.fx.journal.iter().filter(|c| matches!(c, Change::Discard { .. }));
+            let discarded = count(self.after) - count(self.before);
+            if discarded > 0 || !matches!(self.input, Input::Timer(Timer::Gossip { .. })) {
+                return discarded <= changes.count() as u64;
+            }
+        }
         let matters =
             |peer: &ReplicaId| self.is_writable() || self.node.membership.is_writable(*peer);
         replica.log().map(|record| record.key()).all(|key| {

@@ -6,8 +6,8 @@ use crate::types::{ClientId, RecordKey, ReplicaId, RequestId, Serial};
 /// more byte, an integer its size, and a `Vec` one more byte for each element and for its end.
 pub const KEY_BYTES_MAX: usize = 60_000;
 
-/// A type that can be the key of a [`Table`](super::Table): a text, an integer, an identifier, or a tuple,
-/// array or `Vec` of these.
+/// A type that can be the key of a [`Table`](super::Table): a text, an integer, an identifier, an array of
+/// bytes, or a tuple or `Vec` of these.
 ///
 /// For a type of your own, encode the fields in the order in which `Ord` compares them:
 ///
