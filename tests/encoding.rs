@@ -423,9 +423,9 @@ fn checkpoint_holds_nan_and_deep_values() {
 fn unreadable_checkpoint_keeps_the_journal() {
     let pair = Pair::new();
     let mut client = pair.client();
-    let long = Item::Json("a".repeat(CHECKPOINT_BYTES_MIN / 2).into());
+    let long = Item::Json("a".repeat(CHECKPOINT_BYTES_MIN / 8).into());
 
-    for item in [Item::Ambiguous, long.clone(), long] {
+    for item in [vec![Item::Ambiguous], vec![long; 8]].concat() {
         client.update(item).unwrap();
     }
 
@@ -433,7 +433,8 @@ fn unreadable_checkpoint_keeps_the_journal() {
     assert!(pair.problem(0).contains("Shelf` differs after decoding"), "{}", pair.problem(0));
 
     client.update(Item::Clear).unwrap();
-    pair.pass(CHECKPOINT_RETRY_INTERVAL);
+    // The pause grows with the size of the data.
+    pair.pass(10 * CHECKPOINT_RETRY_INTERVAL);
     assert_eq!(pair.problem(0), "");
     assert!(pair.0.borrow_mut().hosts[0].storage_mut().load().unwrap().snapshot.is_some());
 }

@@ -184,9 +184,8 @@ fn format_of_version_5_is_unchanged() {
     let hex: String = journal[..FIRST + OVERHEAD + 5].iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(
         hex,
-        "43574a0a04000100070000000000000009000000000000000000000000000000abfbad51\
-         00000000010000000000000000000000723fd9ddabfbad51\
-         0500000002000000000000000000000094301ed06261746368d3cf9bdc"
+        "43574a0a05000100070000000000000009000000000000000000000000000000b6061850\
+         0500000001000000000000000000000006daa88d6261746368205f69ea"
     );
     assert!(journal[FIRST + OVERHEAD + 5..].iter().all(|byte| *byte == 0));
 }

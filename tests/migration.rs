@@ -194,7 +194,7 @@ fn every_reader_of_stored_data_names_the_change() {
 #[test]
 fn interrupted_migration_is_repeated() {
     let directory = written(true);
-    let link_error = directory.path().join("identity.new");
+    let link_error = directory.path().join("identity.next.new");
     std::fs::create_dir(&link_error).unwrap();
     assert!(open::<second::List>(directory.path(), false).is_err());
     std::fs::remove_dir(link_error).unwrap();

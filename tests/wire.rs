@@ -265,14 +265,14 @@ fn wire_format_is_unchanged() {
     let sender = Sender::FrontEnd(update.id.front_end);
     assert_eq!(
         hex(sender, &Packet::Message(Message::Update(update))),
-        "435733003f26958b871bc2b001070001000100000000016b02767600000000"
+        "435734003f26958b871bc2b001070001000100000000016b02767600000000"
     );
     let log = record_of_lengths(&[2, 0, 1]);
     let ts = Timestamp::from_iter([3, 0, 0]);
     let gossip = Gossip { log, ts, complete: true, asks: false, table: Vec::new(), epoch: 0 };
     assert_eq!(
         hex(Sender::Replica(ReplicaId(1)), &Packet::Message(Message::Gossip(gossip))),
-        "435733053f26958b871bc2b0000101000300000003400107000100000000016b027676f0000200016b00f000030001\
+        "435734053f26958b871bc2b0000101000300000003400107000100000000016b027676f0000200016b00f000030001\
          6b017600000000000000000000"
     );
 }

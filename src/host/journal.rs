@@ -406,12 +406,14 @@ impl<S: Service, D: Storage> Journal<S, D> {
     }
 
     fn is_checkpoint_due(&self, now: Duration) -> bool {
-        let is_worth_it = self.batch_bytes > self.root_bytes / WORTH_A_CHECKPOINT_ONE_IN;
+        let Changes { rows, loaded_bytes } = self.changes.unwrap_or_default();
+        // A short batch can remove large rows.
+        let is_worth_it =
+            self.batch_bytes + loaded_bytes > self.root_bytes / WORTH_A_CHECKPOINT_ONE_IN;
         let is_idle = now >= self.written_at + CHECKPOINT_WHEN_IDLE_FOR;
-        let has_changed_rows = self.changes.is_some_and(|changes| changes.rows > 0);
         self.has_many_changes()
             || self.is_disk_full() && is_worth_it
-            || is_idle && is_worth_it && has_changed_rows
+            || is_idle && is_worth_it && rows > 0
             || self.snapshot_failure.is_some()
     }
 

@@ -1137,6 +1137,7 @@ mod tests {
 
         let of_updates: Vec<_> = updates.map(&mut replies).collect();
         let of_query = replies(Message::Query { id: id(3), prev: MEMBERS.zero(), query: () });
+        host.handle(Duration::ZERO, Input::Tick).unwrap();
         host.storage_mut().is_slow = false;
         let wake_at = host.commit(MS).unwrap().wake_at;
         let later = host.handle(MS, Input::Tick).unwrap().messages;

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `identity` | whose directory this is, as text | last of all at the first start, and when a peer is met |
 //! | `lock` | nothing; locked while a process serves | once |
-//! | `tables` | the last checkpoint, with its position in the journal | by the [`Engine`], in the background |
+//! | `tables` | the last checkpoint and its journal position | by the [`Engine`], in the background |
 //! | `journal.N` | batches, and zeros | appended to; a checkpoint begins the next one |
 //! | `reserve` | zeros; see [`RESERVE`] | before an update, if it is missing |
 //!
@@ -68,7 +68,7 @@ pub struct FileStorage<D = DirectoryDisk> {
     extent: usize,
     /// This process has written the reserve, and has not used it.
     has_reserve: bool,
-    /// Whether the last update found too little free space for checkpoints and compactions.
+    /// Whether the reserve is used up, or too little space is free for checkpoints and compactions.
     is_short_of_space: bool,
     /// A write or sync failed. The content of the disk is unknown, so this process must not write again.
     failed: bool,
@@ -257,9 +257,9 @@ impl<D: Disk> FileStorage<D> {
     fn rotate(&mut self) -> Result<(), StorageError> {
         let next = self.file + 1;
         let seal = self.chain.sequence + 1;
-        let (header, room) = self.or_without_reserve(|storage| {
-            storage.by_extent(|storage, room| Ok((storage.create_file(next, seal, room)?, room)))
-        })?;
+        // On a full disk, a whole extent would take the reserve away from the checkpoint.
+        let room = self.extent / SMALL_EXTENT_ONE_IN;
+        let header = self.or_without_reserve(|storage| storage.create_file(next, seal, room))?;
         self.write_frame(&[])?;
         self.sync()?;
         self.continue_in(next, &header, room);
@@ -568,22 +568,12 @@ impl<D: Disk> FileStorage<D> {
     }
 
     fn free_reserve(&mut self) {
+        self.is_short_of_space = true;
         self.has_reserve = false;
         // The next update must not write the reserve again without a look at the free space.
         self.is_short_of_space = true;
         // An error means that the reserve does not exist.
         let _ = self.disk.remove(RESERVE);
-    }
-
-    /// Runs an operation that extends the journal by an extent, or by a small one if there is no space.
-    fn by_extent<T>(
-        &mut self,
-        mut lengthen: impl FnMut(&mut Self, usize) -> Result<T, StorageError>,
-    ) -> Result<T, StorageError> {
-        match lengthen(self, self.extent) {
-            Err(StorageError::NoSpace { .. }) => lengthen(self, self.extent / SMALL_EXTENT_ONE_IN),
-            done => done,
-        }
     }
 
     fn keep_reserve(&mut self) -> Result<(), StorageError> {
@@ -593,6 +583,7 @@ impl<D: Disk> FileStorage<D> {
             let written = written.and_then(|()| self.disk.write_at(RESERVE, 0, &zeros));
             if let Err(error) = written {
                 let _ = self.disk.remove(RESERVE);
+                self.is_short_of_space = true;
                 return Err(io_error("write it", &self.disk.path(RESERVE))(error));
             }
             self.has_reserve = true;
@@ -608,12 +599,18 @@ impl<D: Disk> FileStorage<D> {
         }
         let path = self.disk.path(&self.name);
         let at = self.capacity as u64;
-        let length = self.by_extent(|storage, extent| {
-            let zeros = vec![0; extent.max(needed - storage.capacity)];
+        let mut write = |extent: usize| {
+            let zeros = vec![0; extent.max(needed - self.capacity)];
             // This part of the file has no data yet, so a failed write loses nothing.
-            let written = storage.disk.write_at(&storage.name, at, &zeros);
+            let written = self.disk.write_at(&self.name, at, &zeros);
             written.map(|()| zeros.len()).map_err(io_error("lengthen it", &path))
-        })?;
+        };
+        // Even a failed write can fill the disk, and the checkpoint that frees space needs some too.
+        let small = self.extent / SMALL_EXTENT_ONE_IN;
+        let length = match write(if self.is_short_of_space { small } else { self.extent }) {
+            Err(StorageError::NoSpace { .. }) => write(small),
+            done => done,
+        }?;
         self.capacity += length;
         self.sync()
     }

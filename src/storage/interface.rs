@@ -32,8 +32,8 @@ pub trait Storage {
         self.reserve(bytes)
     }
 
-    /// Adds a batch that is not empty, durable once [`Storage::sync`] has returned. On error the node must stop: whether the
-    /// batch is there is unknown.
+    /// Adds a batch that is not empty, durable once [`Storage::sync`] has returned. On error the node must
+    /// stop: whether the batch is there is unknown.
     fn append(&mut self, batch: &[u8]) -> Result<(), StorageError>;
 
     /// Returns when all batches would survive a power failure. After an error the replica must stop. A

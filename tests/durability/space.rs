@@ -2,13 +2,22 @@
 
 use super::*;
 use chinwag::{
-    host::SPACE_RETRY_INTERVAL,
+    host::{CHECKPOINT_RETRY_INTERVAL, SPACE_RETRY_INTERVAL},
     protocol::{Gossip, LogRecord, Refusal, Update},
 };
 use std::sync::Arc;
 
 /// Room for the reserve, one extent of the journal and a little more.
 const SPACE: usize = 8_700;
+
+/// All updates are of one client, so that only the log grows.
+fn request(number: u64) -> chinwag::RequestId {
+    chinwag::RequestId::in_model(1, number)
+}
+
+fn update(number: u64) -> Vec<u8> {
+    hosts::update(GROUP, request(number), GROUP.zero(), 1)
+}
 
 /// Sends updates, beginning with this number, until the replica rejects one for lack of space. Returns the
 /// number of that update.
@@ -79,7 +88,10 @@ fn full_disk_drains_when_absent_replicas_return() {
     for peer in [1, 2] {
         gossip(&mut host, peer, [refused - 1, 0], Vec::new());
     }
-    tick(&mut host, MS + SPACE_RETRY_INTERVAL);
+    // The first tick writes a checkpoint, and the second one finds the space.
+    let later = MS + CHECKPOINT_RETRY_INTERVAL;
+    tick(&mut host, later);
+    tick(&mut host, later + SPACE_RETRY_INTERVAL);
 
     assert_eq!((host.status().log, host.status().full), (0, false));
     assert!(is_reply(&send(&mut host, MS, &update(refused)).unwrap()[0].1));

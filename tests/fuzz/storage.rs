@@ -135,7 +135,7 @@ pub fn backup(stream: &[u8]) -> bool {
     let mut rest = &mut bytes[TEXT.len()..];
     let mut checksum = 0;
     while let Some(length) = rest.first_chunk().map(|length| u32::from_le_bytes(*length) as usize)
-        && let Some(next) = seal(checksum, 4 + length, rest)
+        && let Some(next) = seal(checksum, 8 + length, rest)
     {
         (checksum, rest) = next;
     }

@@ -1,6 +1,6 @@
 //! Changes of the types of a service whose rows are on disk.
 
-use super::{open, refused, send};
+use super::{open, send};
 use chinwag::{AppliedUpdate, MigrateFrom, Service, Table, Tables, protocol::Migrations};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, path::Path};
@@ -79,8 +79,8 @@ fn table_replaces_a_map_without_a_migration_but_not_the_reverse() {
 
     assert_eq!(extend::<OnDisk>(path, 2), "[0, 1, 2, 3]");
 
-    let why = refused::<InMemory>(path);
-    assert!(why.contains("rows"), "{why}");
+    let why = open::<InMemory>(path, false).map(drop).unwrap_err().to_string();
+    assert!(why.contains("which `Service::tables` does not name"), "{why}");
     assert_eq!(extend::<OnDisk>(path, 4), "[0, 1, 2, 3, 4, 5]");
 }
 

@@ -73,7 +73,10 @@ fn long_log_arrives_in_several_messages() {
     gossip(1, 0); // rm1 acknowledges the records that it has received.
     assert_eq!(gossip(0, 1), 1);
     gossip(1, 0);
-    gossip(0, 1);
+    // Each step discards a part.
+    for _ in 0..GOSSIP_LOG_MAX as u64 / managers[0].limits.discard_records {
+        gossip(0, 1);
+    }
 
     let count = GOSSIP_LOG_MAX as u64 + 1;
     assert_eq!(*states[1].replica.replica_ts(), ts([count, 0]));

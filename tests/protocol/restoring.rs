@@ -136,12 +136,12 @@ fn sessions_with_updates_beyond_the_backup_are_detected() {
     assert!(lost(&first, [2, 0]) && lost(&first, [1, 1]) && lost(&first, [0, START - 1]));
 
     // A second restore from the same backup. The updates of the first restored cluster are lost as well.
-    let again = old.replica.restored(&STANDARD, 2, true, (7, 2 * START));
+    let again = old.replica.restored(&STANDARD, 2, true, (7, 9 * START));
     assert!(again.has_lost(&ts([START + 1, 0])) && !again.has_lost(&seen));
 
     // A restore from a backup of the first restored cluster. Its sessions remain valid up to the time of that
     // backup.
-    let next = first.replica.restored(&STANDARD, 2, true, (8, 2 * START));
+    let next = first.replica.restored(&STANDARD, 2, true, (8, 9 * START));
     assert!(next.has_lost(&ts([2, 0])) && next.has_lost(&ts([START + 1, 0])));
     assert!(!next.has_lost(&ts([START, START])) && !next.has_lost(&seen));
 
@@ -202,8 +202,8 @@ fn shrunk() -> ManagerState<Store> {
 }
 
 fn restored_again(state: &ManagerState<Store>, size: u16) -> ManagerState<Store> {
-    let mut new = state.replica.restored(&STANDARD, size.into(), true, (8, 2 * START));
-    new.agree(2 * START, true);
+    let mut new = state.replica.restored(&STANDARD, size.into(), true, (8, 9 * START));
+    new.agree(9 * START, true);
     node(0, Membership::of(size)).start(new, &mut Default::default())
 }
 

@@ -282,8 +282,8 @@ fn clock_and_hash_order_are_found() {
 #[test]
 fn skipped_field_is_found_when_it_changes_stored_data() {
     let mut site = Site::new();
-    for _ in 0..3 {
-        site.update(1, Op::Deliver("x".repeat(chinwag::host::CHECKPOINT_BYTES_MIN / 2)));
+    for _ in 0..9 {
+        site.update(1, Op::Deliver("x".repeat(chinwag::host::CHECKPOINT_BYTES_MIN / 8)));
     }
     site.verdict_of_all();
 

@@ -1,6 +1,8 @@
 //! Real processes: a replica loses its data directory, and a new replica replaces it.
 
-use crate::common::processes::{Cluster, TIMEOUT, chinwag, text, toml_of, wait_until};
+use crate::common::processes::{
+    Cluster, TIMEOUT, chinwag, copy_directory, text, toml_of, wait_until,
+};
 use chinwag::{
     Config, ReplicaId, Route, net,
     services::{OrSet, OrSetOp},
@@ -10,8 +12,7 @@ mod restoring;
 mod tables;
 
 use std::{
-    collections::BTreeSet, fs, os::unix::fs::PermissionsExt, path::Path, process::Output,
-    time::Duration,
+    collections::BTreeSet, fs, os::unix::fs::PermissionsExt, process::Output, time::Duration,
 };
 
 /// The number of the new replica in these clusters.
@@ -173,7 +174,7 @@ fn replaced(cluster: &mut Cluster) -> String {
     let (code, why) = said(&run(cluster, &replace));
     assert!(code == Some(1) && why.contains("rm0 answers, so nothing was changed"), "{why}");
     cluster.kill(0);
-    copy(&directory, &backup);
+    copy_directory(&directory, &backup);
     cluster.run(0, false);
     cluster.wait_for::<OrSet>(0);
     add(cluster, "ann", "before.toml", "0", "late");
@@ -184,7 +185,7 @@ fn replaced(cluster: &mut Cluster) -> String {
     for init in [true, false] {
         fs::remove_dir_all(&directory).unwrap();
         if !init {
-            copy(&backup, &directory);
+            copy_directory(&backup, &directory);
         }
         let (code, why) = ends(cluster, "rm0.toml", init);
         assert!(code == Some(5) && why.contains("chinwag replace"), "{why}");
@@ -243,11 +244,6 @@ fn replaced(cluster: &mut Cluster) -> String {
 fn restart(cluster: &mut Cluster, id: u16) {
     assert_eq!(cluster.terminate(id).code(), Some(0));
     cluster.run(id, false);
-}
-
-fn copy(from: &Path, to: &Path) {
-    let mut copied = std::process::Command::new("cp");
-    assert!(copied.arg("-r").args([from, to]).status().unwrap().success());
 }
 
 #[test]

@@ -146,11 +146,11 @@ fn old_position_gets_the_current_state() {
     let (mut site, handles) = Site::of::<Store>(1);
     let mut client = site.client::<Store>();
     let query = StoreQuery::Get("key".into());
-    let put = |value: usize| StoreOp::Put { key: "key".into(), value: format!("{value:01000}") };
+    let put = |value: usize| StoreOp::Put { key: "key".into(), value: format!("{value:050000}") };
     let position =
         next(&mut handles[0].subscribe(query.clone(), Since::Now).unwrap()).position.clone();
     // A checkpoint contains the value, and not the updates that led to it.
-    let last = chinwag::host::CHECKPOINT_BYTES_MIN / 1_000;
+    let last = chinwag::host::CHECKPOINT_BYTES_MIN / 50_000 + 1;
     for value in 0..=last {
         client.update(put(value)).unwrap();
     }
@@ -162,7 +162,7 @@ fn old_position_gets_the_current_state() {
     client.update(put(0)).unwrap();
 
     assert_eq!(state.kind, NotificationKind::TooOld);
-    assert_eq!(state.answer, Some(StoreAnswer::Values(vec![format!("{last:01000}").into()])));
+    assert_eq!(state.answer, Some(StoreAnswer::Values(vec![format!("{last:050000}").into()])));
     assert_eq!(operations(&mut values, 1), [put(0)]);
 }
 

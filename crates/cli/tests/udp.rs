@@ -1,6 +1,6 @@
 //! Real processes on loopback: kill -9, restarts, sessions that move between processes, and exit codes.
 
-use crate::common::processes::{Cluster, TIMEOUT, chinwag, text, wait_until};
+use crate::common::processes::{Cluster, TIMEOUT, chinwag, copy_directory, text, wait_until};
 use chinwag::{
     Client, ClientError, ReplicaId, Route, Service, SessionError,
     client::{SessionFile, SessionFileError},
@@ -291,14 +291,14 @@ fn outdated_directory_does_not_serve() {
     cluster.kill(0);
     let data = cluster.directory.path().join("rm0");
     let copy = cluster.directory.path().join("copy");
-    copy_files(&data, &copy);
+    copy_directory(&data, &copy);
 
     cluster.run(0, false);
     client.update(1).unwrap();
     cluster.wait_until_all_agree::<Counter>();
     cluster.kill(0);
     fs::remove_dir_all(&data).unwrap();
-    copy_files(&copy, &data);
+    copy_directory(&copy, &data);
     cluster.run(0, false);
 
     assert_eq!(cluster.exit(0).code(), Some(5));
@@ -313,7 +313,7 @@ fn copied_directory_does_not_serve_beside_the_original() {
     client.update(1).unwrap();
     cluster.wait_until_all_agree::<Counter>();
     let at = |name: &str| cluster.directory.path().join(name);
-    copy_files(&at("rm1"), &at("copy"));
+    copy_directory(&at("rm1"), &at("copy"));
     let listen = net::free_addresses(1).unwrap()[0];
     let config = fs::read_to_string(cluster.path(1)).unwrap();
     let moved = format!("data_dir = \"copy\"\nlisten = \"{listen}\"");
@@ -422,11 +422,4 @@ fn update_waits_for_its_second_replica() {
     client.update(1).unwrap();
     cluster.wait_until_all_agree::<Counter>();
     assert_eq!(cluster.answers::<Counter>(&()), [3; 2]);
-}
-
-fn copy_files(from: &Path, to: &Path) {
-    fs::create_dir(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
-    }
 }

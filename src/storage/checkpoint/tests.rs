@@ -1,4 +1,4 @@
-//! Searches all sequences of changes and checkpoints of a table with three keys, and compares the table with
+//! Searches all sequences of changes and checkpoints of a table with up to three keys, and compares it with
 //! a `BTreeMap` after each step.
 //!
 //! Every write has a new value, and states that differ only in their values count as one. No code of a table
@@ -153,10 +153,10 @@ impl State {
     }
 }
 
-#[test]
-fn table_behaves_like_a_map_whenever_checkpoints_happen() {
+/// Returns the number of states.
+fn search(keys: &[u8]) -> usize {
     use Step::*;
-    let of_keys = KEYS.into_iter().flat_map(|key| [Write(key), Change(key), Remove(key)]);
+    let of_keys = keys.iter().flat_map(|&key| [Write(key), Change(key), Remove(key)]);
     let others =
         [Extract(false), Extract(true), Clear, Freeze, Finish, FinishAndAssign, Fail, Crash];
     let steps: Vec<_> = of_keys.chain(others).collect();
@@ -181,6 +181,16 @@ fn table_behaves_like_a_map_whenever_checkpoints_happen() {
         // The steps above have changed clones of this table.
         state.check();
     }
+    seen.len()
+}
 
-    assert_eq!(seen.len(), 0);
+#[test]
+fn table_behaves_like_a_map_whenever_checkpoints_happen() {
+    assert_eq!(search(&KEYS[..2]), 8_659);
+}
+
+#[test]
+#[ignore = "slow: two minutes without --release"]
+fn table_with_three_keys_behaves_like_a_map() {
+    assert_eq!(search(&KEYS), 317_373);
 }

@@ -246,7 +246,7 @@ fn copy_of_a_live_directory_seeds_a_different_cluster() {
     let cluster = Cluster::start::<Counter>(3, 0);
     text(&run(&cluster, &["update", "--config", "rm0.toml", "--replica", "0", "add", "7"]));
     let copy = cluster.directory.path().join("copy");
-    super::copy(&data_dir(&cluster, 0), &copy);
+    super::copy_directory(&data_dir(&cluster, 0), &copy);
 
     let replicas = vec![chinwag::net::free_addresses(1).unwrap()[0].to_string()];
     let mut own = Config::read(cluster.path(0)).unwrap();
@@ -296,11 +296,11 @@ fn unsuitable_backup_is_rejected() {
     let mut flipped = good.clone();
     *flipped.iter_mut().rev().nth(40).unwrap() ^= 1;
     let cases = [
-        (good[..good.len() - 1].to_vec(), "damaged: it has"),
+        (good[..good.len() - 1].to_vec(), "its end is missing"),
         (good[..40].to_vec(), "damaged in its first lines"),
-        (flipped, "its checksum is wrong"),
-        (replaced("format = 2", "format = 3"), "format 3"),
-        (replaced("cluster = \"test\"", "cluster = \"tent\""), "its checksum is wrong"),
+        (flipped, "damaged: the block at byte"),
+        (replaced("format = 3", "format = 2"), "format 2"),
+        (replaced("cluster = \"test\"", "cluster = \"tent\""), "damaged in its first lines"),
         (b"something else".to_vec(), "not a backup"),
     ];
     for (bytes, expected) in cases {

@@ -119,7 +119,7 @@ fn damaged_row_stops_the_replica_and_names_its_file() {
     assert!(answers.find(|answer| !matches!(answer, Ok(true))).unwrap().is_err());
     assert_eq!(cluster.exit(0).code(), Some(2));
     let (code, verified) = said(&run(&cluster, &["verify", "rm0"]));
-    assert_eq!(code, Some(2), "{verified}");
+    assert_eq!(code, Some(1), "{verified}");
     let name = format!("tables/blobs/{}", file.file_name().unwrap().display());
     for text in [fs::read_to_string(cluster.file("log")).unwrap(), verified] {
         assert!(text.contains(&name) && text.contains("backup"), "{text}");
@@ -148,21 +148,17 @@ fn deleting_keys_frees_a_full_disk() {
         Err(other) => panic!("{other}"),
     };
 
-    // The second round finds the space of the first one again.
-    let mut first = 0;
-    let mut counts = Vec::new();
-    for _ in 0..2 {
-        wait_until("there is space", || try_put(first));
-        let is_full = || cluster.status::<Store>(0).is_some_and(|status| status.full);
-        let end = (first + 1..).find(|key| !try_put(*key) && is_full()).unwrap();
-        let mut client = client_of(&cluster, 0, TIMEOUT);
-        for key in first..end {
-            assert!(get(&mut client, key).unwrap(), "{key}");
-            client.update(StoreOp::Delete(key.to_string())).unwrap();
-        }
-        counts.push(end - first);
-        first = end + 1;
+    let is_full = || cluster.status::<Store>(0).is_some_and(|status| status.full);
+    let stored = (0..).find(|key| !try_put(*key) && is_full()).unwrap();
+    assert!(stored > KEYS, "{stored}");
+
+    let mut client = client_of(&cluster, 0, TIMEOUT);
+    for key in 0..stored {
+        assert!(get(&mut client, key).unwrap(), "{key}");
+        client.update(StoreOp::Delete(key.to_string())).unwrap();
     }
 
-    assert!(counts.iter().all(|keys| *keys >= KEYS), "{counts:?}");
+    for key in stored..stored + KEYS {
+        wait_until("the space returns", || try_put(key));
+    }
 }
