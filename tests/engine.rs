@@ -77,7 +77,9 @@ fn keeps_the_contract(mut disk: impl Disk) {
             let backwards =
                 expected.range(part.clone()).rev().map(|(key, row)| (key.clone(), row.clone()));
             assert!(
-                content(&**rows) == *expected && rows.range(part).rev().eq(backwards),
+                rows.keys(vec![0]..vec![255]).eq(expected.keys().cloned())
+                    && content(&**rows) == *expected
+                    && rows.range(part).rev().eq(backwards),
                 "round {round}"
             );
             assert!((0..30).all(|key| rows.get(&[1, key]).as_ref() == expected.get(&vec![1, key])));
@@ -191,4 +193,20 @@ fn damage_names_its_file_or_changes_nothing() {
         }
     }
     assert!(reported > 150, "{reported}");
+}
+
+#[test]
+fn copy_without_a_folder_is_refused() {
+    for folder in ["tables/blobs", "tables/tables"] {
+        let directory = tempfile::tempdir().unwrap();
+        let mut disk = DirectoryDisk::open(directory.path(), true).unwrap();
+        let mut engine = disk.engine(true).unwrap();
+        assert!(ingest(&mut *engine, &mut disk, rows(0..4, LARGE), false));
+        drop(engine);
+        fs::remove_dir_all(directory.path().join(folder)).unwrap();
+
+        let why = disk.engine(false).unwrap_err().to_string();
+
+        assert!(why.contains(folder) && why.contains("incomplete copy"), "{why}");
+    }
 }

@@ -70,7 +70,7 @@ fn torn_write_loses_only_the_last_batch() {
     let whole = fs::read(&journal).unwrap();
 
     for length in ends[1]..ends[2] {
-        fs::write(&journal, &whole[..length]).unwrap();
+        fs::write(&journal, [&whole[..length], &vec![0; whole.len() - length]].concat()).unwrap();
         let (mut storage, saved) = open(directory.path()).unwrap();
         assert_eq!(saved.batches, batches[..2], "cut at {length}");
         let torn = whole[..length].iter().rposition(|byte| *byte != 0).unwrap() + 1;
@@ -81,6 +81,21 @@ fn torn_write_loses_only_the_last_batch() {
         drop(storage);
         let (_, saved) = open(directory.path()).unwrap();
         assert_eq!(saved.batches, [batches[0], batches[1], b"later"], "cut at {length}");
+    }
+}
+
+#[test]
+fn journal_that_is_cut_off_is_refused() {
+    let (directory, ends) = directory_with(&[b"one", b"a batch that is longer than its frame"]);
+    let journal = directory.path().join("journal.1");
+    let whole = fs::read(&journal).unwrap();
+
+    for length in FIRST..ends[1] + OVERHEAD {
+        fs::write(&journal, &whole[..length]).unwrap();
+
+        let why = open(directory.path()).map(drop).unwrap_err().to_string();
+
+        assert!(why.contains("journal.1") && why.contains("cut off"), "{length}: {why}");
     }
 }
 

@@ -88,6 +88,10 @@ pub const BATCH_INPUTS_MAX: usize = 64;
 /// How often the host looks for the end of work in the background.
 const BACKGROUND_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
+/// The number of records in gossip that probably does not reach its peer. Reading a whole message from disk
+/// would delay the clients by tens of milliseconds.
+const SHORT_GOSSIP_RECORDS: usize = 256;
+
 /// How often the observer gets the measurements of the links.
 const LINK_REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -740,6 +744,16 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         Ok(())
     }
 
+    /// Returns whether this timer would read a long log for a peer that cannot take its records now.
+    fn would_waste_backlog(&self, now: Duration, timer: Timer) -> bool {
+        let replica = self.machine.replica();
+        let Timer::Gossip { to } = timer else { return false };
+        // The checker of a trace repeats each step with the standard limits.
+        replica.log_len() > self.machine.node().limits.gossip_records
+            && !self.observer.wants_steps()
+            && !self.peers.takes_records(to, now, replica.replica_ts())
+    }
+
     /// Lets gossip follow each proposal and forwarded update at once, because they depend on its records.
     fn send_dependencies(&mut self, now: Duration, fx: &Effects<S>) {
         for (to, message) in &fx.sends {
@@ -783,15 +797,22 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         for timer in self.timers.due(now) {
             self.timers.cancel(timer);
             let is_throttled = match timer {
-                Timer::Gossip { to } => {
+                Timer::Gossip { to }
+                    if !self.machine.node().has_records_to_discard(self.machine.state()) =>
+                {
                     self.peers.is_throttled(to, now, self.machine.replica().replica_ts())
                 }
-                Timer::Order | Timer::Retry { .. } => {
+                // These steps write to the journal.
+                Timer::Gossip { .. } | Timer::Order | Timer::Retry { .. } => {
                     !self.journal.reserve_for_step(now, self.machine.state(), 0)?
                 }
             };
             if is_recovering || is_throttled {
                 self.timers.postpone(now, timer);
+            } else if self.would_waste_backlog(now, timer) {
+                let usual = self.machine.limit_gossip(SHORT_GOSSIP_RECORDS);
+                self.step(now, NodeInput::Timer(timer))?;
+                self.machine.limit_gossip(usual);
             } else {
                 self.step(now, NodeInput::Timer(timer))?;
             }

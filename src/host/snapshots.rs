@@ -74,6 +74,12 @@ impl Snapshots {
             (Receiver::Client(..), _) => &mut self.backup,
         };
         match place {
+            // The thread of an abandoned transfer runs on, so a receiver could start threads without end.
+            Some(Transfer { id, source: Source::Reading(_), .. })
+                if *id != request.transfer || request.length == 0 =>
+            {
+                return Some(DropReason::BackupInProgress);
+            }
             Some(transfer) if transfer.id == request.transfer && request.length == 0 => {
                 *place = None
             }

@@ -83,6 +83,12 @@ impl<S: Service> StateMachine<S> {
         self.state.replica.lineage.secret
     }
 
+    /// Changes the number of records in gossip, and returns the earlier one. For a peer, a shorter message is
+    /// one whose last fragments were lost.
+    pub fn limit_gossip(&mut self, records: usize) -> usize {
+        std::mem::replace(&mut self.node.limits.gossip_records, records)
+    }
+
     /// Runs one handler, and passes its events to the observer. Errors: a peer has shown that this replica
     /// has lost data, or code outside the service has panicked.
     pub fn step(

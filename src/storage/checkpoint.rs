@@ -114,7 +114,7 @@ impl Checkpoint {
         }
         let parts = (0u32..).zip(self.root.chunks(ROOT_PART_BYTES));
         let parts = parts.map(|(n, part)| ([ROOT, &n.to_be_bytes()].concat(), Some(part.to_vec())));
-        let old_parts = base.range(keys_with(ROOT)).map(|(key, _)| (key, None));
+        let old_parts = base.keys(keys_with(ROOT)).map(|key| (key, None));
         for (key, part) in Merge::new(parts, old_parts) {
             out(key, part)?;
         }
@@ -141,7 +141,7 @@ fn write_table(
         }
         changes = Box::new(changes.filter(|(_, row)| row.is_some()));
         if had_rows {
-            let removed = base.range(keys_with(prefix)).map(|(key, _)| (key, None));
+            let removed = base.keys(keys_with(prefix)).map(|key| (key, None));
             changes = Box::new(Merge::new(changes, removed));
         }
     }

@@ -45,6 +45,10 @@ impl<'a, S: Service> Digests<'a, S> {
         }
         for (origin, seq) in replica.discarded().clone().entries() {
             let key = |seq| RecordKey { origin, seq };
+            // A search would pass all rows that were removed since the last checkpoint.
+            if !replica.lineage.earlier_digests.contains_key(&key(seq)) {
+                continue;
+            }
             replica.lineage.earlier_digests.extract_if(
                 key(0)..=key(seq),
                 Some(key(u64::MAX)),

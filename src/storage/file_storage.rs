@@ -146,7 +146,7 @@ impl<D: Disk> FileStorage<D> {
             disk.remove(name).map_err(io_error("remove it", &disk.path(name)))?;
         }
         let mut storage = Self::new(disk.engine(true)?, disk, identity, numbers);
-        storage.begin_file(1, 0)?;
+        storage.begin_file(1)?;
         fill(&mut storage)?;
         take_next_identity(&mut storage.disk)?;
         Ok(storage.into_disk())
@@ -210,7 +210,7 @@ impl<D: Disk> FileStorage<D> {
         let numbers = DirectoryIds { own: number, peers: Vec::new() };
         let text = identity.text(&numbers);
         let mut storage = Self::new(engine, disk, identity, numbers);
-        storage.begin_file(1, 0)?;
+        storage.begin_file(1)?;
         storage.replace(IDENTITY, &[text.as_bytes()])?;
         Ok(storage)
     }
@@ -225,14 +225,15 @@ impl<D: Disk> FileStorage<D> {
         self.identity = identity.clone();
         self.replace(NEXT_IDENTITY, &[identity.text(&self.numbers).as_bytes()])?;
         // The earlier file gets no seal, because it stays the last one if the change fails.
-        self.begin_file(self.file + 1, 0)?;
+        self.begin_file(self.file + 1)?;
         self.checkpoint(checkpoint)?;
         take_next_identity(&mut self.disk)?;
         Ok(self.into_disk())
     }
 
-    /// Writes an empty file of the journal with room for this many bytes, and continues there.
-    fn begin_file(&mut self, number: u64, room: usize) -> Result<(), StorageError> {
+    /// Writes an empty file of the journal with room for a seal, and continues there.
+    fn begin_file(&mut self, number: u64) -> Result<(), StorageError> {
+        let room = FRAME_OVERHEAD;
         let header = self.create_file(number, self.chain.sequence, room)?;
         self.continue_in(number, &header, room);
         Ok(())
@@ -258,7 +259,7 @@ impl<D: Disk> FileStorage<D> {
         let next = self.file + 1;
         let seal = self.chain.sequence + 1;
         // On a full disk, a whole extent would take the reserve away from the checkpoint.
-        let room = self.extent / SMALL_EXTENT_ONE_IN;
+        let room = FRAME_OVERHEAD.max(self.extent / SMALL_EXTENT_ONE_IN);
         let header = self.or_without_reserve(|storage| storage.create_file(next, seal, room))?;
         self.write_frame(&[])?;
         self.sync()?;

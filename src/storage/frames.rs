@@ -84,6 +84,8 @@ pub(crate) struct Frames<'a> {
     pub chain: Chain,
     /// The size of a torn frame: the bytes from `end` to the last byte that is not zero.
     pub torn: usize,
+    /// Whether the bytes end before the end of the next frame, which is an empty one if it has no header.
+    pub lacks_room: bool,
 }
 
 /// Reads frames up to the end or a torn last one. On corruption, says at which offset.
@@ -100,7 +102,9 @@ pub(crate) fn read_frames(bytes: &[u8], mut chain: Chain) -> Result<Frames<'_>, 
     if torn > 0 && is_known_synced(&bytes[end..end + torn], chain) {
         return Err(end);
     }
-    Ok(Frames { frames, end, chain, torn })
+    let next = FrameHeader::read(chain.seed, &bytes[end..]).map_or(0, |header| header.length);
+    let lacks_room = bytes.len() - end < next.saturating_add(FRAME_OVERHEAD);
+    Ok(Frames { frames, end, chain, torn, lacks_room })
 }
 
 /// Does anything in the rest say that the frame at its start was synced? The broken frame's own bytes are

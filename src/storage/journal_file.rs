@@ -139,7 +139,7 @@ impl Journal {
         let body = &bytes[HEADER_BYTES..];
         let whole = read_frames(body, chain);
         let damage = whole.as_ref().err().copied();
-        let Frames { frames, end, chain, torn } = whole
+        let Frames { frames, end, chain, torn, lacks_room } = whole
             .or_else(|at| read_frames(&body[..at], chain))
             .expect("the first damage is at this byte");
         let is_sealed = frames.last().is_some_and(|(_, _, batch)| batch.is_empty());
@@ -162,6 +162,10 @@ impl Journal {
             ));
         }
         let end = HEADER_BYTES + end;
+        // The room for a frame and a seal is durable before the frame is written, so this is no torn write.
+        if lacks_room && !is_sealed {
+            return Err(corrupt(path, end, "the file is cut off, as in an incomplete copy"));
+        }
         Ok(JournalFile { number, header, bytes, end, chain, torn_bytes: torn, is_sealed })
     }
 }

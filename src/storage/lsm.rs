@@ -11,7 +11,7 @@ use crate::{
         background::{Task, catch_panic},
         disk::{create_private_directory, free_bytes, io_error},
     },
-    types::{EncodedRows, ReadFailure, Rows},
+    types::{EncodedKeys, EncodedRows, ReadFailure, Rows},
 };
 use lsm_tree::{
     AbstractTree, AnyTree, Cache, Config, InternalValue, KvSeparationOptions, SeqNo,
@@ -26,7 +26,7 @@ use std::{
     os::unix::fs::{FileExt, symlink},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak,
+        Arc, Mutex, MutexGuard, PoisonError, RwLock,
         atomic::{AtomicBool, Ordering::Relaxed},
         mpsc::{self, Receiver, RecvTimeoutError, Sender},
     },
@@ -53,6 +53,9 @@ const RUNS_MAX: usize = 200;
 /// After this time without an ingestion, the tree counts as idle, and a failed compaction is repeated.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
 
+/// How often the thread for compactions looks whether an old view is still in use.
+const OLD_VIEWS_INTERVAL: Duration = Duration::from_millis(500);
+
 /// The folders of the tree, and the file that names its list of files.
 const INDEX_FOLDER: &str = "tables";
 const BLOB_FOLDER: &str = "blobs";
@@ -77,8 +80,9 @@ struct Shared {
     directory: PathBuf,
     /// The snapshot after the last ingestion. Ingestions become visible only while this is locked.
     latest: Mutex<Arc<Snapshot>>,
-    /// All views that may still be in use.
-    views: Mutex<Vec<Weak<View>>>,
+    /// All views that may still be in use, oldest first. Dropping one can delete files, so this list keeps
+    /// the replica's thread from being the last owner.
+    views: Mutex<Vec<Arc<View>>>,
     /// Ingestions and compactions share this lock, because their unfinished files look like leftovers.
     writing: RwLock<()>,
     is_short_of_space: AtomicBool,
@@ -124,7 +128,7 @@ impl LsmEngine {
         let shared = Arc::new(Shared {
             tree,
             directory: directory.into(),
-            views: Mutex::new(vec![Arc::downgrade(&view)]),
+            views: Mutex::new(vec![Arc::clone(&view)]),
             latest: Mutex::new(Arc::new(Snapshot(Mutex::new(view)))),
             writing: RwLock::default(),
             is_short_of_space: AtomicBool::new(false),
@@ -137,7 +141,13 @@ impl LsmEngine {
         let compactions = Background::Threads.start("compaction", move || {
             let result = catch_panic(|| compactor.keep_compacting(&woken));
             compactor.is_stuck.store(true, Relaxed);
-            result
+            // No error may look like one after which a checkpoint has changed nothing.
+            result.map_err(|error| match error {
+                StorageError::State(why) => {
+                    io_error("compact it", &compactor.directory)(io::Error::other(why.to_string()))
+                }
+                other => other,
+            })
         });
         Ok(Self { shared, rows, running: None, wake: Some(wake), compactions })
     }
@@ -176,9 +186,7 @@ impl Engine for LsmEngine {
     /// A compaction of everything copies all small rows, and at most an eighth of the large ones.
     fn reserve_bytes(&self) -> u64 {
         // The lock of `latest` would make the replica wait for an ingestion.
-        let views = lock(&self.shared.views);
-        let newest = views.iter().rev().find_map(Weak::upgrade);
-        newest.map_or(0, |view| view.index_bytes + view.blob_bytes / 8)
+        lock(&self.shared.views).last().map_or(0, |view| view.index_bytes + view.blob_bytes / 8)
     }
 
     fn set_short_of_space(&mut self, is_short: bool) {
@@ -195,6 +203,13 @@ impl Drop for LsmEngine {
         self.wake = None;
         drop(self.running.as_mut().map(Task::wait));
         drop(self.compactions.wait());
+        // A new tree in this process can reuse the name of a file that an old view would delete later. The
+        // next start deletes such files instead.
+        self.rows = Arc::clone(&lock(&self.shared.latest)) as _;
+        self.shared.drop_unused_views();
+        let mut views = lock(&self.shared.views);
+        views.pop();
+        views.drain(..).for_each(std::mem::forget);
     }
 }
 
@@ -239,23 +254,36 @@ impl Shared {
         // Only on Linux, this changes the priority of a single thread. A failure costs only latency.
         #[cfg(target_os = "linux")]
         let _ = rustix::process::nice(5);
-        let mut is_idle = false;
-        // The size after the last complete compaction that gained nothing.
+        let mut idle_for = Duration::ZERO;
+        // The size after the last complete compaction that gained nothing or failed.
         let mut smallest = None;
         loop {
+            let is_idle = idle_for >= IDLE_AFTER;
             let result = self.without_leftovers(|| self.compact(is_idle, &mut smallest));
             self.is_stuck.store(result.is_err(), Relaxed);
+            let has_old_views = self.drop_unused_views();
             match result {
                 Ok(true) if !self.must_stop.load(Relaxed) => continue,
                 Ok(_) | Err(StorageError::NoSpace { .. }) => {}
                 Err(error) => return Err(error),
             }
-            is_idle = match woken.recv_timeout(IDLE_AFTER) {
-                Ok(()) => false,
-                Err(RecvTimeoutError::Timeout) => true,
+            let pause = if has_old_views { OLD_VIEWS_INTERVAL } else { IDLE_AFTER };
+            match woken.recv_timeout(pause) {
+                Ok(()) => idle_for = Duration::ZERO,
+                Err(RecvTimeoutError::Timeout) => idle_for += pause,
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
-            };
+            }
         }
+    }
+
+    /// Deletes the files that only unused views have. Returns whether an old view is still in use.
+    fn drop_unused_views(&self) -> bool {
+        let mut views = lock(&self.views);
+        let unused: Vec<_> = views.extract_if(.., |view| Arc::strong_count(view) == 1).collect();
+        let has_old = views.len() > 1;
+        drop(views);
+        drop(unused);
+        has_old
     }
 
     /// Runs one compaction. Returns whether there was any work.
@@ -266,7 +294,7 @@ impl Shared {
         let bytes = self.tree.disk_space();
         let done = if *smallest != Some(bytes) && self.is_worth_a_rewrite(is_idle) {
             let done = self.tree.major_compact(FILE_BYTES, keeps_from);
-            *smallest = Some(bytes).filter(|_| done.is_ok() && self.tree.disk_space() == bytes);
+            *smallest = Some(bytes).filter(|_| self.tree.disk_space() == bytes);
             done
         } else {
             let levels = Leveled::default().with_l0_threshold(RUNS_TO_COMPACT);
@@ -278,9 +306,7 @@ impl Shared {
         }
         let latest = lock(&self.latest);
         let view = self.view();
-        // The old view is dropped outside the lock, because that deletes files.
-        let old = std::mem::replace(&mut *lock(&latest.0), view);
-        drop(old);
+        *lock(&latest.0) = view;
         Ok(true)
     }
 
@@ -305,9 +331,7 @@ impl Shared {
         // An error leaves an old list of files, which the next start deletes.
         let _ = self.tree.get_version_history_lock().maintenance(&self.directory, SeqNo::MAX);
         let view = View::of(&self.tree, &self.directory);
-        let mut views = lock(&self.views);
-        views.retain(|view| view.strong_count() > 0);
-        views.push(Arc::downgrade(&view));
+        lock(&self.views).push(Arc::clone(&view));
         view
     }
 
@@ -325,7 +349,7 @@ impl Shared {
                 let error = io::Error::other(error.to_string());
                 return Err(io_error("sync its list of files", &self.directory)(error));
             }
-            let mut views: Vec<_> = lock(&self.views).iter().filter_map(Weak::upgrade).collect();
+            let mut views = lock(&self.views).clone();
             views.push(View::of(&self.tree, &self.directory));
             let used: BTreeSet<_> =
                 views.iter().flat_map(|view| &view.files).map(|file| &file.0).collect();
@@ -439,6 +463,14 @@ impl Rows for Snapshot {
         }))
     }
 
+    fn keys(&self, keys: Range<Vec<u8>>) -> EncodedKeys<'_> {
+        let view = self.view();
+        Box::new((view.range)(keys).filter_map(move |item| {
+            let item = item.unwrap_or_else(|error| view.failure(&error).unwind());
+            (!item.is_tombstone()).then(|| item.key.user_key.to_vec())
+        }))
+    }
+
     fn bytes(&self) -> u64 {
         let view = self.view();
         view.index_bytes + view.blob_bytes
@@ -497,6 +529,10 @@ impl Rows for ReadOnlyTree {
 /// Opens the tree at `path`. Errors name the files in `directory`.
 fn open_tree(path: &Path, directory: &Path) -> Result<AnyTree, StorageError> {
     let numbers = SequenceNumberCounter::default();
+    // Without the folder of blob files, the library would open the tree and forget these files.
+    for (file, _) in listed_files(directory).unwrap_or_default() {
+        fs::metadata(&file).map_err(|error| unreadable(&file, &error))?;
+    }
     let blobs = KvSeparationOptions::default().separation_threshold(BLOB_BYTES_MIN);
     // With filters and indexes in parts, no block is too large for the cache.
     let config = Config::new(path, numbers.clone(), SequenceNumberCounter::default())
@@ -532,7 +568,7 @@ fn verify_list(directory: &Path) -> Result<u64, ReadFailure> {
     verify_files(&[list], &|_| {}).map(|()| number).map_err(blame)
 }
 
-/// Returns the paths and checksums in the list of files, for a tree that cannot be opened.
+/// Returns the paths and checksums in the list of files, without opening the tree.
 fn listed_files(directory: &Path) -> Option<Vec<(PathBuf, u128)>> {
     fn take<const N: usize>(from: &mut impl Read) -> Option<[u8; N]> {
         let mut bytes = [0; N];

@@ -23,5 +23,5 @@ pub use service::{
 pub(crate) use table::{
     AnyTable, DetachedTable, EncodedChanges, FrozenLayer, Merge, Stored, keys_with,
 };
-pub use table::{EncodedRows, KEY_BYTES_MAX, Key, ReadFailure, Rows, Table, Tables};
+pub use table::{EncodedKeys, EncodedRows, KEY_BYTES_MAX, Key, ReadFailure, Rows, Table, Tables};
 pub use timestamp::{ReplicaId, Timestamp};

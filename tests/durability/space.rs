@@ -49,7 +49,7 @@ fn full_disk_refuses_updates_until_there_is_space() {
 
     let refused = fill(&mut host, MS, 1);
     let was_full = host.status().full;
-    let repeated = send(&mut host, MS, &update(1)).unwrap().swap_remove(0).1;
+    let repeated = send(&mut host, MS, &update(refused - 1)).unwrap().swap_remove(0).1;
     let answered = send(&mut host, MS, &query(1_000)).unwrap().swap_remove(0).1;
     host.storage_mut().disk().space = None;
     let told = tick(&mut host, MS + SPACE_RETRY_INTERVAL);

@@ -266,8 +266,10 @@ impl ReplicaNode {
     /// Returns the timers that may be running, each with whether the replica has a reason to act on it.
     pub fn timers(&self, local: &ReplicaNodeState) -> Vec<(Timer, bool)> {
         let node = self.protocol_node(local);
+        let must_discard =
+            super::replica_step::limits_discards(node) && node.has_records_to_discard(&local.state);
         let is_due = |timer| match timer {
-            Timer::Gossip { to } => node.has_reason(&local.state, to),
+            Timer::Gossip { to } => node.has_reason(&local.state, to) || must_discard,
             Timer::Order | Timer::Retry { .. } => node.awaits_order(&local.state),
         };
         let all = gossip_timers(node).chain([Timer::Order]);

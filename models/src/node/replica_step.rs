@@ -512,7 +512,7 @@ impl ReplicaStep<'_> {
     /// one record, and the timer for gossip continues.
     fn discards_all_it_can(&self) -> bool {
         let replica = &self.after.replica;
-        if self.node.limits.discard_records == 1 || self.node.limits.discard_bytes == 1 {
+        if limits_discards(self.node) {
             let count = |state: &State| state.replica.discarded().counts().sum::<u64>();
             let changes = self.fx.journal.iter().filter(|c| matches!(c, Change::Discard { .. }));
             let discarded = count(self.after) - count(self.before);
@@ -546,6 +546,11 @@ impl ReplicaStep<'_> {
         let still_runs = self.node.awaits_order(self.before) && !has_fired;
         still_runs || starts_vote_timer(self.node, self.after, self.fx)
     }
+}
+
+/// Returns whether the replica discards only one record with each change.
+pub(super) fn limits_discards(node: &ReplicaManager) -> bool {
+    node.limits.discard_records == 1 || node.limits.discard_bytes == 1
 }
 
 /// Returns whether the effects start the timer of the vote, if the state needs it.

@@ -459,6 +459,12 @@ impl Peers {
         peer.replication.is_throttled(now, held, &peer.link)
     }
 
+    /// See [`Replication::takes_records`].
+    pub fn takes_records(&self, peer: ReplicaId, now: Duration, held: &Timestamp) -> bool {
+        let peer = &self.all[peer.index()];
+        peer.replication.takes_records(now, held, &peer.link)
+    }
+
     /// Returns whether this peer wants records among `held` that were not sent yet.
     pub fn has_unsent(&self, peer: ReplicaId, held: &Timestamp) -> bool {
         self.all[peer.index()].replication.has_unsent(held)

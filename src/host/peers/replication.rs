@@ -155,6 +155,13 @@ impl Replication {
         (self.owes_report && !self.has_unsent(own)).then(|| *told_at + self.gossip_interval * 3 / 4)
     }
 
+    /// Returns whether records among `own` could leave now, and are likely to arrive.
+    pub fn takes_records(&self, now: Duration, own: &Timestamp, link: &Link) -> bool {
+        self.has_unsent(own)
+            && self.window_bytes(now, link) > self.in_flight_bytes
+            && !self.is_silent(now, link)
+    }
+
     /// Removes all from gossip that the peer does not need now.
     pub fn select<S: Service>(&mut self, now: Duration, gossip: &mut Gossip<S>, link: &Link) {
         let mut room = self.window_bytes(now, link).saturating_sub(self.in_flight_bytes);

@@ -349,14 +349,24 @@ impl ReplicaManager {
 
     /// Discards records that every member has and that are applied here.
     pub(super) fn collect<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
-        let known: Vec<_> = self.needed(state).collect();
         let replica = &state.replica;
-        let upto = self.rules.discardable(&known, replica.replica_ts(), replica.first_pending());
+        let upto = self.discardable(state);
         let upto =
             replica.limit_discard(&upto, self.limits.discard_records, self.limits.discard_bytes);
         if self.rules.collects(!replica.discarded().covers(&upto), replica.has_applied_late()) {
             self.commit(state, Change::Discard { upto }, fx);
         }
+    }
+
+    /// Returns whether a limit has kept an earlier step from discarding all that it could. The timer for
+    /// gossip continues the work.
+    pub fn has_records_to_discard<S: Service>(&self, state: &ManagerState<S>) -> bool {
+        !state.replica.discarded().covers(&self.discardable(state))
+    }
+
+    fn discardable<S: Service>(&self, state: &ManagerState<S>) -> Timestamp {
+        let known: Vec<_> = self.needed(state).collect();
+        self.rules.discardable(&known, state.replica.replica_ts(), state.replica.first_pending())
     }
 
     /// Returns the table rows of the members for which this replica keeps records.

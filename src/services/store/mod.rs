@@ -19,7 +19,7 @@ use collection::{Collection, Tally};
 use elements::Position;
 use requests::entry_bytes;
 use serde::{Deserialize, Serialize};
-use std::ops::Bound;
+use std::{borrow::Cow, ops::Bound};
 
 /// Maximum size of a key, an element of a set or the name of a field, in bytes.
 const NAME_BYTES_MAX: usize = 16 << 10;
@@ -106,7 +106,7 @@ impl Service for Store {
 
     /// Accepts every removal, because removing a name that is too long changes nothing.
     fn validate(op: &StoreOp) -> Result<(), String> {
-        if Self::frees_space(op) {
+        if op.is_removal() {
             return Ok(());
         }
         check_name("key", op.key())?;
@@ -124,7 +124,7 @@ impl Service for Store {
         let key = update.op.key();
         let content = match update.op {
             StoreOp::Unexpected(_) => None,
-            op if Self::frees_space(op) => self.keys.get_mut(key),
+            op if op.is_removal() => self.keys.get_mut(key),
             _ => Some(self.keys.or_default(key.to_owned())),
         };
         let Some(content) = content else { return };
@@ -169,14 +169,15 @@ impl Service for Store {
         lists.add_to(tables, "lists");
     }
 
+    /// A name that is too long cannot be stored, so its removal would only fill the log.
     fn frees_space(op: &StoreOp) -> bool {
-        matches!(
-            op,
-            StoreOp::Delete(_)
-                | StoreOp::Remove { .. }
-                | StoreOp::DeleteField { .. }
-                | StoreOp::Pull { .. }
-        )
+        let name = match op {
+            StoreOp::Remove { element: name, .. } | StoreOp::DeleteField { field: name, .. } => {
+                name
+            }
+            _ => op.key(),
+        };
+        op.is_removal() && op.key().len().max(name.len()) <= NAME_BYTES_MAX
     }
 
     /// The store has no tombstones for `settled`, so it needs no copy.
@@ -276,12 +277,15 @@ impl Service for Store {
                 StoreAnswer::Values(values.unwrap_or_default())
             }
             StoreQuery::Keys(page) => {
-                StoreAnswer::Keys(self.page(page, |key, _| key.clone(), String::len))
+                let keys = self.keys.range_keys(page.keys()).map(Cow::into_owned);
+                let keys = keys.take_while(|key| key.starts_with(&page.prefix));
+                StoreAnswer::Keys(page.take(keys, String::len))
             }
             StoreQuery::Entries(page) => {
-                let entry =
-                    |key: &String, content: &Content| (key.clone(), self.values(key, content));
-                StoreAnswer::Entries(self.page(page, entry, entry_bytes))
+                let rows = self.keys.range(page.keys());
+                let rows = rows.take_while(|(key, _)| key.starts_with(&page.prefix));
+                let entries = rows.map(|(key, row)| (key.to_string(), self.values(&key, &row)));
+                StoreAnswer::Entries(page.take(entries, entry_bytes))
             }
             StoreQuery::Elements(page) => StoreAnswer::Elements(self.elements(page)),
             StoreQuery::Element { key, name } => {
@@ -294,34 +298,41 @@ impl Service for Store {
     }
 }
 
-impl Store {
-    fn page<T>(
-        &self,
-        Page { prefix, after, limit }: &Page,
-        entry: impl Fn(&String, &Content) -> T,
-        size: impl Fn(&T) -> usize,
-    ) -> Vec<T> {
-        // Ignore `after` if it is before the prefix.
-        let start = match after {
-            Some(after) if after >= prefix => Bound::Excluded(after.clone()),
-            _ => Bound::Included(prefix.clone()),
+impl Page {
+    /// Returns the range in which the page begins. It ignores `after` if that is before the prefix.
+    fn keys(&self) -> (Bound<String>, Bound<String>) {
+        let start = match &self.after {
+            Some(after) if *after >= self.prefix => Bound::Excluded(after.clone()),
+            _ => Bound::Included(self.prefix.clone()),
         };
-        let entries = self.keys.range((start, Bound::Unbounded));
-        let entries = entries.take_while(|(key, _)| key.starts_with(prefix));
-        let limit = limit.map_or(usize::MAX, |limit| limit as usize);
+        (start, Bound::Unbounded)
+    }
+
+    /// Returns the first entries, up to the limit or to the one that fills the page.
+    fn take<T>(&self, entries: impl Iterator<Item = T>, size: impl Fn(&T) -> usize) -> Vec<T> {
         let mut bytes = 0;
         let mut page = Vec::new();
-        for (key, content) in entries.take(limit) {
-            let next = entry(&key, &content);
-            bytes += size(&next);
-            page.push(next);
+        for entry in entries.take(self.limit.map_or(usize::MAX, |limit| limit as usize)) {
+            bytes += size(&entry);
+            page.push(entry);
             if bytes >= PAGE_BYTES {
                 break;
             }
         }
         page
     }
+}
 
+impl StoreOp {
+    fn is_removal(&self) -> bool {
+        matches!(
+            self,
+            Self::Delete(_) | Self::Remove { .. } | Self::DeleteField { .. } | Self::Pull { .. }
+        )
+    }
+}
+
+impl Store {
     fn values(&self, key: &str, content: &Content) -> Vec<StoreValue> {
         let texts = content.text.values().cloned().map(StoreValue::Text);
         let Some(tallies) = &content.tallies else { return texts.collect() };

@@ -136,6 +136,10 @@ impl State {
             let found = || table.range(keys).map(|(key, row)| (*key, *row));
             let wanted = || expected.range(keys).map(|(key, row)| (*key, *row));
             assert!(found().eq(wanted()) && found().rev().eq(wanted().rev()), "{keys:?}: {path:?}");
+            assert!(
+                table.range_keys(keys).map(|key| *key).eq(wanted().map(|row| row.0)),
+                "{path:?}"
+            );
         }
     }
 

@@ -10,7 +10,7 @@ mod stored;
 
 pub use key::{KEY_BYTES_MAX, Key};
 pub(crate) use merge::Merge;
-pub use stored::{EncodedRows, ReadFailure, Rows};
+pub use stored::{EncodedKeys, EncodedRows, ReadFailure, Rows};
 pub(crate) use stored::{Stored, keys_with};
 
 use super::Encoding;
@@ -209,7 +209,15 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
 
     /// Returns all keys in ascending order.
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = Cow<'_, K>> + ExactSizeIterator {
-        self.iter().map(|(key, _)| key)
+        Counted { rows: self.range_keys(..), left: self.len() }
+    }
+
+    /// Returns the keys in a range, in ascending order. Unlike [`Table::range`], it reads no large rows.
+    pub fn range_keys(
+        &self,
+        keys: impl RangeBounds<K>,
+    ) -> Box<dyn DoubleEndedIterator<Item = Cow<'_, K>> + '_> {
+        self.keys_between((keys.start_bound(), keys.end_bound()))
     }
 
     /// Returns all rows in the order of their keys.
@@ -354,6 +362,24 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
                 &mut entry.insert(stored.unwrap_or(Slot { row: None, hides: false })).row
             }
         }
+    }
+
+    fn keys_between(
+        &self,
+        keys: (Bound<&K>, Bound<&K>),
+    ) -> Box<dyn DoubleEndedIterator<Item = Cow<'_, K>> + '_> {
+        if is_empty(keys) {
+            return Box::new(std::iter::empty());
+        }
+        let recent = self.recent.range(keys);
+        let recent = recent.map(|(key, slot)| (Cow::Borrowed(key), slot.row.is_some()));
+        let base = self.base.as_ref().filter(|base| base.visible > 0);
+        let older = base.map(|base| match &*base.layer {
+            Layer::Frozen(table) => table.keys_between(keys),
+            Layer::Stored(stored) => Box::new(stored.keys(keys).map(Cow::Owned)),
+        });
+        let all = Merge::new(recent, older.into_iter().flatten().map(|key| (key, true)));
+        Box::new(all.filter_map(|(key, has_row)| has_row.then_some(key)))
     }
 
     fn between(

@@ -13,6 +13,9 @@ use std::{
 /// Encoded keys with their rows, in ascending order.
 pub type EncodedRows<'a> = Box<dyn DoubleEndedIterator<Item = (Vec<u8>, Vec<u8>)> + 'a>;
 
+/// Encoded keys in ascending order.
+pub type EncodedKeys<'a> = Box<dyn DoubleEndedIterator<Item = Vec<u8>> + 'a>;
+
 /// The encoded rows of all tables at one moment. They never change.
 ///
 /// A read that fails unwinds with a [`ReadFailure`], so that it cannot look like a missing row.
@@ -22,6 +25,11 @@ pub trait Rows: Send + Sync {
 
     /// Returns the rows with these keys. The range is not empty.
     fn range(&self, keys: Range<Vec<u8>>) -> EncodedRows<'_>;
+
+    /// Returns the keys of [`Rows::range`]. An engine can leave large rows unread.
+    fn keys(&self, keys: Range<Vec<u8>>) -> EncodedKeys<'_> {
+        Box::new(self.range(keys).map(|(key, _)| key))
+    }
 
     /// Returns an estimate of the size of all keys and rows, in bytes.
     fn bytes(&self) -> u64;
@@ -72,8 +80,22 @@ impl<V> Stored<V> {
 
     pub(super) fn range<K: Key>(
         &self,
-        (start, end): (Bound<&K>, Bound<&K>),
+        keys: (Bound<&K>, Bound<&K>),
     ) -> impl DoubleEndedIterator<Item = (K, V)> + use<'_, K, V> {
+        let rows = self.encode_range(keys).map(|keys| self.rows.range(keys));
+        rows.into_iter().flatten().map(|(key, row)| (self.decode_key(&key), (self.decode)(&row)))
+    }
+
+    pub(super) fn keys<K: Key>(
+        &self,
+        keys: (Bound<&K>, Bound<&K>),
+    ) -> impl DoubleEndedIterator<Item = K> + use<'_, K, V> {
+        let keys = self.encode_range(keys).map(|keys| self.rows.keys(keys));
+        keys.into_iter().flatten().map(|key| self.decode_key(&key))
+    }
+
+    /// Returns `None` for an empty range.
+    fn encode_range<K: Key>(&self, (start, end): (Bound<&K>, Bound<&K>)) -> Option<Range<Vec<u8>>> {
         let after = |key| [self.encode(key), vec![0]].concat();
         let all = keys_with(&self.prefix);
         let start = match start {
@@ -86,8 +108,7 @@ impl<V> Stored<V> {
             Bound::Excluded(key) => self.encode(key),
             Bound::Unbounded => all.end,
         };
-        let rows = (start < end).then(|| self.rows.range(start..end));
-        rows.into_iter().flatten().map(|(key, row)| (self.decode_key(&key), (self.decode)(&row)))
+        (start < end).then_some(start..end)
     }
 
     /// Encodes a key for a search. A key that is too long is cut, which changes no comparison with a stored
