@@ -58,8 +58,9 @@ pub use value_digests::VALUE_DIGEST_REST_FACTOR;
 use crate::{
     net::{Address, Link},
     protocol::{
-        Destination, Effects, Gossip, Input as NodeInput, ManagerState, Message, Phase, Refusal,
-        ReplicaId, RequestId, Sender, Sequencing, Service, ServiceTypes, Timer, Update, Votes,
+        Destination, Effects, GOSSIP_LOG_MAX, Gossip, Input as NodeInput, ManagerState, Message,
+        Phase, Refusal, ReplicaId, RequestId, Sender, Sequencing, Service, ServiceTypes, Timer,
+        Update, Votes,
     },
     storage::{Storage, catch_read_failure},
     wire::{
@@ -749,7 +750,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let replica = self.machine.replica();
         let Timer::Gossip { to } = timer else { return false };
         // The checker of a trace repeats each step with the standard limits.
-        replica.log_len() > self.machine.node().limits.gossip_records
+        replica.log_len() > GOSSIP_LOG_MAX
             && !self.observer.wants_steps()
             && !self.peers.takes_records(to, now, replica.replica_ts())
     }

@@ -291,6 +291,22 @@ mod tests {
     }
 
     #[test]
+    fn new_transfer_waits_for_the_thread_of_the_last_one() {
+        let mut host = Fixture::new();
+        host.ask(MS, 1, 0).unwrap();
+        let (_release, released) = std::sync::mpsc::channel::<()>();
+        let reading = Background::Threads.start("test", move || {
+            let _ = released.recv();
+            Err(StorageError::NoSpace { path: "test".into() })
+        });
+        let transfer = host.0.backup.as_mut().unwrap();
+        transfer.id = [9; 16];
+        transfer.source = Source::Reading(reading);
+
+        assert_eq!(host.ask(MS, 1, 0), Err(DropReason::BackupInProgress));
+    }
+
+    #[test]
     fn lost_transfer_is_reported() {
         let mut host = Fixture::new();
         host.ask(MS, 1, 0).unwrap();

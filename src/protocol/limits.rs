@@ -22,7 +22,7 @@ pub const GOSSIP_LOG_MAX: usize = 16_384;
 /// many are in flight to one peer, so a lower number would slow down a long link.
 pub const GOSSIP_ANSWER_MAX: usize = GOSSIP_LOG_MAX;
 
-/// Maximum size of the operations in a gossip message, in bytes, apart from the last one of each origin.
+/// Maximum size of the operations in a gossip message, in bytes, apart from the last one.
 const GOSSIP_BYTES_MAX: usize = 16 << 20;
 
 /// A peer that lacks more records gets gossip only from the timer or on request. Otherwise, each full batch
@@ -46,8 +46,7 @@ pub struct Limits {
     pub gossip_records: usize,
     /// Records in the answer to one [`Message::Pull`](super::Message::Pull).
     pub answer_records: usize,
-    /// Bytes of the operations in gossip, or in the answer to a pull. The last record of each origin can
-    /// exceed them.
+    /// Bytes of the operations in gossip, or in the answer to a pull. The last record can exceed them.
     pub gossip_bytes: usize,
     /// Records that a peer may lack and still get gossip with each full batch.
     pub batch_lag: u64,

@@ -2,10 +2,11 @@
 
 use crate::common::*;
 use chinwag::{
-    RequestId,
+    RequestId, Timestamp,
     protocol::{
-        ClientId, Effects, GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, Input, ManagerState, Membership,
-        Message, Replica, ReplicaManager, Routing, Sender, Serial, Timer, Update,
+        Change, ClientId, Effects, GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, Input, LogRecord,
+        ManagerState, Membership, Message, Replica, ReplicaManager, Routing, Sender, Serial, Timer,
+        Update, rules::STANDARD,
     },
 };
 
@@ -113,6 +114,36 @@ fn one_of_two_has(count: usize) -> ([ReplicaManager; 2], [ManagerState<Transcrip
         managers[0].on_update(&mut states[0], update, &mut Effects::default());
     }
     (managers, states)
+}
+
+/// rm0 has three records of rm1, and its own three depend on the second of them.
+#[test]
+fn long_log_is_sent_in_turns_and_after_the_dependencies() {
+    let mut manager = ReplicaManager::new(rm(0), Membership::of(3));
+    manager.limits.gossip_records = 4;
+    let mut replica = Replica::<Transcript>::empty(3);
+    let record = |origin: u16, seq, prev: Timestamp| {
+        let id = RequestId::in_model(origin.into(), seq);
+        let ts = prev.with(rm(origin), seq);
+        let update = Update { id, acknowledged: id.serial, prev, op: String::new() };
+        LogRecord::new(rm(origin), ts, update).into()
+    };
+    let own = (1..=3).map(|seq| record(0, seq, ts([0, 2, 0])));
+    let records = own.chain((1..=3).map(|seq| record(1, seq, ts([0, 0, 0])))).collect();
+    replica.commit(&STANDARD, &Change::Log { replica_ts: ts([3, 3, 0]), records });
+    let mut state = manager.start(replica, &mut Effects::default());
+    let mut sent = |manager: &ReplicaManager| {
+        let mut fx = Effects::default();
+        manager.on_gossip_timer(&mut state, rm(2), &mut fx);
+        let Some((_, Message::Gossip(gossip))) = fx.sends.pop() else { panic!("no gossip") };
+        gossip.log.iter().map(|record| (record.origin.0, record.key().seq)).collect::<Vec<_>>()
+    };
+
+    let four = sent(&manager);
+    manager.limits.gossip_records = 2;
+
+    assert_eq!(four, [(0, 1), (1, 1), (1, 2), (1, 3)]);
+    assert_eq!(sent(&manager), [(1, 1), (1, 2)]);
 }
 
 /// A replica asks again for a lost acknowledgement.

@@ -346,11 +346,8 @@ impl ReplicaStep<'_> {
                 known.merge(claimed);
             }
             known.merge(replica.discarded());
-            let lacking = replica.log().filter(|r| r.key().seq > known.get(r.origin));
-            let mut origins: Vec<_> = lacking.map(|record| record.origin).collect();
-            if limits.gossip_bytes == 1 {
-                origins.dedup();
-            }
+            let lacking = replica.log().filter(|r| r.key().seq > known.get(r.origin)).count();
+            let max = if limits.gossip_bytes == 1 { 1 } else { max };
             let keys: BTreeSet<_> = gossip.log.iter().map(|r| r.key()).collect();
             let leaves_no_gap = keys.iter().all(|key| {
                 let previous = chinwag::protocol::RecordKey { seq: key.seq - 1, ..*key };
@@ -360,7 +357,7 @@ impl ReplicaStep<'_> {
             let table = if self.node.relays { self.after.known_by_peer.as_slice() } else { &[] };
             leaves_no_gap
                 && keys.len() == gossip.log.len()
-                && keys.len() == origins.len().min(max)
+                && keys.len() == lacking.min(max)
                 && gossip.complete
                 && gossip.ts == *held
                 && gossip.epoch == self.node.membership.epoch

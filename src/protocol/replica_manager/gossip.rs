@@ -220,28 +220,46 @@ impl ReplicaManager {
         fx.sends.push((Destination::Replica(to), Message::Gossip(gossip)));
     }
 
-    /// Returns the records for a message. Each origin gets the same share of the limits, because the records
-    /// of one would otherwise stay blocked in the receiver's memory until those of the next one arrive.
+    /// Returns the records for a message, ordered by their keys.
+    ///
+    /// If they do not all fit, the origins take turns, and a record comes after its dependencies. Otherwise,
+    /// the whole backlog of one origin could stay blocked in the receiver's memory.
     fn select<S: Service>(
         &self,
         replica: &Replica<S>,
         known: &Timestamp,
         records_max: usize,
     ) -> Vec<Arc<LogRecord<S>>> {
-        let origins = || {
-            let held = replica.replica_ts().entries();
-            held.filter(|(origin, count)| *count > known.get(*origin)).map(|(origin, _)| origin)
-        };
-        let is_long = self.is_long(replica, records_max);
-        let shares = if is_long { origins().count() } else { 1 };
-        let mut log = Vec::new();
-        for origin in origins() {
-            let mut room = self.limits.gossip_bytes.div_ceil(shares);
+        let held = replica.replica_ts();
+        let origins = held.entries().filter(|(origin, count)| *count > known.get(*origin));
+        let queues = origins.map(|(origin, _)| {
             let records = replica.records_after(origin, known.get(origin));
-            let lacking = records.filter(|r| self.rules.lacks(known, r.key(), &r.ts, self.id));
-            let counted = lacking.take(records_max.div_ceil(shares).min(records_max - log.len()));
-            log.extend(counted.take_while(|record| !is_long || record.takes_room(&mut room)));
+            records.filter(|r| self.rules.lacks(known, r.key(), &r.ts, self.id))
+        });
+        if !self.is_long(replica, records_max) {
+            return queues.flatten().collect();
         }
+        let mut queues: Vec<_> = queues.map(Iterator::peekable).collect();
+        let mut sent = known.clone();
+        sent.merge(replica.discarded());
+        let mut room = self.limits.gossip_bytes;
+        let mut log = Vec::new();
+        while log.len() < records_max {
+            let is_ready = |record: &Arc<LogRecord<S>>| {
+                let mut others = record.ts.entries().filter(|(origin, _)| *origin != record.origin);
+                others.all(|(origin, count)| count.min(held.get(origin)) <= sent.get(origin))
+            };
+            queues.retain_mut(|queue| queue.peek().is_some());
+            // False dependencies can form a cycle, in which no record is ready.
+            let turn = queues.iter_mut().position(|queue| queue.peek().is_some_and(is_ready));
+            let turn = turn.unwrap_or(0);
+            let next = queues.get_mut(turn).and_then(Iterator::next);
+            let Some(record) = next.filter(|record| record.takes_room(&mut room)) else { break };
+            sent.set(record.origin, record.key().seq);
+            log.push(record);
+            queues[turn..].rotate_left(1);
+        }
+        log.sort_unstable_by_key(|record| record.key());
         log
     }
 

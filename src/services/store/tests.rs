@@ -303,3 +303,19 @@ fn on_disk(store: &Store) -> (Store, Arc<Disk>) {
     });
     (store, disk)
 }
+
+#[test]
+fn only_removals_of_storable_names_free_space() {
+    let removals = |name: String| {
+        let key = || "k".to_owned();
+        [
+            StoreOp::Delete(name.clone()),
+            StoreOp::Remove { key: key(), element: name.clone() },
+            StoreOp::DeleteField { key: key(), field: name },
+        ]
+    };
+
+    assert!(removals("n".repeat(NAME_BYTES_MAX)).iter().all(Store::frees_space));
+    assert!(!removals("n".repeat(NAME_BYTES_MAX + 1)).iter().any(Store::frees_space));
+    assert!(!Store::frees_space(&StoreOp::Put { key: "k".into(), value: "v".into() }));
+}
