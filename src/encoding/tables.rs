@@ -1,7 +1,7 @@
 //! Encodes the rows of tables, each by itself and in the encoding of its service. `storage/checkpoint.rs`
 //! decides which rows are written.
 
-use super::{decode, encode_checked, erased::ServiceTable};
+use super::{decode, encode_checked, erased::ServiceTable, size};
 use crate::types::{
     AnyTable, AppliedUpdate, Datum, DetachedTable, EncodedChanges, Encoding, FrozenLayer, Key,
     ReadFailure, Rows, Service, Stored, Table, Tables,
@@ -28,6 +28,14 @@ struct Encoded<T> {
 impl<K: Key + Datum, V: Datum> AnyTable for Encoded<&mut Table<K, V>> {
     fn changes(&self) -> (usize, usize) {
         self.table.changes()
+    }
+
+    fn estimate_changed_bytes(&self) -> usize {
+        // A row that cannot be encoded is reported by its checkpoint.
+        self.table.estimate_changed_bytes(|row| match self.encoding {
+            Encoding::Compact => size::<Format<true>, V>(row).unwrap_or(0),
+            Encoding::SelfDescribing => size::<Format<false>, V>(row).unwrap_or(0),
+        })
     }
 
     fn freeze(&mut self) -> FrozenLayer {

@@ -25,10 +25,10 @@ use tracing::error;
 /// This bounds the replay at a start.
 pub const CHECKPOINT_BYTES_MIN: usize = 8 << 20;
 
-/// A checkpoint also begins after this number of changed rows, or after changes of stored rows with this size
-/// in bytes. This bounds the memory.
+/// A checkpoint also begins after this number of changed rows, or when they had or have this size in
+/// bytes. This bounds the memory.
 const CHANGED_ROWS_MAX: usize = 50_000;
-const LOADED_BYTES_MAX: usize = 32 << 20;
+const CHANGED_BYTES_MAX: usize = 32 << 20;
 
 /// A checkpoint also begins after this time without a batch, so that removed rows free their space.
 pub const CHECKPOINT_WHEN_IDLE_FOR: Duration = Duration::from_secs(20);
@@ -73,8 +73,10 @@ pub(super) struct Journal<S: Service, D> {
     /// The size of the last root, and of the batches after the last checkpoint that has begun.
     root_bytes: usize,
     batch_bytes: usize,
-    /// The changes in the tables since then. `None` if they must be counted again.
-    changes: Option<Changes>,
+    /// The changes in the tables since then.
+    changes: Changes,
+    /// Whether a batch was written since they were counted.
+    must_recount: bool,
     running: Option<Running>,
     /// The time of the last batch.
     written_at: Duration,
@@ -143,7 +145,8 @@ impl<S: Service, D: Storage> Journal<S, D> {
             rows: Arc::clone(&saved.rows),
             root_bytes: saved.snapshot.as_ref().map_or(0, Vec::len),
             batch_bytes: saved.batches.iter().map(Vec::len).sum(),
-            changes: None,
+            changes: Changes::default(),
+            must_recount: true,
             running: None,
             written_at: now,
             checkpoint_from: now,
@@ -157,7 +160,7 @@ impl<S: Service, D: Storage> Journal<S, D> {
         let saved = self.storage.load()?;
         self.rows = Arc::clone(&saved.rows);
         self.batch_bytes = saved.batches.iter().map(Vec::len).sum();
-        self.changes = None;
+        self.forget_changes();
         self.running = None;
         Ok(saved)
     }
@@ -206,7 +209,7 @@ impl<S: Service, D: Storage> Journal<S, D> {
                 .map_err(|error| StateError::Unwritable(DataError::new(error)))?;
             self.storage.append(&batch)?;
             self.batch_bytes += batch.len();
-            self.changes = None;
+            self.must_recount = true;
             self.written_at = now;
             observer.journalled(&changes, batch.len());
             if self.sync == SyncState::Clean {
@@ -381,7 +384,9 @@ impl<S: Service, D: Storage> Journal<S, D> {
         replica: &mut Replica<S>,
         observer: &mut impl Observer<S>,
     ) -> Result<(), HostError> {
-        self.changes.get_or_insert_with(|| Changes::of(replica));
+        if mem::take(&mut self.must_recount) {
+            self.changes.recount(replica);
+        }
         let mut end = None;
         if self.running.is_none() && now >= self.checkpoint_from && self.is_checkpoint_due(now) {
             end = self.begin_checkpoint(replica, |checkpoint, _| checkpoint)?;
@@ -406,7 +411,7 @@ impl<S: Service, D: Storage> Journal<S, D> {
     }
 
     fn is_checkpoint_due(&self, now: Duration) -> bool {
-        let Changes { rows, loaded_bytes } = self.changes.unwrap_or_default();
+        let Changes { rows, loaded_bytes, .. } = self.changes;
         // A short batch can remove large rows.
         let is_worth_it =
             self.batch_bytes + loaded_bytes > self.root_bytes / WORTH_A_CHECKPOINT_ONE_IN;
@@ -418,10 +423,15 @@ impl<S: Service, D: Storage> Journal<S, D> {
     }
 
     fn has_many_changes(&self) -> bool {
-        let Changes { rows, loaded_bytes } = self.changes.unwrap_or_default();
+        let Changes { rows, loaded_bytes, estimated_bytes, .. } = self.changes;
         self.batch_bytes > self.root_bytes.max(self.checkpoint_bytes_min)
             || rows > CHANGED_ROWS_MAX
-            || loaded_bytes > LOADED_BYTES_MAX
+            || loaded_bytes.max(estimated_bytes) > CHANGED_BYTES_MAX
+    }
+
+    fn forget_changes(&mut self) {
+        self.changes = Changes::default();
+        self.must_recount = true;
     }
 
     /// Returns whether further changes must wait, because the next checkpoint is due and the last one is
@@ -493,7 +503,7 @@ impl<S: Service, D: Storage> Journal<S, D> {
         let checkpoint = Checkpoint::of(replica);
         let root_bytes = checkpoint.as_ref().map_or(0, Checkpoint::root_bytes);
         self.running = Some(Running { frozen, root_bytes, batch_bytes });
-        self.changes = None;
+        self.forget_changes();
         let begun = checkpoint.map_err(StorageError::from);
         let begun =
             begun.and_then(|checkpoint| self.storage.begin_checkpoint(amend(checkpoint, replica)));
@@ -508,7 +518,7 @@ impl<S: Service, D: Storage> Journal<S, D> {
         let Running { frozen, batch_bytes, .. } = self.running.take().expect("it is running");
         frozen.thaw(replica);
         self.batch_bytes += batch_bytes;
-        self.changes = None;
+        self.forget_changes();
         match error {
             StorageError::NoSpace { .. } => Ok(CheckpointEnd::NoSpace(error)),
             StorageError::State(why) => Ok(CheckpointEnd::Unencodable(why)),

@@ -199,17 +199,37 @@ pub(crate) struct Changes {
     pub rows: usize,
     /// The size that the changed rows had on disk.
     pub loaded_bytes: usize,
+    /// An estimate of the present size of the service's changed rows, which short operations can make large.
+    pub estimated_bytes: usize,
+    /// The number of such rows at which the estimate is repeated.
+    estimate_at: usize,
 }
 
 impl Changes {
     pub fn of<S: Service>(replica: &mut Replica<S>) -> Self {
         let mut all = Self::default();
-        visit(replica, &mut |_, table| {
-            let (rows, bytes) = table.changes();
-            all.rows += rows;
-            all.loaded_bytes += bytes;
-        });
+        all.recount(replica);
         all
+    }
+
+    /// Counts the changes again, if no checkpoint has begun meanwhile. On average, this takes constant time.
+    pub fn recount<S: Service>(&mut self, replica: &mut Replica<S>) {
+        let mut of_service = 0;
+        *self = Self { rows: 0, loaded_bytes: 0, ..*self };
+        visit(replica, &mut |name, table| {
+            let (rows, bytes) = table.changes();
+            self.rows += rows;
+            self.loaded_bytes += bytes;
+            of_service += if name.owner == SERVICE { rows } else { 0 };
+        });
+        if of_service > self.estimate_at {
+            self.estimate_at = of_service + of_service / 4;
+            self.estimated_bytes = 0;
+            let visit = &mut |_: &str, table: &mut dyn AnyTable| {
+                self.estimated_bytes += table.estimate_changed_bytes();
+            };
+            replica.value_tables(&mut Tables { encoding: S::encoding(), visit });
+        }
     }
 }
 

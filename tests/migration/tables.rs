@@ -1,4 +1,4 @@
-//! Changes of the types of a service whose rows are on disk.
+//! Services whose rows are on disk: changes of their types, and rows that are larger than their operations.
 
 use super::{open, send};
 use chinwag::{AppliedUpdate, MigrateFrom, Service, Table, Tables, protocol::Migrations};
@@ -93,4 +93,24 @@ fn migration_converts_each_row_once() {
     drop(open::<Texts>(path, false).unwrap());
 
     assert_eq!(extend::<Texts>(path, 2), r#"["old 0", "old 1", "new 2", "new 3"]"#);
+}
+
+service!(Pages 1: Table<u8, String> = |_| "x".repeat(1 << 20);
+    fn tables(&mut self, tables: &mut Tables<'_>) {
+        tables.add("rows", &mut self.rows);
+    }
+);
+
+#[test]
+fn short_operations_that_make_large_rows_cause_a_checkpoint() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut host = open::<Pages>(directory.path(), true).unwrap();
+    let has_begun = |number: u8| {
+        send(&mut host, number.into(), number);
+        directory.path().join("journal.2").exists()
+    };
+
+    let rows = (0..60).position(has_begun);
+
+    assert!(rows.is_some_and(|rows| rows > 20), "{rows:?}");
 }

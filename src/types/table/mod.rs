@@ -30,6 +30,9 @@ use std::{
 /// Maximum number of [gaps](Base::gaps) that a table remembers.
 const GAPS_MAX: usize = 1_024;
 
+/// The number of rows from which a table estimates the size of its changes.
+const SAMPLED_ROWS: usize = 16;
+
 /// An ordered map for data that need not fit into memory. It replaces a `BTreeMap` in a service.
 ///
 /// If [`Service::tables`](super::Service::tables) names a table, a replica keeps only its recent changes in
@@ -462,6 +465,9 @@ pub(crate) trait AnyTable {
     /// Returns the number of changed rows in memory, and the bytes that were read from disk for them.
     fn changes(&self) -> (usize, usize);
 
+    /// Returns an estimate of the encoded size of these rows, in bytes. It takes time for each of them.
+    fn estimate_changed_bytes(&self) -> usize;
+
     /// Begins a checkpoint: clones take constant time from now on. Returns the frozen layer.
     fn freeze(&mut self) -> FrozenLayer;
 
@@ -513,6 +519,13 @@ impl<K: Key + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> T
 
     pub(crate) fn changes(&self) -> (usize, usize) {
         (self.recent.len(), self.base.as_ref().map_or(0, |base| base.loaded_bytes))
+    }
+
+    /// Returns an estimate of the size of the changed rows, from a few of them.
+    pub(crate) fn estimate_changed_bytes(&self, size: impl Fn(&V) -> usize) -> usize {
+        let step = self.recent.len().div_ceil(SAMPLED_ROWS).max(1);
+        let sample = self.recent.values().step_by(step).filter_map(|slot| slot.row.as_ref());
+        sample.map(size).sum::<usize>() * step
     }
 
     pub(crate) fn freeze(&mut self) -> FrozenLayer {
