@@ -15,7 +15,7 @@ pub const FORMAT_VERSION: u16 = 5;
 /// The advice for a damaged data directory.
 pub(super) const REMEDY: &str = "This replica cannot run with damaged data. Give its place to a new \
     replica with `chinwag replace`, or, if it has no peers, use `chinwag restore` with a backup. \
-    `chinwag dump` shows the readable part";
+    `chinwag dump` shows the readable part of the journal";
 
 /// Durable storage of one replica.
 pub trait Storage {
@@ -199,7 +199,7 @@ pub enum StorageError {
         found: u16,
     },
     /// No space is left. Nothing was changed.
-    #[error("{path}: no space is left for it")]
+    #[error("{path}: no space is left for it. Nothing was changed. Free some space, and try again")]
     NoSpace {
         /// The file that could not grow.
         path: PathBuf,

@@ -1,7 +1,7 @@
 //! The progress bar of the commands that read or write all data.
 
 use chinwag::storage::Progress;
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use std::sync::Arc;
 
 /// A bar that counts bytes on standard error, if that is a terminal. It disappears when it is dropped.
@@ -16,9 +16,13 @@ impl Bar {
 
     /// Begins a pass over about this number of bytes.
     pub fn begin(&self, doing: impl Into<String>, bytes: u64) {
+        // Each call can draw the bar, and a hidden one is drawn nowhere.
+        self.0.set_draw_target(ProgressDrawTarget::hidden());
         self.0.reset();
         self.0.set_length(bytes);
         self.0.set_message(doing.into());
+        self.0.set_draw_target(ProgressDrawTarget::stderr());
+        self.0.tick();
     }
 
     /// Shows that this many of about `bytes` are done.
