@@ -26,6 +26,7 @@ mod schedules;
 mod services;
 mod simulated_service;
 mod statements;
+mod tables;
 mod tidy;
 mod timestamps;
 mod value_digests;

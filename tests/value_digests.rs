@@ -144,6 +144,14 @@ proptest! {
     }
 }
 
+/// A set of this size contributes the sum of the digests of its elements.
+#[test]
+fn one_element_of_a_large_set_counts() {
+    let with = |first: u32| (2..70_000).chain([first]).collect::<BTreeSet<_>>();
+
+    assert_eq!(likeness(with(0), with(1)), DigestComparison::Different);
+}
+
 #[test]
 fn order_in_lists_counts() {
     let in_map = |list: [u8; 2]| HashMap::from([(0, Arc::new(Vec::from(list)))]);

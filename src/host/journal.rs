@@ -631,6 +631,16 @@ mod tests {
     }
 
     #[test]
+    fn copy_from_a_cluster_of_another_size_is_not_stored() {
+        let mut journal = Parts::new(&config()).journal;
+
+        let end = journal.begin_checkpoint_of_copy(&mut Replica::empty(3), 2).unwrap();
+
+        assert!(matches!(end, Some(CheckpointEnd::Unencodable(_))), "{end:?}");
+        assert_eq!(journal.reload().unwrap().snapshot, None);
+    }
+
+    #[test]
     fn later_batches_do_not_postpone_the_sync() {
         let mut parts =
             Parts::new(&HostConfig { durability: Durability::Interval(SECOND), ..config() });

@@ -4,8 +4,8 @@ use crate::common::*;
 use chinwag::{
     ReplicaId, RequestId, Service, Timestamp,
     protocol::{
-        Change, ClientId, Input, LogRecord, ManagerState, Membership, Message, RESTORES_MAX,
-        Replica, ReplicaManager, Sender, Serial, Update, rules::STANDARD,
+        Change, ClientId, Input, Limits, LogRecord, ManagerState, Membership, Message,
+        RESTORES_MAX, Replica, ReplicaManager, Sender, Serial, Update, rules::STANDARD,
     },
     services::{OrSet, OrSetOp, Store, StoreOp, StoreQuery},
 };
@@ -87,6 +87,20 @@ fn restored_cluster_continues_without_reapplying_updates() {
     assert_eq!((new.replica.replica_ts(), door(&new)), (&started(3), vec!["open".into()]));
     let later = send(membership, &mut new, &update(2, seen, put("shut")));
     assert_eq!((later.get(rm(0)), door(&new)), (START + 1, vec!["shut".into()]));
+}
+
+#[test]
+fn restore_discards_a_log_of_several_steps() {
+    let membership = Membership::of(2);
+    let mut old = fresh::<Store>(membership);
+    let mut seen = membership.zero();
+    for client in 0..=Limits::STANDARD.discard_records {
+        seen = send(membership, &mut old, &update(client, seen, put("open")));
+    }
+
+    let new = old.replica.restored(&STANDARD, 2, true, (7, START));
+
+    assert_eq!((new.log_len(), new.value()), (0, old.replica.value()));
 }
 
 #[test]
