@@ -33,7 +33,7 @@ pub const LIMIT_BACKLOG: Model = Model {
     scripts: &["uu", "uu"],
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     limits: Limits { gossip_bytes: 1, discard_bytes: 1, ..Limits::STANDARD },
-    expected_size: (1, 1),
+    expected_size: (56_053, 31),
     ..DEFAULTS
 };
 
@@ -45,7 +45,7 @@ pub const LIMIT_LAG: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0]),
     batch: 1,
     limits: Limits { batch_lag: 1, discard_records: 1, ..Limits::STANDARD },
-    expected_size: (1, 1),
+    expected_size: (447, 20),
     ..DEFAULTS
 };
 
