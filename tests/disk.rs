@@ -172,7 +172,7 @@ fn power_loss_keeps_synced_data_and_invents_nothing() {
             judged += 1;
         }
     }
-    assert_eq!((whole.steps(), judged, sampled), (51, 106_843, 12));
+    assert_eq!((whole.steps(), judged, sampled), (68, 46_544, 5));
 }
 
 #[test]

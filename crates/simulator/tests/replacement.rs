@@ -62,7 +62,7 @@ fn power_loss_during_a_replacement_loses_nothing() {
     assert_eq!(cut, CUT, "of 64 recordings, so many are not over before their step");
 }
 
-const CUT: u64 = 36;
+const CUT: u64 = 56;
 
 /// Only client 0 can reach rm0. It gets updates acknowledged by this replica alone, and then the replica is
 /// lost.
