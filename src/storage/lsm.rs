@@ -209,7 +209,7 @@ impl Drop for LsmEngine {
         self.shared.drop_unused_views();
         let mut views = lock(&self.shared.views);
         views.pop();
-        views.drain(..).for_each(std::mem::forget);
+        std::mem::forget(std::mem::take(&mut *views));
     }
 }
 

@@ -54,10 +54,11 @@ fn long_list_of_keys_comes_in_pages() {
 
 #[test]
 fn operations_read_few_rows_of_a_large_collection() {
-    let place = Box::new(with_update(5, 4, &push(0), |update| Place::end(update)));
+    let place = Box::new(with_update(5, 4, &push(0), Place::end));
     let between =
         StoreOp::PushBetween { key: key(), value: key(), after: Some(place.clone()), before: None };
-    let cases: [(fn(u64) -> StoreOp, _); 5] = [
+    type Fill = fn(u64) -> StoreOp;
+    let cases: [(Fill, _); 5] = [
         (add, add(0)),
         (insert, StoreOp::Remove { key: key(), element: name(5) }),
         (set_field, StoreOp::DeleteField { key: key(), field: name(5) }),

@@ -646,8 +646,9 @@ impl<K: Key + Clone, V: Clone + PartialEq> PartialEq for Table<K, V> {
     fn eq(&self, other: &Self) -> bool {
         if self.base.is_none() && other.base.is_none() {
             // The model checker spends much of its time here.
-            let same = |(a, b): ((&K, &Slot<V>), (&K, &Slot<V>))| a.0 == b.0 && a.1.row == b.1.row;
-            return self.len() == other.len() && self.recent.iter().zip(&other.recent).all(same);
+            let mut pairs = self.recent.iter().zip(&other.recent);
+            return self.len() == other.len()
+                && pairs.all(|(a, b)| a.0 == b.0 && a.1.row == b.1.row);
         }
         self.len() == other.len() && self.iter().eq(other.iter())
     }

@@ -175,6 +175,10 @@ impl<S: Service> Cluster<S> {
         self.children[usize::from(id)].take().expect("it runs").wait()
     }
 
+    pub fn has_ended(&mut self, id: u16) -> bool {
+        self.children[usize::from(id)].as_mut().expect("it was started").status().is_some()
+    }
+
     /// Returns a memory figure of the process from the operating system, in KiB.
     pub fn memory(&self, id: u16, which: &str) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid(id))).unwrap();

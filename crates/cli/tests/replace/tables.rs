@@ -47,7 +47,9 @@ fn client_of(cluster: &Cluster, id: u16, timeout: Duration) -> Client<Store> {
 fn filled(replicas: u16) -> Cluster {
     let cluster = Cluster::start::<Store>(replicas, 0);
     let mut client = client_of(&cluster, 0, TIMEOUT);
-    (0..KEYS).for_each(|key| put(&mut client, key).unwrap());
+    for key in 0..KEYS {
+        put(&mut client, key).unwrap();
+    }
     cluster.wait_until_all_agree::<Store>();
     for id in cluster.ids() {
         wait_until("a checkpoint ends", || !cluster.file(&format!("rm{id}/journal.1")).exists());
