@@ -224,7 +224,7 @@ fn restored_again(state: &ManagerState<Store>, size: u16) -> ManagerState<Store>
 /// Sends an update from a new session that has read the value.
 fn send_after_reading(state: &mut ManagerState<Store>, client: u64, op: StoreOp) {
     let seen = state.replica.value_ts().clone();
-    send(Membership::of(seen.len() as u16), state, &update(client, seen, op));
+    send(Membership::of(seen.len().try_into().unwrap()), state, &update(client, seen, op));
 }
 
 #[test]
