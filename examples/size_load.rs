@@ -9,6 +9,8 @@
 //! |---|---|
 //! | `fill`, `delete` | request `n` writes or deletes key `n % keys` |
 //! | `put`, `get`, `add` | write, read or increment a random key |
+//! | `insert`, `set-field`, `push` | add a random element to one set, map or list |
+//! | `page` | read 100 elements of the set, after a random one |
 //! | `check` | read a random key, and compare it with the value of `fill` |
 //! | `probe` | print `ready`, and read every 5 ms until the input ends |
 //! | `churn` | write and delete, and print each update before it is sent and after its acknowledgement |
@@ -16,7 +18,7 @@
 
 use chinwag::{
     AsyncClient, Config, ReplicaId, Route,
-    services::{Store, StoreOp, StoreQuery},
+    services::{ElementPage, Store, StoreOp, StoreQuery},
 };
 use std::{
     collections::BTreeMap,
@@ -152,6 +154,23 @@ impl Load {
             }
             "add" => {
                 client.update(StoreOp::Add { key, amount: 1 }).await?;
+            }
+            "insert" => {
+                client
+                    .update(StoreOp::Insert { key: "set".into(), element: key_of(mix(n)) })
+                    .await?;
+            }
+            "set-field" => {
+                let field = key_of(mix(n));
+                client.update(StoreOp::SetField { key: "map".into(), field, value: key }).await?;
+            }
+            "push" => {
+                client.update(StoreOp::Push { key: "list".into(), value: key }).await?;
+            }
+            "page" => {
+                let after = Some(format!("set:{}", key_of(mix(n))).parse()?);
+                let page = ElementPage { key: "set".into(), after, limit: Some(100) };
+                client.query(StoreQuery::Elements(page)).await?;
             }
             "get" | "probe" => {
                 client.query(StoreQuery::Get(key)).await?;

@@ -26,7 +26,8 @@ from data_size.servers import Bench, Chinwag, Etcd, Failure, Valkey
 
 SYSTEMS = {kind.system: kind for kind in [Chinwag, Valkey, Etcd]}
 PARTS = {part.__name__: part for part in [measurements.keys, measurements.large, measurements.limit, measurements.backlog,
-                                          measurements.watches, measurements.counter, measurements.rates, kills.kills]}
+                                          measurements.watches, measurements.counter, measurements.collections,
+                                          measurements.rates, kills.kills]}
 PEERS = {"keys": ["valkey", "etcd"], "large": ["etcd"]}
 PROGRAMS = {"chinwag": ["prlimit"], "valkey": ["valkey-server"], "etcd": ["etcd", "etcdctl"]}
 BEGUN = time.monotonic()
@@ -37,7 +38,7 @@ def count(text):
 
 
 def read_arguments():
-    parts = "parts:\n" + "\n".join(f"  {name:9}{part.__doc__}" for name, part in PARTS.items())
+    parts = "parts:\n" + "\n".join(f"  {name:12}{part.__doc__}" for name, part in PARTS.items())
     parser = argparse.ArgumentParser(description=__doc__, epilog=parts, formatter_class=argparse.RawTextHelpFormatter)
 
     def option(name, default, text, kind=count, metavar="N"):
@@ -61,6 +62,7 @@ def read_arguments():
     option("--backlog", "1e7", "backlog: the number of updates")
     option("--watches", "1e4", "watches: their number")
     option("--additions", "1e6", "counter: the number of additions")
+    option("--elements", "1e6", "collections: the number of elements")
     option("--kills", None, "kills: their number (default: 200, with --power 30)")
     parser.add_argument("--power", action="store_true", help="kills: simulates power failures on ext4; needs root")
     option("--sample-ms", "1000", "the duration of a sample of gets; puts take twice as long")

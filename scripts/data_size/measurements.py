@@ -120,6 +120,19 @@ def counter(bench, _, options):
         yield options.additions, step, server.load("get", keys=1, ms=options.sample_ms)
 
 
+def collections(bench, _, options):
+    """changes and pages of a set, a map and a list, with a tenth of their elements and with all"""
+    size = options.elements
+    server = Chinwag.started(bench)
+    sample = 5_000
+    for step, first, end in [("small", 0, size // 10), ("large", size // 10, size)]:
+        for work in ["insert", "set-field", "push"]:
+            server.load(work, first=first, count=end - first - sample, **Chinwag.FILL)
+            yield size, f"{work} {step}", server.load(work, first=end - sample, count=sample, clients=64)
+        server.wait_until_idle()
+        yield size, f"page {step}", server.load("page", ms=options.sample_ms)
+
+
 def rates(bench, _, options):
     """`chinwag bench` with few keys, beside the build that --baseline names"""
     if not options.baseline:

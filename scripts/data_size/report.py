@@ -157,6 +157,12 @@ def counter_rows(figures, _):
               "young counter", figures.get("young", "cpu_us"), 1.5)
 
 
+def collections_rows(figures, _):
+    for work in ["insert", "set-field", "push", "page"]:
+        yield Row(f"CPU of {work} at {figures.size:,} elements", figures.get(f"{work} large", "cpu_us"), "µs",
+                  "a tenth of them", figures.get(f"{work} small", "cpu_us"), 3)
+
+
 def rates_rows(figures, _):
     for work in ["update", "query"]:
         yield Row(f"`bench {work}`, {figures.size} clients", figures.get(work, "present"), "per s",
@@ -171,7 +177,8 @@ def kills_rows(figures, _):
 
 
 ROWS = {"keys": keys_rows, "large": large_rows, "limit": limit_rows, "backlog": backlog_rows,
-        "watches": watches_rows, "counter": counter_rows, "rates": rates_rows, "kills": kills_rows, "power": kills_rows}
+        "watches": watches_rows, "counter": counter_rows, "collections": collections_rows,
+        "rates": rates_rows, "kills": kills_rows, "power": kills_rows}
 
 
 def etcd_stall_ms(figures):

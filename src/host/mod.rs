@@ -58,7 +58,7 @@ pub use value_digests::VALUE_DIGEST_REST_FACTOR;
 use crate::{
     net::{Address, Link},
     protocol::{
-        Destination, Effects, GOSSIP_LOG_MAX, Gossip, Input as NodeInput, ManagerState, Message,
+        Destination, Effects, Gossip, GossipWindow, Input as NodeInput, ManagerState, Message,
         Phase, Refusal, ReplicaId, RequestId, Sender, Sequencing, Service, ServiceTypes, Timer,
         Update, Votes,
     },
@@ -88,10 +88,6 @@ pub const BATCH_INPUTS_MAX: usize = 64;
 
 /// How often the host looks for the end of work in the background.
 const BACKGROUND_POLL_INTERVAL: Duration = Duration::from_millis(2);
-
-/// The number of records in gossip that probably does not reach its peer. Reading a whole message from disk
-/// would delay the clients by tens of milliseconds.
-const SHORT_GOSSIP_RECORDS: usize = 256;
 
 /// How often the observer gets the measurements of the links.
 const LINK_REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -733,6 +729,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Runs a handler of the protocol, and queues its effects.
     fn step(&mut self, now: Duration, input: NodeInput<S>) -> Result<(), HostError> {
         let mut fx = mem::take(&mut self.spare_effects);
+        self.machine.set_window(self.window_for(now, &input));
         if let Some(interrupted) = self.machine.step(input, &mut fx, &mut self.observer)? {
             return self.roll_back(now, interrupted);
         }
@@ -745,14 +742,16 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         Ok(())
     }
 
-    /// Returns whether this timer would read a long log for a peer that cannot take its records now.
-    fn would_waste_backlog(&self, now: Duration, timer: Timer) -> bool {
-        let replica = self.machine.replica();
-        let Timer::Gossip { to } = timer else { return false };
-        // The checker of a trace repeats each step with the standard limits.
-        replica.log_len() > GOSSIP_LOG_MAX
-            && !self.observer.wants_steps()
-            && !self.peers.takes_records(to, now, replica.replica_ts())
+    /// Returns the limits for a step that sends gossip to one peer.
+    fn window_for(&self, now: Duration, input: &NodeInput<S>) -> Option<GossipWindow> {
+        let (NodeInput::Timer(Timer::Gossip { to })
+        | NodeInput::Message(Sender::Replica(to), Message::Pull { .. })) = input
+        else {
+            return None;
+        };
+        // The checker of a trace repeats each step without the state of the link.
+        let held = self.machine.replica().replica_ts();
+        (!self.observer.wants_steps()).then(|| self.peers.window(*to, now, held))
     }
 
     /// Lets gossip follow each proposal and forwarded update at once, because they depend on its records.
@@ -810,10 +809,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             };
             if is_recovering || is_throttled {
                 self.timers.postpone(now, timer);
-            } else if self.would_waste_backlog(now, timer) {
-                let usual = self.machine.limit_gossip(SHORT_GOSSIP_RECORDS);
-                self.step(now, NodeInput::Timer(timer))?;
-                self.machine.limit_gossip(usual);
             } else {
                 self.step(now, NodeInput::Timer(timer))?;
             }

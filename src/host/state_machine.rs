@@ -7,8 +7,8 @@
 use super::{HostError, Observer, Step, StepInput, journal::Journal};
 use crate::{
     protocol::{
-        ClusterSecret, Effects, Event, Feed, Input, Interruption, ManagerState, Message, Replica,
-        ReplicaId, ReplicaManager, RequestId, Sender, Service, Timer,
+        ClusterSecret, Effects, Event, Feed, GossipWindow, Input, Interruption, ManagerState,
+        Message, Replica, ReplicaId, ReplicaManager, RequestId, Sender, Service, Timer,
     },
     storage::{
         Saved, Storage,
@@ -83,10 +83,9 @@ impl<S: Service> StateMachine<S> {
         self.state.replica.lineage.secret
     }
 
-    /// Changes the number of records in gossip, and returns the earlier one. For a peer, a shorter message is
-    /// one whose last fragments were lost.
-    pub fn limit_gossip(&mut self, records: usize) -> usize {
-        std::mem::replace(&mut self.node.limits.gossip_records, records)
+    /// Limits the gossip of the following steps, or removes these limits.
+    pub fn set_window(&mut self, window: Option<GossipWindow>) {
+        self.node.window = window;
     }
 
     /// Runs one handler, and passes its events to the observer. Errors: a peer has shown that this replica

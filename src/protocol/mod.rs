@@ -44,7 +44,7 @@ pub use phase::{Barrier, OrderedRequest, Phase, Sequencer};
 pub use record::{LogRecord, ProcessedRecord, Update};
 pub use replica::{Change, ClusterSecret, RESTORES_MAX, Replica, Restore};
 pub(crate) use replica_manager::UpdateClass;
-pub use replica_manager::{ManagerState, ReplicaManager, WaitingQuery};
+pub use replica_manager::{GossipWindow, ManagerState, ReplicaManager, WaitingQuery};
 pub use rules::Rules;
 pub use sequencer::{
     BARRIER_TRIES_MAX, Ballot, ORDERED_BATCH_BYTES_MAX, ORDERED_BATCH_MAX, Proposal, Sequencing,

@@ -45,6 +45,11 @@ pub trait Disk {
         None
     }
 
+    /// Creates or replaces a file of zeros that occupies this number of bytes on the disk.
+    fn allocate(&mut self, name: &str, bytes: u64) -> io::Result<()> {
+        write_zeros(self, name, bytes)
+    }
+
     /// Opens a file for reading. The result stays valid after the removal of the file.
     fn reader(&mut self, name: &str) -> io::Result<Arc<dyn ReadAt>> {
         Ok(Arc::new(self.read(name)?.ok_or(io::ErrorKind::NotFound)?))
@@ -55,6 +60,11 @@ pub trait Disk {
         let _ = may_create;
         Ok(Box::new(FileEngine::open(self)?))
     }
+}
+
+fn write_zeros(disk: &mut (impl Disk + ?Sized), name: &str, bytes: u64) -> io::Result<()> {
+    disk.create(name)?;
+    disk.write_at(name, 0, &vec![0; usize::try_from(bytes).map_err(io::Error::other)?])
 }
 
 /// Replaces a file atomically: after power loss, it has the old or the new content. Nothing has changed after
@@ -128,6 +138,10 @@ impl<D: Disk> Disk for &mut D {
 
     fn free_bytes(&self) -> Option<u64> {
         (**self).free_bytes()
+    }
+
+    fn allocate(&mut self, name: &str, bytes: u64) -> io::Result<()> {
+        (**self).allocate(name, bytes)
     }
 
     fn reader(&mut self, name: &str) -> io::Result<Arc<dyn ReadAt>> {
@@ -224,6 +238,15 @@ impl Disk for DirectoryDisk {
 
     fn free_bytes(&self) -> Option<u64> {
         free_bytes(&self.directory)
+    }
+
+    fn allocate(&mut self, name: &str, bytes: u64) -> io::Result<()> {
+        let file = private_file().open(self.path(name))?;
+        file.set_len(bytes)?;
+        match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes) {
+            Err(rustix::io::Errno::OPNOTSUPP) => write_zeros(self, name, bytes),
+            done => Ok(done?),
+        }
     }
 
     fn reader(&mut self, name: &str) -> io::Result<Arc<dyn ReadAt>> {

@@ -66,8 +66,8 @@ pub struct FileStorage<D = DirectoryDisk> {
     /// Up to where the journal is filled with zeros, durably.
     capacity: usize,
     extent: usize,
-    /// This process has written the reserve, and has not used it.
-    has_reserve: bool,
+    /// The size of the reserve that this process has written and not used, in bytes.
+    reserve_bytes: u64,
     /// Whether the reserve is used up, or too little space is free for checkpoints and compactions.
     is_short_of_space: bool,
     /// A write or sync failed. The content of the disk is unknown, so this process must not write again.
@@ -168,7 +168,7 @@ impl<D: Disk> FileStorage<D> {
             end: HEADER_BYTES,
             capacity: 0,
             extent: JOURNAL_EXTENT,
-            has_reserve: false,
+            reserve_bytes: 0,
             is_short_of_space: false,
             failed: false,
         }
@@ -439,7 +439,10 @@ impl<D: Disk> Storage for FileStorage<D> {
         let Some(result) = self.engine.finish(&mut self.disk, wait) else { return Ok(None) };
         self.running = None;
         match result {
-            Ok(()) => self.remove_files_before(position.file),
+            Ok(()) => {
+                self.remove_files_before(position.file);
+                self.adapt_reserve();
+            }
             Err(StorageError::NoSpace { .. }) => self.free_reserve(),
             Err(StorageError::State(_)) => {}
             Err(_) => self.failed = true,
@@ -530,12 +533,17 @@ pub fn is_empty(directory: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// The file that keeps space on a disk that is nearly full. Its size is one extent of the journal.
+/// The file that keeps space on a disk that is nearly full. Its size is one extent of the journal, and the
+/// space for a compaction up to [`COMPACTION_RESERVE_BYTES_MAX`].
 ///
 /// Gossip, removals and checkpoints free a full disk, but all of them write first. So a file of zeros keeps
 /// some space that updates cannot use. It is removed when one of them finds no other space, and written again
 /// before the next update is taken.
 pub const RESERVE: &str = "reserve";
+
+/// Maximum part of [`RESERVE`] for a compaction, in bytes. A replica keeps the rest of that space free, but
+/// other programs can take it.
+const COMPACTION_RESERVE_BYTES_MAX: u64 = 64 << 20;
 
 /// If the journal cannot grow by a whole extent, it grows by an extent divided by this number.
 const SMALL_EXTENT_ONE_IN: usize = 16;
@@ -546,7 +554,9 @@ impl<D: Disk> FileStorage<D> {
     fn measure_space(&mut self, bytes: usize) -> Result<(), StorageError> {
         let journal = self.earlier_bytes + self.end + bytes;
         let needed = self.engine.reserve_bytes() + (self.extent + bytes + journal) as u64;
-        self.is_short_of_space = self.disk.free_bytes().is_some_and(|free| free < needed);
+        let reserved = self.reserve_bytes.saturating_sub(self.extent as u64);
+        self.is_short_of_space =
+            self.disk.free_bytes().is_some_and(|free| free + reserved < needed);
         self.engine.set_short_of_space(self.is_short_of_space);
         if self.is_short_of_space {
             return Err(StorageError::NoSpace { path: self.disk.path(&self.name) });
@@ -569,26 +579,40 @@ impl<D: Disk> FileStorage<D> {
     }
 
     fn free_reserve(&mut self) {
-        self.is_short_of_space = true;
-        self.has_reserve = false;
+        self.reserve_bytes = 0;
         // The next update must not write the reserve again without a look at the free space.
         self.is_short_of_space = true;
         // An error means that the reserve does not exist.
         let _ = self.disk.remove(RESERVE);
     }
 
-    fn keep_reserve(&mut self) -> Result<(), StorageError> {
-        if !self.has_reserve {
-            let zeros = vec![0; self.extent];
-            let written = self.disk.create(RESERVE);
-            let written = written.and_then(|()| self.disk.write_at(RESERVE, 0, &zeros));
-            if let Err(error) = written {
-                let _ = self.disk.remove(RESERVE);
-                self.is_short_of_space = true;
-                return Err(io_error("write it", &self.disk.path(RESERVE))(error));
-            }
-            self.has_reserve = true;
+    /// Lets the reserve follow the size of the data, or gives it to the compaction that can free space.
+    fn adapt_reserve(&mut self) {
+        if self.is_short_of_space {
+            self.free_reserve();
+        } else if self.reserve_bytes > 0 && self.reserve_bytes != self.wanted_reserve_bytes() {
+            // After an error, the next update tries again, and is refused.
+            let _ = self.write_reserve();
         }
+    }
+
+    fn keep_reserve(&mut self) -> Result<(), StorageError> {
+        if self.reserve_bytes > 0 { Ok(()) } else { self.write_reserve() }
+    }
+
+    /// The result has whole extents, so that it rarely changes.
+    fn wanted_reserve_bytes(&self) -> u64 {
+        let extent = self.extent as u64;
+        extent + self.engine.reserve_bytes().min(COMPACTION_RESERVE_BYTES_MAX) / extent * extent
+    }
+
+    fn write_reserve(&mut self) -> Result<(), StorageError> {
+        let bytes = self.wanted_reserve_bytes();
+        if let Err(error) = self.disk.allocate(RESERVE, bytes) {
+            self.free_reserve();
+            return Err(io_error("write it", &self.disk.path(RESERVE))(error));
+        }
+        self.reserve_bytes = bytes;
         Ok(())
     }
 

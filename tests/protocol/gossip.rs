@@ -4,9 +4,9 @@ use crate::common::*;
 use chinwag::{
     RequestId, Timestamp,
     protocol::{
-        Change, ClientId, Effects, GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, Input, LogRecord,
-        ManagerState, Membership, Message, Replica, ReplicaManager, Routing, Sender, Serial, Timer,
-        Update, rules::STANDARD,
+        Change, ClientId, Effects, GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, GossipWindow, Input,
+        LogRecord, ManagerState, Membership, Message, Replica, ReplicaManager, Routing, Sender,
+        Serial, Timer, Update, rules::STANDARD,
     },
 };
 
@@ -144,6 +144,15 @@ fn long_log_is_sent_in_turns_and_after_the_dependencies() {
 
     assert_eq!(four, [(0, 1), (1, 1), (1, 2), (1, 3)]);
     assert_eq!(sent(&manager), [(1, 1), (1, 2)]);
+
+    // The own records depend on two of rm1, which another peer sends.
+    let window = |sent, records| GossipWindow { sent, origins: vec![rm(0)], records, bytes: 100 };
+    manager.window = Some(window(ts([1, 0, 0]), 9));
+    assert_eq!(sent(&manager), [(0, 2), (0, 3)]);
+    manager.window = Some(window(ts([0, 0, 0]), 1));
+    assert_eq!(sent(&manager), [(0, 1)]);
+    manager.window = Some(window(ts([0, 0, 0]), 0));
+    assert_eq!(sent(&manager), []);
 }
 
 /// A replica asks again for a lost acknowledgement.

@@ -23,8 +23,8 @@ use super::{
 use crate::{
     net::{Link, canonical},
     protocol::{
-        Destination, Gossip, ManagerState, Message, ReplicaId, ReplicaManager, Sequencing, Service,
-        Timestamp, View, Votes,
+        Destination, Gossip, GossipWindow, ManagerState, Message, ReplicaId, ReplicaManager,
+        Sequencing, Service, Timestamp, View, Votes,
     },
     wire::{
         Conflict, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink, Rejection,
@@ -459,10 +459,10 @@ impl Peers {
         peer.replication.is_throttled(now, held, &peer.link)
     }
 
-    /// See [`Replication::takes_records`].
-    pub fn takes_records(&self, peer: ReplicaId, now: Duration, held: &Timestamp) -> bool {
+    /// See [`Replication::window`].
+    pub fn window(&self, peer: ReplicaId, now: Duration, held: &Timestamp) -> GossipWindow {
         let peer = &self.all[peer.index()];
-        peer.replication.takes_records(now, held, &peer.link)
+        peer.replication.window(now, held, &peer.link)
     }
 
     /// Returns whether this peer wants records among `held` that were not sent yet.

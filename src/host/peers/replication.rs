@@ -12,7 +12,7 @@
 use super::liveness::HEARTBEAT_INTERVAL;
 use crate::{
     net::Link,
-    protocol::{Gossip, ReplicaId, Sequencing, Service, Timestamp},
+    protocol::{Gossip, GossipWindow, ReplicaId, Sequencing, Service, Timestamp},
     wire::{Flow, Origins, fields::record_bytes},
 };
 use std::{collections::VecDeque, time::Duration};
@@ -33,6 +33,12 @@ const WINDOW_BYTES_MAX: u64 = 16 << 20;
 
 /// The window for a peer that has dropped the same records twice, for example because its disk is full.
 const PROBE_WINDOW_BYTES: u64 = 16 << 10;
+
+/// Maximum number of records that one step reads from a long log. More would delay the clients.
+const STEP_RECORDS_MAX: usize = 4_096;
+
+/// The size of a record with an empty operation, in bytes, as an estimate.
+const RECORD_BYTES_MIN: usize = 32;
 
 /// Maximum number of messages in flight that are kept apart. Further ones count as a part of the last.
 const IN_FLIGHT_MAX: usize = 1_024;
@@ -155,11 +161,17 @@ impl Replication {
         (self.owes_report && !self.has_unsent(own)).then(|| *told_at + self.gossip_interval * 3 / 4)
     }
 
-    /// Returns whether records among `own` could leave now, and are likely to arrive.
-    pub fn takes_records(&self, now: Duration, own: &Timestamp, link: &Link) -> bool {
-        self.has_unsent(own)
-            && self.window_bytes(now, link) > self.in_flight_bytes
-            && !self.is_silent(now, link)
+    /// Returns the records among `own` that [`Replication::select`] would keep now.
+    pub fn window(&self, now: Duration, own: &Timestamp, link: &Link) -> GossipWindow {
+        let origins = own.entries().map(|(origin, _)| origin);
+        let room = self.window_bytes(now, link).saturating_sub(self.in_flight_bytes);
+        let bytes = usize::try_from(room).unwrap_or(usize::MAX);
+        GossipWindow {
+            sent: self.sent.clone(),
+            origins: origins.filter(|origin| self.wanted.contains(*origin)).collect(),
+            records: bytes.div_ceil(RECORD_BYTES_MIN).min(STEP_RECORDS_MAX),
+            bytes,
+        }
     }
 
     /// Removes all from gossip that the peer does not need now.

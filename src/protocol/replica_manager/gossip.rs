@@ -7,6 +7,20 @@ use crate::protocol::{
 };
 use std::sync::Arc;
 
+/// The part of a long log that the runtime can send to a peer now. A handler reads no other records from
+/// disk, because the runtime would drop them. For the peer, they are in fragments that were lost.
+#[derive(Clone, Debug)]
+pub struct GossipWindow {
+    /// The records that the peer has, or that are on their way.
+    pub sent: Timestamp,
+    /// The origins whose records the peer wants from this replica.
+    pub origins: Vec<ReplicaId>,
+    /// Maximum number of further records.
+    pub records: usize,
+    /// Maximum size of their operations in bytes. The last record can exceed it.
+    pub bytes: usize,
+}
+
 impl ReplicaManager {
     /// Handles gossip from a peer.
     pub fn on_gossip<S: Service>(
@@ -231,18 +245,31 @@ impl ReplicaManager {
         records_max: usize,
     ) -> Vec<Arc<LogRecord<S>>> {
         let held = replica.replica_ts();
-        let origins = held.entries().filter(|(origin, count)| *count > known.get(*origin));
-        let queues = origins.map(|(origin, _)| {
-            let records = replica.records_after(origin, known.get(origin));
+        let is_long = self.is_long(replica, records_max);
+        let window = self.window.as_ref().filter(|_| is_long);
+        let is_wanted = |origin| window.is_none_or(|window| window.origins.contains(&origin));
+        let mut sent = known.clone();
+        if let Some(window) = window {
+            sent.merge(&window.sent);
+        }
+        let origins = held.entries().map(|(origin, count)| (origin, count, sent.get(origin)));
+        let origins = origins.filter(|(origin, count, after)| count > after && is_wanted(*origin));
+        let queues = origins.map(|(origin, _, after)| {
+            let records = replica.records_after(origin, after);
             records.filter(|r| self.rules.lacks(known, r.key(), &r.ts, self.id))
         });
-        if !self.is_long(replica, records_max) {
+        if !is_long {
             return queues.flatten().collect();
         }
         let mut queues: Vec<_> = queues.map(Iterator::peekable).collect();
-        let mut sent = known.clone();
         sent.merge(replica.discarded());
-        let mut room = self.limits.gossip_bytes;
+        // Another peer sends the other origins at the same time, and may be one message behind.
+        for (origin, _) in held.entries().filter(|(origin, _)| !is_wanted(*origin)) {
+            sent.set(origin, sent.get(origin).saturating_add(records_max as u64));
+        }
+        let records_max = window.map_or(records_max, |window| window.records.min(records_max));
+        let mut room =
+            window.map_or(usize::MAX, |window| window.bytes).min(self.limits.gossip_bytes);
         let mut log = Vec::new();
         while log.len() < records_max {
             let is_ready = |record: &Arc<LogRecord<S>>| {
@@ -250,9 +277,12 @@ impl ReplicaManager {
                 others.all(|(origin, count)| count.min(held.get(origin)) <= sent.get(origin))
             };
             queues.retain_mut(|queue| queue.peek().is_some());
-            // False dependencies can form a cycle, in which no record is ready.
+            // False dependencies can form a cycle, in which no record is ready. So each message has at least
+            // one record, also if the others wait for another peer.
             let turn = queues.iter_mut().position(|queue| queue.peek().is_some_and(is_ready));
-            let turn = turn.unwrap_or(0);
+            let Some(turn) = turn.or((window.is_none() || log.is_empty()).then_some(0)) else {
+                break;
+            };
             let next = queues.get_mut(turn).and_then(Iterator::next);
             let Some(record) = next.filter(|record| record.takes_room(&mut room)) else { break };
             sent.set(record.origin, record.key().seq);

@@ -8,6 +8,8 @@ mod gossip;
 mod positions;
 mod sequencer;
 
+pub use gossip::GossipWindow;
+
 use super::{
     Change, Destination, Effects, Event, Limits, LogRecord, Membership, Message, Order, Refusal,
     Replica, ReplicaId, RequestId, Rules, Sequencer, Service, ServicePanic, Timer, Timestamp,
@@ -23,7 +25,7 @@ use std::{collections::BTreeMap, sync::Arc};
 /// clients ask again. Otherwise, one update could make the replica copy a large value thousands of times.
 const RELEASED_BYTES_MAX: usize = 32 << 20;
 
-/// The identity and the settings of a replica. They never change while it runs.
+/// The identity and the settings of a replica. No handler changes them.
 #[derive(Clone, Debug)]
 pub struct ReplicaManager {
     /// The number of this replica in the group.
@@ -41,6 +43,8 @@ pub struct ReplicaManager {
     pub relays: bool,
     /// Limits for blocked requests and for messages.
     pub limits: Limits,
+    /// Further limits for the gossip of the next step, which the runtime sets from the state of its link.
+    pub window: Option<GossipWindow>,
     rules: &'static Rules,
 }
 
@@ -112,7 +116,17 @@ impl ReplicaManager {
         };
         let limits = Limits::STANDARD;
         let rules = &rules::STANDARD;
-        Self { id, membership, partners, batch: 0, pulls: true, relays: false, limits, rules }
+        Self {
+            id,
+            membership,
+            partners,
+            batch: 0,
+            pulls: true,
+            relays: false,
+            limits,
+            window: None,
+            rules,
+        }
     }
 
     /// Returns the same replica with other rules, to seed a bug.

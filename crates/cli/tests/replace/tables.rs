@@ -128,9 +128,8 @@ fn damaged_row_stops_the_replica_and_names_its_file() {
     }
 }
 
-#[test]
-fn deleting_keys_frees_a_full_disk() {
-    let cluster = Cluster::of::<Store>(1);
+/// Starts the only replica of a cluster on a disk of 32 MiB, if the system permits it.
+fn serve_on_small_disk(cluster: &Cluster) -> Option<Process> {
     cluster.configure(|_| {});
     let directory = cluster.file("rm0");
     fs::create_dir(&directory).unwrap();
@@ -138,12 +137,49 @@ fn deleting_keys_frees_a_full_disk() {
         format!("mount -t tmpfs -o size=32m tmpfs '{}' && exec \"$@\"", directory.display());
     let through = in_own_namespaces("-rm", &mount);
     if !may(&through, "a full disk") {
-        return;
+        return None;
     }
     let mut serve = Command::new(through[0]);
     serve.args(&through[1..]).args([program(), "serve", "--init", "--config"]).arg(cluster.path(0));
-    let _replica = Process::spawn(serve.stderr(Stdio::null()));
+    let replica = Process::spawn(serve.stderr(Stdio::null()));
     cluster.wait_until_ready::<Store>(0);
+    Some(replica)
+}
+
+/// Small rows free their space only in a compaction, which needs room for the remaining ones.
+#[test]
+fn deleting_keys_frees_a_disk_that_another_program_filled() {
+    let cluster = Cluster::of::<Store>(1);
+    let Some(replica) = serve_on_small_disk(&cluster) else { return };
+    let text = value(0);
+    let put = |key: usize| StoreOp::Put {
+        key: key.to_string(),
+        value: text[key * 100..][..3_000].into(),
+    };
+    let mut client = client_of(&cluster, 0, TIMEOUT);
+    let stored = 3_000;
+    for key in 0..stored {
+        client.update(put(key)).unwrap();
+    }
+    let tables = format!("/proc/{}/root{}", replica.id(), cluster.file("rm0").display());
+    wait_until("a checkpoint has enlarged the reserve", || {
+        fs::metadata(format!("{tables}/reserve")).is_ok_and(|file| file.len() > 2 << 20)
+    });
+    let try_put = || client_of(&cluster, 0, Duration::from_secs(2)).update(put(0)).is_ok();
+
+    fs::write(format!("{tables}/filler"), vec![1; 32 << 20]).unwrap_err();
+    wait_until("the disk counts as full", || !try_put());
+    for key in 100..stored {
+        client.update(StoreOp::Delete(key.to_string())).unwrap();
+    }
+
+    wait_until("the space returns", try_put);
+}
+
+#[test]
+fn deleting_keys_frees_a_full_disk() {
+    let cluster = Cluster::of::<Store>(1);
+    let Some(_replica) = serve_on_small_disk(&cluster) else { return };
     let try_put = |key| match put(&mut client_of(&cluster, 0, Duration::from_secs(2)), key) {
         Ok(()) => true,
         Err(ClientError::Refused(Refusal::DiskFull) | ClientError::OutcomeUnknown { .. }) => false,
