@@ -46,6 +46,7 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
         cluster: "test".into(),
         service: "counter".into(),
         replicas: sockets.iter().map(|s| s.address().to_string()).collect(),
+        readers: Vec::new(),
         replaced: Vec::new(),
         value_bytes_max: None,
         congestion_control: None,

@@ -20,6 +20,7 @@ mod migration;
 mod panics;
 mod polls;
 mod protocol;
+mod readers;
 mod replication;
 mod scenarios;
 mod schedules;

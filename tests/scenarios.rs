@@ -117,12 +117,13 @@ fn every_observable_seeded_bug_has_a_scenario() {
     let scripts: Vec<_> = scenarios().iter().map(|(name, text)| read(name, text)).collect();
     let named: Vec<_> =
         scripts.iter().flat_map(|s| &s.mutants).map(|(mutant, _)| &**mutant).collect();
-    // The scenarios also run on hosts, and there they replace no replica.
-    let replaces = |name| catalogue::find(name).is_some_and(|model| model.replaces);
+    // The scenarios also run on hosts, and there they replace no replica and have no reader.
+    let copies =
+        |name| catalogue::find(name).is_some_and(|model| model.replaces || model.has_reader);
     // `models/tests/exported.rs` makes the scenarios for the bugs of ordered updates.
     let orders = |name| catalogue::find(name).is_some_and(|model| model.service.has_order());
     // Without a line `claim`, scenarios judge states and not single steps.
-    let shown = |model, by| !replaces(model) && !orders(model) && !is_step_property(by);
+    let shown = |model, by| !copies(model) && !orders(model) && !is_step_property(by);
     let dies = MUTANTS.iter().filter(
         |mutant| matches!(mutant.expected, Expected::Killed { model, by } if shown(model, by)),
     );

@@ -8,6 +8,7 @@ mod corner_cases;
 mod handshake;
 mod observed;
 mod ordered;
+mod readers;
 mod replacement;
 
 use crate::{
@@ -286,6 +287,10 @@ pub const CATALOGUE: &[Model] = &[
     replacement::TWO_PEERS,
     replacement::VOTES,
     replacement::BARRIER,
+    readers::ANY_MEMBER,
+    readers::SENT_TWICE,
+    readers::CRASH,
+    readers::OPEN_VOTE,
     handshake::CRASH,
     handshake::OLD_COPY,
     handshake::OLD_VOTES,

@@ -23,6 +23,8 @@ pub(crate) fn is_dead_at_replica(
     let replica = &local.state.replica;
     match (local.member_state, message) {
         (MemberState::Lost, _) => return true,
+        // A copy can take a reader back.
+        (_, Message::Gossip(_) | Message::Update(_)) if node.node.is_reader() => return false,
         (MemberState::Restored, Message::Update(_)) => return !node.handshakes,
         (MemberState::Joining { .. }, _) | (_, Message::Tell { .. }) => return false,
         // The replica ignores gossip of an earlier or a later epoch.

@@ -83,6 +83,8 @@ pub enum Family {
     Faults,
     /// The replacement of a replica.
     Replacement,
+    /// A reader, with its polls and copies.
+    Readers,
     /// The questions after a start.
     Handshake,
     /// Forced updates.
@@ -104,6 +106,7 @@ impl Family {
             Self::Causal => "causal updates",
             Self::Faults => "loss, repetition, crashes",
             Self::Replacement => "replacement",
+            Self::Readers => "readers",
             Self::Handshake => "restarts and old copies",
             Self::Forced => "forced updates",
             Self::Immediate => "immediate updates",
@@ -125,6 +128,8 @@ pub struct Model {
     pub writable: u16,
     /// Read-only replicas.
     pub read_only: u16,
+    /// Whether a reader follows the replicas. It has the next number.
+    pub has_reader: bool,
     /// The requests of each client: `u` update, `i` independent update, `q` query, `a` query without
     /// waiting for the answer, `t0` tell client 0, `w` wait for a message.
     pub scripts: &'static [&'static str],
@@ -209,6 +214,7 @@ pub const DEFAULTS: Model = Model {
     purpose: "",
     writable: 2,
     read_only: 0,
+    has_reader: false,
     scripts: &[],
     replica_choice: ReplicaChoice::Any,
     copies: 1,
@@ -258,6 +264,7 @@ impl Model {
             || self.copies > 1;
         match self.service {
             _ if self.states_max.is_some() => Family::Pairs,
+            _ if self.has_reader => Family::Readers,
             _ if is_observed => Family::Observed,
             _ if !self.outage.is_empty() => Family::Outage,
             _ if self.restart != Restart::AtOnce => Family::Handshake,
@@ -315,6 +322,11 @@ impl Model {
         Membership { writable, replicas, ..self.initial_membership() }
     }
 
+    /// Returns the replicas that the clients know: the members, and the reader.
+    pub fn membership_with_reader(&self) -> Membership {
+        self.membership().and_read_only(self.has_reader.into())
+    }
+
     /// Returns the members at the start, after all earlier replacements.
     fn initial_membership(&self) -> Membership {
         let first = Membership::of(
@@ -364,8 +376,8 @@ impl Model {
     pub fn retries_forever(&self) -> bool {
         let may_wait_in_vain =
             self.retries > 0 || self.forges_dependencies || self.replaces || self.restarts > 0;
-        // Requests beyond a limit are refused, and repeated.
-        let may_be_refused = self.limits != Limits::STANDARD;
+        // Requests beyond a limit are refused, and repeated. A reader drops its blocked queries with a copy.
+        let may_be_refused = self.limits != Limits::STANDARD || self.has_reader;
         self.network != NetworkModel::Reorders
             || !self.crashes.is_empty()
             || !self.outage.is_empty()
@@ -375,7 +387,8 @@ impl Model {
 
     /// The nodes: replicas first, then clients.
     pub fn nodes(&self, rules: &'static Rules, disk: DriverMutation) -> Vec<Node> {
-        let replicas = self.membership().places().map(|id| Node::Replica(self.manager(id, disk)));
+        let replicas =
+            self.membership_with_reader().places().map(|id| Node::Replica(self.manager(id, disk)));
         let lines = self.client_scripts();
         let clients = lines
             .into_iter()
@@ -448,7 +461,8 @@ impl Model {
             role: part,
             ack_replicas: self.ack_replicas,
             subscribers: self.subscribers,
-            handshakes: self.restart != Restart::AtOnce,
+            handshakes: self.restart != Restart::AtOnce && id.0 < membership.replicas,
+            has_reader: self.has_reader,
             step_properties: self.step_properties,
         }
     }
@@ -463,7 +477,8 @@ impl Model {
             ReplicaChoice::Any | ReplicaChoice::Route(_) => Routing::Any,
             ReplicaChoice::Home(homes) => Routing::Home(ReplicaId(homes[index])),
         };
-        let mut node = FrontEnd::new(ClientId(index as u64), 0, self.membership(), routing);
+        let mut node =
+            FrontEnd::new(ClientId(index as u64), 0, self.membership_with_reader(), routing);
         node.copies = self.copies;
         node.limits = self.limits;
         let lies = self.forges_dependencies && index + 1 == self.scripts.len();
@@ -496,7 +511,10 @@ impl Model {
     pub fn may_be_eager(&self) -> bool {
         let one_copy =
             self.copies == 1 && self.retries == 0 && self.restarts == 0 && self.read_only == 0;
-        one_copy && self.network == NetworkModel::Reorders && self.crashes.is_empty()
+        one_copy
+            && !self.has_reader
+            && self.network == NetworkModel::Reorders
+            && self.crashes.is_empty()
     }
 
     /// The scripts, with the updates tagged in order.

@@ -268,6 +268,16 @@ pub const BUGS: &[Bug] = bugs! {
     "replacement ignores the votes of its peers", "the copy has the votes",
         {} on DriverMutation::Drops(EffectKind::Votes) => killed("replace-votes", "a replacement takes over the promises of all members");
 
+    // ---- readers ----
+    "never tells a reader that it is too old", "the log has all records that anyone lacks",
+        { is_too_old: |_, _| false } => killed("reader-crash", "gossip terminates");
+    "lets a reader discard all that its member has", "a reader keeps records for nobody",
+        { everywhere_for_reader: |_, held| held.clone() } => killed("reader-sent-twice", "a log record is discarded only after every replica has it");
+    "tells a reader only of new records", "a reply without records is useless",
+        { has_news_for_reader: |reader, member| !reader.held.covers(&member.held) } => killed("reader", "logs are eventually empty");
+    "gives a reader the votes of its copy", "a copy is a copy",
+        { reader_keeps_votes: || true } => killed("reader-vote", "no handler panics");
+
     // ---- the start ----
     "starts with an empty disk alone", "silent peers know nothing",
         { may_start_alone: |_| true } => killed("handshake", "a starting replica waits for the answers of its peers");

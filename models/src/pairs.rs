@@ -57,6 +57,7 @@ pub const FEATURES: &[Feature] = &[
     setting("three-replicas", &["u"], |m| m.writable = 3),
     setting("ring", &["u"], |m| { m.writable = 3; m.links = Links::Ring }),
     setting("read-only", &["uq"], |m| m.read_only = 1),
+    setting("reader", &["uq"], |m| m.has_reader = true),
     setting("replace", &["uq"], |m| { m.writable = 3; m.replaces = true }),
     setting("outage", &["f"], |m| { m.writable = 3; m.outage = &[0]; m.late_gossip = true }),
     setting("loss", &["uq"], |m| m.network = NetworkModel::Lossy),
@@ -85,8 +86,16 @@ pub const FEATURES: &[Feature] = &[
 ];
 
 /// The features that have no effect without gossip.
-const OF_GOSSIP: &[&str] =
-    &["ring", "read-only", "batch", "fragments", "limit-gossip", "settled", "held-replies"];
+const OF_GOSSIP: &[&str] = &[
+    "ring",
+    "read-only",
+    "reader",
+    "batch",
+    "fragments",
+    "limit-gossip",
+    "settled",
+    "held-replies",
+];
 
 /// Groups of features that exclude each other, with the reason.
 const EXCLUSIVE: &[(&[&str], &str)] = &[
@@ -98,6 +107,8 @@ const EXCLUSIVE: &[(&[&str], &str)] = &[
     (&["old-copy", "outage"], "both stop the first replica"),
     (&["loss", "duplicates"], "both set the network"),
     (&["replace", "read-only"], "a cluster with read-only replicas replaces none"),
+    (&["replace", "reader"], "a reader drops its data after a replacement"),
+    (&["old-copy", "reader"], "only the runtime compares the digests of a reader"),
     (&["ring", "read-only"], "a ring has no link to a read-only replica"),
     (&["replace", "forged"], "the properties cannot tell a lost update from an invented one"),
     (&["one-replica", "held-replies"], "a single replica cannot wait for a second one"),

@@ -25,6 +25,7 @@ const LATE_DUPLICATE: &str = "a late duplicate arrives";
 const OUT_OF_ORDER: &str = "a value timestamp covers an update that is not applied yet";
 const APPLIED_EVERYWHERE: &str = "two updates are applied everywhere";
 
+const COPIED: &str = "a reader takes a copy";
 const ORDERED: &str = "an ordered update is applied at two replicas";
 const IMMEDIATE: &str = "an immediate update is applied at two replicas";
 const COMPETE: &str = "two proposals compete for one position";
@@ -74,6 +75,9 @@ const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["replace-loss", "replace-two-peers"], &[DISCARDED]),
     (&["replace-duplicates"], &[IDENTIFIER_DROPPED, LATE_DUPLICATE]),
     (&["replace-votes", "replace-barrier"], &["a replacement has taken over a proposal"]),
+    (&["reader", "reader-crash"], &[COPIED, OWN_WRITES, QUERY_WAITS]),
+    (&["reader-sent-twice"], &[COPIED, RECORDED_TWICE, IDENTIFIER_DROPPED]),
+    (&["reader-vote"], &[COPIED, ORDERED]),
     (&["handshake"], &[OWN_WRITES, DISCARDED]),
     (&["old-copy"], &["an update is applied at two replicas"]),
     (&["old-copy-votes"], &[IMMEDIATE]),

@@ -86,7 +86,7 @@ impl System {
     }
 
     fn replicas(&self) -> usize {
-        self.model.membership().replicas.into()
+        self.model.membership_with_reader().replicas.into()
     }
 
     /// Returns the node as its receivers see it.
@@ -361,6 +361,7 @@ impl engine::System for System {
             NodeEvent::Membership(MembershipEvent::Restored) => "restored",
             NodeEvent::Membership(MembershipEvent::AskPeers) => "peers asked",
             NodeEvent::Membership(MembershipEvent::GraceEnds) => "grace over",
+            NodeEvent::Membership(MembershipEvent::Poll(_)) => "poll",
             NodeEvent::Membership(MembershipEvent::Lost) => "lost",
             NodeEvent::Membership(MembershipEvent::RecordReplacement) => "replacement recorded",
             NodeEvent::Membership(MembershipEvent::RequestConfirmations) => {

@@ -136,6 +136,13 @@ impl<'a> View<'a> {
         is_invented || self.lost_beyond().is_some_and(|(lost, held)| ts.get(lost) > held)
     }
 
+    /// Returns whether the replica `keeper` discards a record only after `peer` has it.
+    pub fn waits_for(&self, keeper: ReplicaId, peer: ReplicaId) -> bool {
+        let membership = self.constants.membership;
+        peer.0 < membership.replicas
+            && (membership.is_writable(keeper) || membership.is_writable(peer))
+    }
+
     /// Every client with every replica.
     pub fn client_replica_pairs(
         &self,

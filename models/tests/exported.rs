@@ -94,8 +94,11 @@ fn exported_counterexamples_violate_the_same_property() {
     for mutant in MUTANTS.iter() {
         let Expected::Killed { model, by } = mutant.expected else { continue };
         let model = catalogue::find(model).expect("mutants name models of the catalogue");
-        if matches!(model.family(), Family::Observed | Family::Outage | Family::Handshake) {
-            continue; // Scenarios have no feeds, held replies, handshakes or replicas that stay down.
+        if matches!(
+            model.family(),
+            Family::Observed | Family::Outage | Family::Handshake | Family::Readers
+        ) {
+            continue; // Scenarios have no feeds, held replies, handshakes, readers or replicas that stay down.
         }
         let tables = tables(model, Some(mutant));
         let system = tables.system();

@@ -9,7 +9,7 @@ use crate::{
     },
     protocol::{ClientId, Service, Timestamp},
     session::{ClientSetup, Session},
-    wire::{SessionError, SessionToken},
+    wire::{Codec, SessionError, SessionToken},
 };
 use std::{io, marker::PhantomData, net::SocketAddr, task::Waker, thread, time::Duration};
 
@@ -124,7 +124,10 @@ impl<C> ClientBuilder<C> {
     #[cfg(feature = "http")]
     pub(crate) fn in_process(mut self, in_process: Option<InProcess>) -> Self {
         if let (Some(replica), Some(_)) = (&self.config.replica, &in_process) {
-            self.config.replicas[usize::from(replica.id)] = IN_PROCESS.to_string();
+            match self.config.replicas.get_mut(usize::from(replica.id)) {
+                Some(address) => *address = IN_PROCESS.to_string(),
+                None => self.config.readers = vec![IN_PROCESS.to_string()],
+            }
         }
         Self { in_process, ..self }
     }
@@ -164,9 +167,9 @@ impl<C> ClientBuilder<C> {
         let setup = ClientSetup {
             front_end: transport.begin_session(seed),
             incarnation: 0,
-            codec: config.codec(),
+            codec: Codec { membership: config.membership_with_readers(), ..config.codec() },
             earlier: config.earlier_codecs(),
-            replicas: vec![None; config.replicas.len()],
+            replicas: vec![None; config.addresses().len()],
             retry_after: config.retry_after(),
             give_up_after: timeout.unwrap_or(REQUEST_TIMEOUT),
             sending: config.client.sending(),

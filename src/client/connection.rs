@@ -292,8 +292,8 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
 
     /// Waits at most `wait` for a message, and handles it. Returns whether one has arrived.
     pub(super) fn receive(&mut self, wait: Duration) -> bool {
-        let Ok(Some((_, bytes))) = self.transport.receive(wait) else { return false };
-        self.session.handle_message(self.clock.now(), &bytes);
+        let Ok(Some((from, bytes))) = self.transport.receive(wait) else { return false };
+        self.session.handle_message_from(self.clock.now(), from.socket, &bytes);
         self.take_output();
         true
     }

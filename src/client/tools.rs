@@ -44,12 +44,12 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
                 ask(&mut self.transport, request);
             }
             let wait = transfer.ask_at().min(until).saturating_sub(now);
-            let Ok(Some((_, bytes))) = self.transport.receive(wait) else { continue };
+            let Ok(Some((at, bytes))) = self.transport.receive(wait) else { continue };
             let now = self.clock.now();
-            let chunk = match codec.decode::<S>(&bytes) {
+            let chunk = match self.session.decode(Some(at.socket), &bytes) {
                 Ok((Sender::Replica(from), Packet::BackupChunk(chunk))) if from == of => chunk,
                 _ => {
-                    self.session.handle_message(now, &bytes);
+                    self.session.handle_message_from(now, at.socket, &bytes);
                     continue;
                 }
             };
@@ -108,14 +108,14 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
                 again = now + retry_after;
             }
             let wait = again.min(end).saturating_sub(now);
-            let Ok(Some((_, bytes))) = self.transport.receive(wait) else { continue };
-            match codec.decode::<S>(&bytes) {
+            let Ok(Some((at, bytes))) = self.transport.receive(wait) else { continue };
+            match self.session.decode(Some(at.socket), &bytes) {
                 Ok((Sender::Replica(from), Packet::ValueReport(of_round, report))) => {
                     if of_round == round && silent.remove(&from).is_some() {
                         reports.insert(from, report);
                     }
                 }
-                _ => self.session.handle_message(self.clock.now(), &bytes),
+                _ => self.session.handle_message_from(self.clock.now(), at.socket, &bytes),
             }
         }
         reports

@@ -7,6 +7,7 @@
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 mod client;
+mod description;
 pub(crate) mod interval;
 mod replaced;
 mod transport;
@@ -51,6 +52,10 @@ pub struct Config {
     pub service: String,
     /// The addresses of all replicas, in the order of their numbers: `host:port`.
     pub replicas: Vec<String>,
+    /// The addresses of the readers that clients with this configuration use for queries: `host:port`. Their
+    /// numbers follow those of the replicas. No replica needs this list.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub readers: Vec<String>,
     /// How many replicas accept updates: the first ones. The default is all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub writable_replicas: Option<u16>,
@@ -84,9 +89,14 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaConfig {
-    /// The index of this replica in `replicas`.
+    /// The index of this replica in `replicas`. A reader has none, and gets [`ReplicaId::READER`].
+    #[serde(default = "no_id", skip_serializing_if = "is_no_id")]
     pub id: u16,
-    /// The data directory, relative to the file.
+    /// Makes this process a reader: the address in `replicas` of the member that it polls first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub follow: Option<String>,
+    /// The data directory, relative to the file. Without one, a reader uses a temporary directory.
+    #[serde(default, skip_serializing_if = "is_no_path")]
     pub data_dir: PathBuf,
     /// The UDP address to listen on, if it differs from the address in `replicas`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -143,6 +153,18 @@ pub enum MissingDependencies {
     Reject,
 }
 
+fn no_id() -> u16 {
+    ReplicaId::READER.0
+}
+
+fn is_no_id(id: &u16) -> bool {
+    *id == no_id()
+}
+
+fn is_no_path(path: &Path) -> bool {
+    path.as_os_str().is_empty()
+}
+
 fn gossip_interval_ms() -> u64 {
     100
 }
@@ -174,7 +196,9 @@ impl Config {
         let mut config = Self::parse(path, &text)?;
         let base = path.parent().unwrap_or(Path::new("."));
         if let Some(replica) = &mut config.replica {
-            replica.data_dir = base.join(&replica.data_dir);
+            if !is_no_path(&replica.data_dir) {
+                replica.data_dir = base.join(&replica.data_dir);
+            }
             let tls = [&mut replica.api_certificate, &mut replica.api_private_key];
             for path in tls.into_iter().chain([&mut replica.api_tokens, &mut replica.record]) {
                 *path = path.take().map(|path| base.join(path));
@@ -214,8 +238,18 @@ impl Config {
             return found("replicas", format!("name 1 to {REPLICAS_MAX} addresses, not {count}"));
         }
         let mut seen = BTreeSet::new();
-        for (i, address) in self.replicas.iter().enumerate() {
-            let key = format!("replicas[{i}]");
+        if count + self.readers.len() > REPLICAS_MAX {
+            let most = REPLICAS_MAX - count;
+            return found(
+                "readers",
+                format!("name at most {most} addresses, those near this client"),
+            );
+        }
+        for (i, address) in self.addresses().iter().enumerate() {
+            let key = match i.checked_sub(count) {
+                None => format!("replicas[{i}]"),
+                Some(i) => format!("readers[{i}]"),
+            };
             if let Some(problem) = address_problem(address) {
                 return found(&key, problem);
             }
@@ -240,7 +274,9 @@ impl Config {
         if let Some(problem) = self.replacement_problem().or_else(|| self.client.problem()) {
             return Some(problem);
         }
-        self.replica.as_ref().and_then(|replica| replica.problem(count))
+        self.replica
+            .as_ref()
+            .and_then(|replica| replica.role_problem(self).or_else(|| replica.problem(count)))
     }
 
     /// Returns the members of the cluster.
@@ -249,6 +285,26 @@ impl Config {
         let replicas = u16::try_from(self.replicas.len()).unwrap_or(u16::MAX);
         let writable = self.writable_replicas.unwrap_or(replicas);
         Membership { writable, replicas, ..Membership::replaced(&self.replaced) }
+    }
+
+    /// Returns the member that the reader of this configuration polls first.
+    pub(crate) fn followed_member(&self) -> Option<ReplicaId> {
+        let address = self.replica.as_ref()?.follow.as_ref()?;
+        let membership = self.membership();
+        let mut members = membership.members().filter(|member| membership.is_writable(*member));
+        members.find(|member| self.replicas[member.index()] == *address)
+    }
+
+    /// Returns the members, and after them the readers that the clients use.
+    #[doc(hidden)]
+    pub fn membership_with_readers(&self) -> Membership {
+        self.membership().and_read_only(u16::try_from(self.readers.len()).unwrap_or(0))
+    }
+
+    /// Returns the addresses of the replicas and the readers, by their numbers.
+    #[doc(hidden)]
+    pub fn addresses(&self) -> Vec<String> {
+        [&self.replicas[..], &self.readers].concat()
     }
 
     /// Returns the encoding of the cluster's messages.
@@ -285,9 +341,9 @@ impl Config {
         backup.restore::<S>(&self.identity::<S>(ReplicaId(replica.id)), &replica.data_dir, start)
     }
 
-    /// Begins to look up the addresses of all members, and returns those that are literal.
+    /// Begins to look up the addresses of all members and readers, and returns those that are literal.
     pub(crate) fn lookups(&self) -> (Lookups, Vec<Found>) {
-        Lookups::new(self.membership(), &self.replicas, self.key_file.is_none())
+        Lookups::new(self.membership_with_readers(), &self.addresses(), self.key_file.is_none())
     }
 
     /// How long a client waits for a reply before it asks another replica.
@@ -302,6 +358,7 @@ impl ReplicaConfig {
     pub fn new(id: u16, data_dir: PathBuf) -> Self {
         Self {
             id,
+            follow: None,
             data_dir,
             listen: None,
             gossip_interval_ms: gossip_interval_ms(),
@@ -318,6 +375,12 @@ impl ReplicaConfig {
         }
     }
 
+    /// Creates the default settings for a reader that follows the member at this address. It still needs
+    /// [`ReplicaConfig::listen`].
+    pub fn reader(follow: String) -> Self {
+        Self { follow: Some(follow), ..Self::new(no_id(), PathBuf::new()) }
+    }
+
     /// Returns the address for metrics and health pages, if there is one.
     pub fn http_address(&self) -> Option<SocketAddr> {
         page_address(self.http_listen.as_deref()?)
@@ -328,12 +391,39 @@ impl ReplicaConfig {
         page_address(self.api.as_deref()?)
     }
 
+    /// Checks the settings in which a member and a reader differ.
+    fn role_problem(&self, config: &Config) -> Option<(String, String)> {
+        let found =
+            |key: &str, problem: &str| Some((format!("replica.{key}"), problem.to_string()));
+        let Some(address) = &self.follow else {
+            let most = config.replicas.len() - 1;
+            return match () {
+                () if usize::from(self.id) > most => {
+                    found("id", &format!("use 0 to {most}, its place in `replicas`"))
+                }
+                () if is_no_path(&self.data_dir) => found("data_dir", "missing; name a directory"),
+                () => None,
+            };
+        };
+        match () {
+            () if config.followed_member().is_none() => found(
+                "follow",
+                &format!("{address} is not in `replicas`; name a replica that takes updates"),
+            ),
+            () if !is_no_id(&self.id) => found("id", "a reader has no number; leave it out"),
+            () if self.listen.is_none() => {
+                found("listen", "missing; a reader needs its own address, here or as --listen")
+            }
+            () if self.record.is_some() => found(
+                "record",
+                "not for a reader, because `check conformance` cannot check its copies",
+            ),
+            () => None,
+        }
+    }
+
     fn problem(&self, replicas: usize) -> Option<(String, String)> {
         let found = |key: &str, problem: String| Some((format!("replica.{key}"), problem));
-        if usize::from(self.id) >= replicas {
-            let most = replicas - 1;
-            return found("id", format!("use 0 to {most}, its place in `replicas`"));
-        }
         if let Some(problem) = self.listen.as_deref().and_then(address_problem) {
             return found("listen", problem);
         }

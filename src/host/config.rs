@@ -1,6 +1,6 @@
 //! The settings of a host, and how they follow from a configuration file.
 
-use super::CHECKPOINT_BYTES_MIN;
+use super::{CHECKPOINT_BYTES_MIN, RECENT_BYTES_MAX};
 use crate::{
     config::{Config, MissingDependencies, ReplicaConfig},
     protocol::{ClusterSecret, ReplicaId, ReplicaManager},
@@ -47,6 +47,12 @@ pub struct HostConfig {
     pub checkpoint_bytes_min: usize,
     /// Where backups, copies and digests read the tables.
     pub background: Background,
+    /// The memory for the latest records, which a member keeps for its readers, in bytes.
+    pub recent_bytes_max: usize,
+    /// The member that a reader polls first.
+    pub first_source: ReplicaId,
+    /// The text of a configuration file with the settings that all processes of the cluster share.
+    pub description: String,
 }
 
 impl HostConfig {
@@ -73,6 +79,9 @@ impl HostConfig {
             proposed_secret: Some(ClusterSecret::new(random_secret)),
             checkpoint_bytes_min: CHECKPOINT_BYTES_MIN,
             background: Background::Inline,
+            recent_bytes_max: RECENT_BYTES_MAX,
+            first_source: config.followed_member().unwrap_or(ReplicaId(0)),
+            description: config.description(),
         }
     }
 
@@ -93,6 +102,9 @@ impl HostConfig {
             proposed_secret: None,
             checkpoint_bytes_min: CHECKPOINT_BYTES_MIN,
             background: Background::Inline,
+            recent_bytes_max: RECENT_BYTES_MAX,
+            first_source: ReplicaId(0),
+            description: String::new(),
         }
     }
 }

@@ -24,6 +24,12 @@ pub enum HostError {
          no use any more, and it must not serve"
     )]
     Replaced,
+    /// A member has told this reader that the cluster has other members now.
+    #[error(
+        "a replica of the cluster was replaced. Give this reader the new configuration, and start it again. \
+         It then takes a new copy"
+    )]
+    MembersChanged,
     /// This replica was restored from a backup, and a peer was not restored together with it.
     #[error(fmt = restored_apart)]
     RestoredApart {

@@ -30,6 +30,7 @@ mod lifecycle;
 mod observer;
 mod outbox;
 mod peers;
+mod readers;
 mod snapshots;
 mod state_machine;
 mod status;
@@ -49,6 +50,9 @@ pub use peers::{
     HEARTBEAT_INTERVAL, LOST_AFTER, PULL_INTERVAL, PULLS_MAX, QUIET_GOSSIP_INTERVAL, SILENT_AFTER,
     WINDOW_BYTES_MIN,
 };
+pub use readers::{
+    PROBE_MEMBERS_INTERVAL, READER_POLL_HELD_FOR, READERS_MAX, RECENT_BYTES_MAX, SOURCE_TIMEOUT,
+};
 pub use status::lagging_replicas;
 pub(crate) use status::{lags, recorded_by};
 pub use subscriptions::{MAILBOX_MAX, POLLS_MAX, Subscription, Subscriptions};
@@ -65,7 +69,7 @@ use crate::{
     storage::{Storage, catch_read_failure},
     wire::{
         ChunkRequest, DATA_PROBLEM_BYTES_MAX, DecodeError, InstanceId, LAGS_MAX, LinkError, Packet,
-        Readiness, RestoreOffer, Schema, Status, payload,
+        Readiness, RestoreOffer, Schema, Status, description, payload,
     },
 };
 use admission::{Admission, Decision, Denial};
@@ -75,6 +79,7 @@ use journal::Journal;
 use lifecycle::{CopyProgress, Lifecycle};
 use outbox::Outbox;
 use peers::{Peers, Verdict};
+use readers::{Following, Readers};
 use snapshots::{Receiver, Snapshots};
 use state_machine::{InterruptedStep, StateMachine};
 use status::Statistics;
@@ -98,6 +103,9 @@ pub struct Host<S: Service, D, O = ()> {
     machine: StateMachine<S>,
     lifecycle: Lifecycle<S>,
     peers: Peers,
+    readers: Readers<S>,
+    /// `Some` if this replica is a reader.
+    following: Option<Following<S>>,
     clients: Clients,
     admission: Admission,
     deferred: Deferred,
@@ -109,6 +117,8 @@ pub struct Host<S: Service, D, O = ()> {
     value_digests: ValueDigests,
     observer: (Statistics, O),
     report_links_at: Duration,
+    /// The encoded reply to a request for the settings of the cluster.
+    description: Vec<u8>,
     /// Empty lists for the effects of the next step, so that steps do not allocate them.
     spare_effects: Effects<S>,
 }
@@ -177,6 +187,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let directories = journal.storage().directories();
         let mut host = Self {
             peers: Peers::new(&config, &directories, now),
+            readers: Readers::new(&config),
+            following: Following::new(&config, now, !lifecycle.awaits_data()),
+            description: description::reply(config.node.id, &config.description),
             clients: Clients::new(config.node.id, config.ack_replicas, now),
             admission: Admission::new(&config),
             deferred: Deferred::default(),
@@ -246,6 +259,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.observer.about_to_commit();
         self.admission.on_time(now);
         self.snapshots.advance(now, &mut self.journal, &mut self.outbox)?;
+        self.readers.answer(now, &self.machine, &mut self.outbox);
+        if let Some(following) = &mut self.following {
+            following.ask(now, &self.machine, &mut self.journal, &mut self.outbox);
+            following.report_lost(now, &mut self.observer);
+        }
         let replica = self.machine.replica();
         let held = (replica.replica_ts(), replica.votes().view);
         self.peers.pull_missing(now, held, self.outbox.messages_mut());
@@ -263,7 +281,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let released = self.send(now, &mut messages)?;
         *self.outbox.messages_mut() = messages;
 
-        if !self.lifecycle.is_copying() {
+        if !self.lifecycle.is_copying() && !self.is_installing() {
             self.journal.advance_checkpoint(now, self.machine.replica_mut(), &mut self.observer)?;
         }
         self.admission.measure_log(&self.machine, |peer| self.peers.is_silent(peer, now));
@@ -281,7 +299,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Writes a checkpoint, and waits for its end. If the checkpoint cannot be read again, this fails and
     /// keeps the journal. Does nothing while the checkpoint of a copy is running.
     pub fn checkpoint(&mut self) -> Result<(), HostError> {
-        if self.lifecycle.is_installing() {
+        if self.is_installing() {
             return Ok(());
         }
         catch_read_failure(|| {
@@ -289,17 +307,29 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         })?
     }
 
+    /// Returns whether the running checkpoint is that of a copy, which has not replaced the state yet.
+    fn is_installing(&self) -> bool {
+        self.lifecycle.is_installing()
+            || self.following.as_ref().is_some_and(Following::is_installing)
+    }
+
     // ---- reports of the event loop ----
 
     /// Sets the address of a peer. Until then nothing is sent to it.
     pub fn set_peer(&mut self, peer: ReplicaId, address: SocketAddr) {
         self.peers.set_address(peer, address);
+        if let Some(following) = &mut self.following {
+            following.set_address(peer, address);
+        }
     }
 
     /// Takes over the measurements of the connection to each peer's address. All timeouts towards peers
     /// follow from them. Without this call, the peers count as near.
     pub fn measure_links(&mut self, now: Duration, link: impl Fn(SocketAddr) -> Option<Link>) {
-        self.peers.measure(now, link);
+        self.peers.measure(now, &link);
+        if let Some(following) = &mut self.following {
+            following.measure(now, link);
+        }
         let longest = self.peers.longest_round_trip();
         self.timers.set_round_trip(longest);
         self.lifecycle.set_round_trip(now, longest);
@@ -335,6 +365,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Records why a message from or to this address did not arrive. Only addresses of peers count.
     pub fn record_link_error(&mut self, now: Duration, address: SocketAddr, error: LinkError) {
         self.peers.on_link_error(now, address, error);
+        if let Some(following) = &mut self.following {
+            following.on_link_error(address, error);
+        }
     }
 
     // ---- access ----
@@ -464,6 +497,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         bytes: &[u8],
         error: DecodeError,
     ) -> Option<DropReason> {
+        if description::is_request(bytes) {
+            self.outbox.queue_bytes(from, "description", self.description.clone());
+            return None;
+        }
         if error == DecodeError::Cluster {
             self.outbox.notify_if_replaced(from, bytes);
         }
@@ -483,7 +520,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             }
         }
         if let Some(error) = LinkError::of_decoding(error).filter(|_| from.channel == 0) {
-            self.peers.on_link_error(now, from.socket, error);
+            self.record_link_error(now, from.socket, error);
         }
         Some(DropReason::Undecodable(error))
     }
@@ -495,6 +532,15 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             return Ok(Some(DropReason::OwnMessage));
         }
         self.observer.packet_received(payload::name(&packet), bytes.len());
+        match sender {
+            Sender::Replica(ReplicaId::READER) => {
+                return Ok(self.on_packet_of_reader(envelope, packet));
+            }
+            Sender::Replica(member) if self.following.is_some() => {
+                return self.on_packet_at_reader(envelope, member, packet);
+            }
+            Sender::Replica(_) | Sender::FrontEnd(_) => {}
+        }
         // The agreement after a restore comes before the verification of peers, because it records them.
         if let Sender::Replica(peer) = sender
             && !matches!(packet, Packet::OfferRequest | Packet::Offer { .. })
@@ -587,6 +633,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 _,
                 Packet::Heartbeat { .. }
                 | Packet::HeartbeatReply(_)
+                | Packet::ReaderPoll(_)
+                | Packet::ReaderAnswer(_)
                 | Packet::SnapshotRequest(_)
                 | Packet::SnapshotChunk(_)
                 | Packet::Offer { .. }
@@ -603,6 +651,82 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             ) => return Ok(Some(DropReason::Unexpected)),
         }
         Ok(None)
+    }
+
+    // ---- readers ----
+
+    /// Handles the packet of a reader at a member. No reader can change the state of a member.
+    fn on_packet_of_reader(
+        &mut self,
+        envelope: Envelope<'_>,
+        packet: Packet<S>,
+    ) -> Option<DropReason> {
+        let Envelope { now, from, .. } = envelope;
+        match packet {
+            // The data may be old or incomplete.
+            _ if !self.lifecycle.is_serving() => Some(DropReason::Starting),
+            Packet::ReaderPoll(poll) => self.readers.on_poll(now, from.socket, poll),
+            Packet::SnapshotRequest(request) => {
+                self.on_chunk_request(now, Receiver::Reader(from), request)
+            }
+            _ => Some(DropReason::Unexpected),
+        }
+    }
+
+    /// Handles the packet of a member at a reader.
+    fn on_packet_at_reader(
+        &mut self,
+        envelope: Envelope<'_>,
+        member: ReplicaId,
+        packet: Packet<S>,
+    ) -> Handled {
+        let Self { following: Some(following), machine, journal, outbox, observer, .. } = self
+        else {
+            return Ok(Some(DropReason::Unexpected));
+        };
+        let now = envelope.now;
+        match packet {
+            Packet::ReaderAnswer(answer) => {
+                let gossip = following.on_answer((member, envelope), answer, machine, journal);
+                gossip.map_or(Ok(None), |gossip| self.on_followed_gossip(envelope, gossip))
+            }
+            Packet::SnapshotChunk(chunk) => {
+                let progress = following.on_chunk(
+                    (member, now),
+                    &chunk,
+                    machine,
+                    (journal, outbox),
+                    observer,
+                )?;
+                self.on_copy_progress(now, progress);
+                Ok(None)
+            }
+            Packet::Replaced => Err(HostError::MembersChanged),
+            _ => Ok(Some(DropReason::Unexpected)),
+        }
+    }
+
+    fn on_followed_gossip(&mut self, envelope: Envelope<'_>, gossip: Gossip<S>) -> Handled {
+        let before = self.machine.replica().replica_ts().clone();
+        let handled = self.on_message(envelope, Message::Gossip(gossip));
+        if let Some(following) = &mut self.following {
+            following.on_handled(envelope.now, *self.machine.replica().replica_ts() != before);
+        }
+        handled
+    }
+
+    /// Handles one of the answers that a reader has received during the transfer of its copy.
+    fn handle_spooled(&mut self, now: Duration) -> Result<(), HostError> {
+        let Self { following: Some(following), machine, journal, outbox, .. } = self else {
+            return Ok(());
+        };
+        if let Some((from, bytes)) = following.take_spooled(journal)
+            && let Ok((sender, Packet::ReaderAnswer(answer))) = outbox.codec().decode(&bytes)
+            && let Some(gossip) = following.judge(now, answer, machine, journal)
+        {
+            self.on_followed_gossip(Envelope { now, sender, from, bytes: &bytes }, gossip)?;
+        }
+        Ok(())
     }
 
     // ---- verify the peer ----
@@ -660,7 +784,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let held = self.machine.replica().replica_ts();
         let mut gossip = None;
         match (sender, &message) {
-            (Sender::Replica(peer), Message::Gossip(Gossip { ts, complete, .. })) => {
+            (Sender::Replica(peer), Message::Gossip(Gossip { ts, complete, .. }))
+                if self.following.is_none() =>
+            {
                 gossip = Some((peer, complete.then(|| ts.clone()), held.clone()));
             }
             (_, Message::Query { prev, .. } | Message::Update(Update { prev, .. })) => {
@@ -735,6 +861,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
         self.timers.on_step(now, self.machine.state(), &mut fx);
         self.send_dependencies(now, &fx);
+        self.readers.on_changes(&fx.journal);
         self.journal.queue(&mut fx.journal);
         self.subscribers.on_processed(&mut fx.processed);
         self.outbox.messages_mut().append(&mut fx.sends);
@@ -789,11 +916,14 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     fn handle_timeout(&mut self, now: Duration) -> Result<(), HostError> {
         self.finish_copy(now)?;
+        self.handle_spooled(now)?;
         self.handle_deferred(now)?;
         self.repeat_early_gossip(now)?;
         // This replica may have an old copy of its data. Its messages would claim that it still has
         // everything.
         let is_recovering = !self.lifecycle.accepts_updates(now);
+        // The journal would replay these steps on the copy.
+        let is_copying = self.following.as_ref().is_some_and(Following::is_copying);
         for timer in self.timers.due(now) {
             self.timers.cancel(timer);
             let is_throttled = match timer {
@@ -807,7 +937,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                     !self.journal.reserve_for_step(now, self.machine.state(), 0)?
                 }
             };
-            if is_recovering || is_throttled {
+            if is_recovering || is_copying || is_throttled {
                 self.timers.postpone(now, timer);
             } else {
                 self.step(now, NodeInput::Timer(timer))?;
@@ -878,8 +1008,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     fn finish_copy(&mut self, now: Duration) -> Result<(), HostError> {
-        let Self { lifecycle, machine, journal, observer, .. } = self;
-        let progress = lifecycle.finish_copy(now, machine, journal, observer)?;
+        let Self { lifecycle, following, machine, journal, observer, .. } = self;
+        let progress = match following {
+            Some(following) => following.finish_copy(now, machine, journal, observer)?,
+            None => lifecycle.finish_copy(now, machine, journal, observer)?,
+        };
         self.on_copy_progress(now, progress);
         Ok(())
     }
@@ -889,6 +1022,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             CopyProgress::Pending => {}
             CopyProgress::Unreadable(peer, why) => self.peers.on_unreadable(now, peer, &why),
             CopyProgress::Installed(timers) => {
+                self.lifecycle.on_data();
                 self.subscribers.follow(self.machine.node().rules(), self.machine.replica());
                 self.update_issuer();
                 self.timers.cancel_all();
@@ -1045,6 +1179,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             self.timers.deadline(),
             self.journal.deadline(),
             self.peers.deadline(),
+            self.readers.deadline(now),
+            self.following.as_ref().map(|following| following.deadline(now, &self.journal)),
             self.lifecycle.deadline(self.machine.node()),
             self.subscribers.deadline(now).filter(|_| self.may_publish()),
             self.value_digests.deadline(),

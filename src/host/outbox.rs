@@ -87,8 +87,18 @@ impl<S: Service> Outbox<S> {
         self.queue_encoded(self.codec, to, packet);
     }
 
+    /// Encodes a packet that several receivers get. Returns `None` if it cannot be encoded.
+    pub fn encode(&self, packet: &Packet<S>) -> Option<Vec<u8>> {
+        self.codec.encode(Sender::Replica(self.me), packet).ok()
+    }
+
+    /// Queues an encoded message of this kind for a certain address.
+    pub fn queue_bytes(&mut self, to: Address, kind: &'static str, bytes: Vec<u8>) {
+        self.addressed.push((to, kind, bytes));
+    }
+
     /// Handles a message with another cluster identifier. If its sender is a replaced member of this
-    /// cluster, notifies the sender of the replacement.
+    /// cluster, or a reader from before the replacement, notifies the sender of the replacement.
     pub fn notify_if_replaced(&mut self, from: Address, bytes: &[u8]) {
         let is_of_replaced = |codec: &&Codec| {
             // Only a replica of that earlier group is a valid sender in its encoding.
@@ -110,7 +120,7 @@ impl<S: Service> Outbox<S> {
 
     fn queue_encoded(&mut self, codec: Codec, to: Address, packet: &Packet<S>) {
         if let Ok(bytes) = codec.encode(Sender::Replica(self.me), packet) {
-            self.addressed.push((to, payload::name(packet), bytes));
+            self.queue_bytes(to, payload::name(packet), bytes);
         }
     }
 

@@ -1,5 +1,5 @@
-//! Sends the replica in chunks: to a replacement replica, and to a client as a backup. `storage/stream.rs`
-//! makes the bytes, and `lifecycle/copy.rs` receives them.
+//! Sends the replica in chunks: to a replacement replica, to readers, and to a client as a backup.
+//! `storage/stream.rs` makes the bytes, and `lifecycle/copy.rs` receives them.
 
 use super::{DropReason, HostError, journal::Journal, outbox::Outbox};
 use crate::{
@@ -10,18 +10,23 @@ use crate::{
 };
 use std::{collections::VecDeque, time::Duration};
 
+/// Maximum number of readers that get a copy at once. The others repeat their requests.
+const READER_COPIES_MAX: usize = 2;
+
 /// The snapshots in transfer. Each holds up to three chunks in memory.
 #[derive(Debug)]
 pub(super) struct Snapshots {
     background: Background,
     for_peer: Option<Transfer>,
     backup: Option<Transfer>,
+    for_readers: [Option<Transfer>; READER_COPIES_MAX],
 }
 
 /// The receiver of a snapshot.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Receiver {
     Peer(ReplicaId),
+    Reader(Address),
     Client(ClientId, Address),
 }
 
@@ -49,7 +54,7 @@ enum Source {
 
 impl Snapshots {
     pub fn new(background: Background) -> Self {
-        Self { background, for_peer: None, backup: None }
+        Self { background, for_peer: None, backup: None, for_readers: Default::default() }
     }
 
     /// Notes a request, which [`Snapshots::advance`] answers. The snapshot is made at the first request of a
@@ -72,6 +77,15 @@ impl Snapshots {
                 return Some(DropReason::BackupInProgress);
             }
             (Receiver::Client(..), _) => &mut self.backup,
+            (Receiver::Reader(_), _) => {
+                let is_own =
+                    |place: &Option<Transfer>| place.as_ref().is_some_and(|own| own.to == to);
+                let own = self.for_readers.iter().position(is_own);
+                match own.or_else(|| self.for_readers.iter().position(Option::is_none)) {
+                    Some(place) => &mut self.for_readers[place],
+                    None => return Some(DropReason::Overloaded),
+                }
+            }
         };
         match place {
             // The thread of an abandoned transfer runs on, so a receiver could start threads without end.
@@ -105,9 +119,10 @@ impl Snapshots {
         journal: &mut Journal<S, impl Storage>,
         outbox: &mut Outbox<S>,
     ) -> Result<(), HostError> {
-        for place in [&mut self.for_peer, &mut self.backup] {
+        let background = self.background;
+        for place in self.places() {
             let Some(transfer) = place else { continue };
-            match transfer.advance(self.background) {
+            match transfer.advance(background) {
                 Ok(Some(chunk)) => send(transfer.to, chunk, outbox),
                 Ok(None) => {}
                 Err(StorageError::State(why)) => {
@@ -122,14 +137,23 @@ impl Snapshots {
 
     /// Returns whether a receiver waits for a chunk that is being read.
     pub fn is_busy(&self) -> bool {
-        self.for_peer.iter().chain(&self.backup).any(|transfer| transfer.is_unanswered)
+        let for_readers = self.for_readers.iter().flatten();
+        self.for_peer
+            .iter()
+            .chain(&self.backup)
+            .chain(for_readers)
+            .any(|transfer| transfer.is_unanswered)
     }
 
     /// Frees snapshots that nobody asks for.
     pub fn expire(&mut self, now: Duration) {
-        for place in [&mut self.for_peer, &mut self.backup] {
+        for place in self.places() {
             place.take_if(|transfer| now >= transfer.asked_at + SNAPSHOT_IDLE_TIMEOUT);
         }
+    }
+
+    fn places(&mut self) -> impl Iterator<Item = &mut Option<Transfer>> {
+        [&mut self.for_peer, &mut self.backup].into_iter().chain(&mut self.for_readers)
     }
 }
 
@@ -230,6 +254,7 @@ impl std::fmt::Debug for Source {
 fn send<S: Service>(to: Receiver, chunk: Chunk, outbox: &mut Outbox<S>) {
     match to {
         Receiver::Peer(peer) => outbox.queue_packet(peer, Packet::SnapshotChunk(chunk)),
+        Receiver::Reader(address) => outbox.queue_addressed(address, &Packet::SnapshotChunk(chunk)),
         Receiver::Client(_, address) => {
             outbox.queue_addressed(address, &Packet::BackupChunk(chunk))
         }

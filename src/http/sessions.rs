@@ -256,7 +256,9 @@ impl<S: Service> Sessions<S> {
         let client = self.connect().await?;
         if let Some(replica) = &self.config.replica {
             // Otherwise, the subscribers here and the client's next request would wait for gossip.
-            client.with_session(|session| session.prefer(ReplicaId(replica.id)));
+            // A reader is the first one after the members.
+            let own = ReplicaId(replica.id.min(self.config.membership().replicas));
+            client.with_session(|session| session.prefer(own));
         }
         Ok(Box::new(client))
     }

@@ -25,6 +25,10 @@ pub const GOSSIP_ANSWER_MAX: usize = GOSSIP_LOG_MAX;
 /// Maximum size of the operations in a gossip message, in bytes, apart from the last one.
 const GOSSIP_BYTES_MAX: usize = 16 << 20;
 
+/// Maximum number of records in the reply to a reader, and the size of their operations in bytes.
+const READER_RECORDS_MAX: usize = 8_192;
+const READER_BYTES_MAX: usize = 4 << 20;
+
 /// A peer that lacks more records gets gossip only from the timer or on request. Otherwise, each full batch
 /// would read the backlog of an absent peer from disk.
 const BATCH_LAG_MAX: u64 = 1_024;
@@ -48,6 +52,10 @@ pub struct Limits {
     pub answer_records: usize,
     /// Bytes of the operations in gossip, or in the answer to a pull. The last record can exceed them.
     pub gossip_bytes: usize,
+    /// Records in the reply to the poll of a reader.
+    pub reader_records: usize,
+    /// Bytes of the operations in the reply to the poll of a reader. The last record can exceed them.
+    pub reader_bytes: usize,
     /// Records that a peer may lack and still get gossip with each full batch.
     pub batch_lag: u64,
     /// Records that one step discards. The following steps discard the others.
@@ -71,6 +79,8 @@ impl Limits {
         gossip_records: GOSSIP_LOG_MAX,
         answer_records: GOSSIP_ANSWER_MAX,
         gossip_bytes: GOSSIP_BYTES_MAX,
+        reader_records: READER_RECORDS_MAX,
+        reader_bytes: READER_BYTES_MAX,
         batch_lag: BATCH_LAG_MAX,
         discard_records: DISCARD_RECORDS_MAX,
         discard_bytes: DISCARD_BYTES_MAX,

@@ -6,7 +6,9 @@
 //! `docs/protocol.md` compares the entries with the published description, and `docs/corner-cases.md`
 //! describes the situations for which they exist.
 
-use super::{Ballot, Membership, Promises, RecordKey, ReplicaId, Serial, Timestamp, View};
+use super::{
+    Ballot, Membership, Promises, ReaderProgress, RecordKey, ReplicaId, Serial, Timestamp, View,
+};
 
 /// Knowledge of a replica about the identifier of an arriving update.
 #[derive(Clone, Copy, Debug)]
@@ -299,6 +301,23 @@ rules! {
 
     /// After a start, the updates in the value are not known one by one.
     fn feed_floor_at_start(value_ts: &Timestamp) -> Timestamp { value_ts.clone() }
+
+    // ---- readers ----
+
+    /// A member has news for a reader if it holds or has discarded further records.
+    fn has_news_for_reader(reader: &ReaderProgress, member: &ReaderProgress) -> bool {
+        !reader.held.covers(&member.held) || !reader.discarded.covers(&member.discarded)
+    }
+
+    /// A reader needs a copy if its next record of an origin has left the log, and is not a recent one.
+    fn is_too_old(known: u64, discarded: u64) -> bool { known < discarded }
+
+    /// A reader may discard only the records that its member has discarded, because it forgets identifiers
+    /// with them.
+    fn everywhere_for_reader(discarded: &Timestamp, held: &Timestamp) -> Timestamp { discarded.clone() }
+
+    /// A reader drops the votes in a copy. Otherwise it would try to complete an open proposal.
+    fn reader_keeps_votes() -> bool { false }
 
     // ---- the start ----
 

@@ -147,7 +147,7 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
 /// must correct the configuration or the key ring. All other kinds may be temporary: the address does not
 /// exist yet, another process still uses it, or the key ring cannot be read.
 pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<ReplicaTransport> {
-    let name = replica.listen.as_ref().unwrap_or(&config.replicas[usize::from(replica.id)]);
+    let name = replica.listen.as_ref().unwrap_or_else(|| &config.replicas[usize::from(replica.id)]);
     let problem = |kind, why: String| io::Error::new(kind, format!("replica.listen: {why}"));
     let address = lookup(name).ok_or_else(|| {
         problem(ErrorKind::NotFound, format!("{name:?} has no address at present"))

@@ -6,6 +6,7 @@
 pub(crate) mod event_loop;
 #[cfg(feature = "http")]
 mod http;
+mod reader_directory;
 pub mod replacement;
 
 pub use event_loop::{RECEIVE_FAILURES_MAX, ServerError, listen, open, serve};
@@ -58,13 +59,15 @@ pub struct Server<S: Service> {
     reload: Arc<AtomicBool>,
     #[cfg(feature = "http")]
     http: HttpServers,
+    /// The data directory of a reader without a configured one. It is deleted after the host has ended.
+    _temporary: Option<tempfile::TempDir>,
 }
 
 /// How a [`Server`] starts and stops.
 #[derive(Clone, Debug, Default)]
 pub struct ServerOptions {
     /// Create the data directory. Only for the first start of a replica: one that has lost its data must
-    /// not serve.
+    /// not serve. A reader creates its directory without this.
     pub init: bool,
     /// Set this to stop the replica. It keeps everything that it has acknowledged.
     pub stop: Arc<AtomicBool>,
@@ -105,10 +108,15 @@ impl<S: Service> Server<S> {
     ///
     /// Errors of the kinds [`InvalidInput`](io::ErrorKind::InvalidInput) and
     /// [`InvalidData`](io::ErrorKind::InvalidData) mean that the operator must correct the configuration.
-    pub fn start(config: Config, start: ServerOptions) -> Result<Self, ServerError> {
+    pub fn start(mut config: Config, mut start: ServerOptions) -> Result<Self, ServerError> {
         if config.service != S::name() {
             let why = format!("service: {:?}, and this is {:?}", config.service, S::name());
             return Err(invalid(why));
+        }
+        let mut temporary = None;
+        if config.replica.as_ref().is_some_and(|replica| replica.follow.is_some()) {
+            temporary = reader_directory::provide(&mut config)?;
+            start.init = !reader_directory::adapt::<S>(&config)?;
         }
         let Some(replica) = &config.replica else {
             let why = "replica: missing; a replica needs `id` and `data_dir`, here or as --id and --data-dir";
@@ -159,6 +167,7 @@ impl<S: Service> Server<S> {
             reload: start.reload,
             #[cfg(feature = "http")]
             http,
+            _temporary: temporary,
         })
     }
 
@@ -223,12 +232,16 @@ impl<S: Service> Server<S> {
         transport.reload_when(reload);
         let id = ReplicaId(config.replica.as_ref().map_or(0, |replica| replica.id));
         let at = transport.address();
-        let peers = net::resolve(config.replicas, at.is_ipv6(), Arc::clone(&stop));
+        let has_ended = Arc::<AtomicBool>::default();
+        let peers = net::resolve(config.replicas, at.is_ipv6(), Arc::clone(&has_ended));
         let held = host.state().replica.replica_ts();
         info!("{id:?}: serving {} {} at {at}, with timestamp {held:?}", S::name(), S::version());
         let served = serve(&mut host, &mut transport, &clock, &peers, &stop);
-        // This also stops the name lookups.
-        stop.store(true, Ordering::Relaxed);
+        has_ended.store(true, Ordering::Relaxed);
+        // A reader starts again with the same flag.
+        if !matches!(served, Err(ServerError::Host(HostError::MembersChanged))) {
+            stop.store(true, Ordering::Relaxed);
+        }
         served?;
         if let Some(Err(why)) = host.observer_mut().1.as_mut().map(Recorder::finish) {
             warn!("{id:?}: the recording is incomplete: {why}");

@@ -42,8 +42,8 @@ use crate::{
         ServiceTypes, Timestamp,
     },
     wire::{
-        Codec, Evidence, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Readiness, SessionError,
-        SessionToken, Since, Status, SubscribeError, Unreadable,
+        Codec, DecodeError, Evidence, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Readiness,
+        SessionError, SessionToken, Since, Status, SubscribeError, Unreadable,
     },
 };
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
@@ -238,9 +238,18 @@ impl<S: Service> Session<S> {
         self.advance(now);
     }
 
-    /// Handles a message. Messages for other receivers are dropped.
+    /// Handles a message of a member. Messages for other receivers are dropped.
     pub fn handle_message(&mut self, now: Duration, bytes: &[u8]) {
-        match self.setup.codec.decode::<S>(bytes) {
+        self.on_bytes(now, None, bytes);
+    }
+
+    /// Handles a message of a member or a reader, which has arrived from this address.
+    pub fn handle_message_from(&mut self, now: Duration, from: SocketAddr, bytes: &[u8]) {
+        self.on_bytes(now, Some(from), bytes);
+    }
+
+    fn on_bytes(&mut self, now: Duration, from: Option<SocketAddr>, bytes: &[u8]) {
+        match self.decode(from, bytes) {
             Ok((sender, packet)) => self.on_packet(now, sender, packet, bytes),
             Err(_) => self.on_unreadable(bytes),
         }
@@ -488,6 +497,20 @@ impl<S: Service> Session<S> {
     }
 
     // ---- arriving packets ----
+
+    /// Decodes a message, and gives a reader the number that its address has in this session.
+    pub(crate) fn decode(
+        &self,
+        from: Option<SocketAddr>,
+        bytes: &[u8],
+    ) -> Result<(Sender, Packet<S>), DecodeError> {
+        let (sender, packet) = self.setup.codec.decode(bytes)?;
+        if sender != Sender::Replica(ReplicaId::READER) {
+            return Ok((sender, packet));
+        }
+        let reader = from.and_then(|address| self.replicas.reader_at(address));
+        Ok((Sender::Replica(reader.ok_or(DecodeError::Sender)?), packet))
+    }
 
     fn on_packet(&mut self, now: Duration, sender: Sender, packet: Packet<S>, bytes: &[u8]) {
         if let Packet::Restores(restores) = &packet {

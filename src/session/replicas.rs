@@ -2,7 +2,7 @@
 //! each request, and leaves the requests themselves to `requests/`.
 
 use crate::{
-    net::Link,
+    net::{Link, canonical},
     protocol::{ClientId, Destination, Membership, ReplicaId},
     session::ClientError,
     wire::{Readiness, Status},
@@ -113,6 +113,13 @@ impl Replicas {
 
     pub fn address(&self, replica: ReplicaId) -> Option<SocketAddr> {
         self.replicas.get(replica.index())?.address
+    }
+
+    /// Returns the number of the reader with this address.
+    pub fn reader_at(&self, address: SocketAddr) -> Option<ReplicaId> {
+        let is_there =
+            |id: &ReplicaId| self.address(*id).map(canonical) == Some(canonical(address));
+        self.membership.members().filter(|id| !self.membership.is_writable(*id)).find(is_there)
     }
 
     /// Records the address of a replica. Returns whether it has changed.

@@ -38,6 +38,9 @@ pub(super) const NEXT_IDENTITY: &str = "identity.next";
 /// The temporary file in which a new replica collects the copy of a peer.
 pub(crate) const COPY: &str = "copy.new";
 
+/// The temporary file with the records that a reader has received during the transfer of a copy.
+pub(crate) const SPOOL: &str = "spool.new";
+
 /// The number of bytes by which the journal grows at a time.
 pub const JOURNAL_EXTENT: usize = 1 << 20;
 
@@ -335,6 +338,10 @@ impl<D: Disk> FileStorage<D> {
 
 impl<D: Disk> Storage for FileStorage<D> {
     fn directories(&self) -> Vec<u32> {
+        // No member asks which directory a reader has.
+        if self.identity.replica == ReplicaId::READER {
+            return Vec::new();
+        }
         let mut all = self.numbers.peers.clone();
         let me = self.identity.replica.index();
         all.resize(all.len().max(me + 1), 0);
@@ -373,8 +380,8 @@ impl<D: Disk> Storage for FileStorage<D> {
         // A killed process may have left the checkpoint or the next file visible, but not durable.
         self.on_journal("sync its directory", |disk, _| disk.sync_directory())?;
         self.remove_files_before(position.file);
-        if names_on(&self.disk)?.iter().any(|name| name == COPY) {
-            let _ = self.disk.remove(COPY);
+        for name in names_on(&self.disk)?.iter().filter(|name| [COPY, SPOOL].contains(&&***name)) {
+            let _ = self.disk.remove(name);
         }
         self.capacity = 0;
         for file in &journal.files {

@@ -24,6 +24,10 @@ impl ReplicaId {
     #[doc(hidden)]
     pub const SEQUENCER: Self = Self(u16::MAX);
 
+    /// The number under which every reader runs. A client tells its readers apart by their addresses.
+    #[doc(hidden)]
+    pub const READER: Self = Self(u16::MAX - 1);
+
     /// Returns the position of its entry.
     #[inline]
     pub fn index(self) -> usize {
@@ -35,6 +39,7 @@ impl fmt::Debug for ReplicaId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::SEQUENCER => f.write_str("ordered"),
+            Self::READER => f.write_str("reader"),
             Self(number) => write!(f, "rm{number}"),
         }
     }

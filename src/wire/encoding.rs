@@ -27,7 +27,7 @@ use crate::{
 const FRAGMENT_BYTES_MAX: usize = 64 << 10;
 
 /// Flags before the sender: it is a client, and each timestamp has the number of ordered updates.
-const FROM_CLIENT: u8 = 1;
+pub(super) const FROM_CLIENT: u8 = 1;
 
 const HAS_ORDER: u8 = 2;
 
@@ -264,7 +264,7 @@ impl Codec {
         let sender = match flags & !(HAS_ORDER | Evidence::FLAGS) {
             0 => {
                 let id: u16 = reader.take()?;
-                let known = id < self.membership.replicas;
+                let known = id < self.membership.replicas || id == ReplicaId::READER.0;
                 known.then_some(Sender::Replica(ReplicaId(id))).ok_or(DecodeError::Sender)
             }
             FROM_CLIENT => Ok(Sender::FrontEnd(ClientId(reader.take()?))),

@@ -9,6 +9,7 @@ pub(crate) mod codec;
 pub(crate) mod compact;
 pub(crate) mod comparison;
 mod conflict;
+pub(crate) mod description;
 mod encoding;
 pub(crate) mod error;
 mod evidence;
@@ -22,6 +23,7 @@ mod packet;
 pub(crate) mod payload;
 mod poll;
 pub(crate) mod position;
+mod readers;
 mod schema;
 pub(crate) mod sequencing;
 pub(crate) mod signature;
@@ -52,6 +54,7 @@ pub use notification::{
 pub use packet::{Direction, LAGS_MAX, Packet, PeerReport, RestoreOffer};
 pub use poll::{POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, Poll};
 pub use position::Position;
+pub use readers::{Pace, ReaderAnswer, ReaderPoll};
 pub use schema::Schema;
 pub use status::{
     DATA_PROBLEM_BYTES_MAX, DurabilityLevel, PanicReport, PeerLink, Readiness, Status,

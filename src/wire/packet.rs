@@ -5,7 +5,10 @@ use crate::{
         ClusterSecret, Hashable, Message, Promises, RecordKey, RequestId, Restore, Service,
         ServiceTypes, Timestamp,
     },
-    wire::{Chunk, ChunkRequest, InstanceId, Poll, Rejection, Status, ValueReport},
+    wire::{
+        Chunk, ChunkRequest, InstanceId, Poll, ReaderAnswer, ReaderPoll, Rejection, Status,
+        ValueReport,
+    },
 };
 use derive_where::derive_where;
 use std::net::SocketAddr;
@@ -95,7 +98,11 @@ pub enum Packet<S: Service> {
         /// The updates that the sender has.
         replica_ts: Timestamp,
     },
-    /// A replacement replica asks for a chunk of a snapshot.
+    /// A reader asks a member for its next records.
+    ReaderPoll(ReaderPoll),
+    /// The answer of a member to a reader.
+    ReaderAnswer(ReaderAnswer<S>),
+    /// A replacement replica or a reader asks for a chunk of a snapshot.
     SnapshotRequest(ChunkRequest),
     /// A chunk of a snapshot.
     SnapshotChunk(Chunk),

@@ -4,7 +4,8 @@ use crate::{
     protocol::{Gossip, LogRecord, Message, RequestId, Restore, Sender, Service},
     wire::{
         CHUNK_BYTES_MAX, Chunk, Codec, DecodeError, Direction, InstanceId, KIND_AT, Packet,
-        PeerReport, Poll, Reader, RestoreOffer, Writer, compact, comparison, sequencing,
+        PeerReport, Poll, Reader, ReaderAnswer, ReaderPoll, RestoreOffer, Writer, compact,
+        comparison, sequencing,
         status_payload::{read_status, write_status},
     },
 };
@@ -38,6 +39,10 @@ const KIND_DECLINED: u8 = 27;
 const KIND_OFFER_REQUEST: u8 = 28;
 const KIND_RESTORES_REQUEST: u8 = 29;
 const KIND_RESTORES: u8 = 30;
+const KIND_READER_POLL: u8 = 31;
+const KIND_READER_ANSWER: u8 = 32;
+pub(super) const KIND_DESCRIPTION_REQUEST: u8 = 33;
+pub(super) const KIND_DESCRIPTION: u8 = 34;
 
 pub(crate) fn direction(kind: u8) -> Option<Direction> {
     match kind {
@@ -49,11 +54,13 @@ pub(crate) fn direction(kind: u8) -> Option<Direction> {
         | KIND_REPLACED
         | KIND_REJECTED
         | KIND_OFFER_REQUEST
+        | KIND_READER_POLL
+        | KIND_READER_ANSWER
         | KIND_OFFER => Some(Direction::BetweenReplicas),
         KIND_UPDATE | KIND_QUERY | KIND_TELL | KIND_STATUS_REQUEST | KIND_BACKUP_REQUEST => {
             Some(Direction::ToReplica)
         }
-        KIND_POLL | KIND_RESTORES_REQUEST => Some(Direction::ToReplica),
+        KIND_POLL | KIND_RESTORES_REQUEST | KIND_DESCRIPTION_REQUEST => Some(Direction::ToReplica),
         KIND_UPDATE_REPLY
         | KIND_DECIDED
         | KIND_DECLINED
@@ -63,6 +70,7 @@ pub(crate) fn direction(kind: u8) -> Option<Direction> {
         | KIND_STATUS
         | KIND_BACKUP_CHUNK
         | KIND_POLL_REPLY
+        | KIND_DESCRIPTION
         | KIND_RESTORES => Some(Direction::ToClient),
         _ => None,
     }
@@ -105,6 +113,8 @@ pub(crate) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
         Packet::Status(..) | Packet::ValueReport(..) => KIND_STATUS,
         Packet::Heartbeat { .. } => KIND_HEARTBEAT,
         Packet::HeartbeatReply { .. } => KIND_HEARTBEAT_REPLY,
+        Packet::ReaderPoll(_) => KIND_READER_POLL,
+        Packet::ReaderAnswer(_) => KIND_READER_ANSWER,
         Packet::SnapshotRequest(_) => KIND_SNAPSHOT_REQUEST,
         Packet::SnapshotChunk(_) => KIND_SNAPSHOT_CHUNK,
         Packet::BackupRequest(_) => KIND_BACKUP_REQUEST,
@@ -133,6 +143,8 @@ pub(crate) fn name<S: Service>(packet: &Packet<S>) -> &'static str {
         Packet::ValueReport(..) => "value report",
         Packet::Heartbeat { .. } => "recovering",
         Packet::HeartbeatReply { .. } => "known",
+        Packet::ReaderPoll(_) => "reader poll",
+        Packet::ReaderAnswer(_) => "reader answer",
         Packet::SnapshotRequest(_) => "copy request",
         Packet::SnapshotChunk(_) => "copy part",
         Packet::BackupRequest(_) => "backup request",
@@ -246,6 +258,12 @@ pub(crate) fn read<S: Service>(
                 secret,
             }));
         }
+        (KIND_READER_POLL, Sender::Replica(_)) => {
+            return ReaderPoll::read(reader).map(Packet::ReaderPoll);
+        }
+        (KIND_READER_ANSWER, Sender::Replica(_)) => {
+            return ReaderAnswer::read(codec, reader).map(Packet::ReaderAnswer);
+        }
         (KIND_SNAPSHOT_REQUEST, Sender::Replica(_)) => {
             return Ok(Packet::SnapshotRequest(reader.take()?));
         }
@@ -294,7 +312,7 @@ pub(super) fn request_of(reader: &mut Reader<'_>, sender: Sender, kind: u8) -> O
     }
 }
 
-fn read_gossip<S: Service>(
+pub(super) fn read_gossip<S: Service>(
     codec: &Codec,
     reader: &mut Reader<'_>,
 ) -> Result<Gossip<S>, DecodeError> {
@@ -341,6 +359,8 @@ pub(crate) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>) {
         Packet::OtherVersion { .. } => out,
         Packet::Declined { id, ts, reason } => out.request_id(*id).timestamp(ts).put(reason),
         Packet::Poll(poll) => poll.write(out),
+        Packet::ReaderPoll(poll) => poll.write(out),
+        Packet::ReaderAnswer(answer) => answer.write(out),
         Packet::PollReply { id, result } => out.request_id(*id).raw(result),
         Packet::Status(round, status) => write_status(out.put(round), status),
         Packet::ValueRequest { round, at } => comparison::write_request(out, *round, at.as_ref()),
@@ -373,7 +393,10 @@ fn read_restore(reader: &mut Reader<'_>) -> Result<Restore, DecodeError> {
     Ok(Restore { backup, kept, start: reader.count()?, agreed: reader.take()? })
 }
 
-fn write_gossip<'a, S: Service>(out: &'a mut Writer, gossip: &Gossip<S>) -> &'a mut Writer {
+pub(super) fn write_gossip<'a, S: Service>(
+    out: &'a mut Writer,
+    gossip: &Gossip<S>,
+) -> &'a mut Writer {
     let Gossip { log, ts, complete, asks, table, .. } = gossip;
     out.put(complete).put(asks).timestamp(ts).put(&table.len());
     for row in table {

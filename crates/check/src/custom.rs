@@ -48,7 +48,8 @@ pub fn model(options: &Custom) -> Result<&'static Model, CliError> {
     if options.crashes == Some(0) && !model.crashes.is_empty() {
         return Err(CliError(format!("--with {} needs crashes, not --crashes 0", names.join(","))));
     }
-    let replicas = usize::from(model.writable) + usize::from(model.read_only);
+    let replicas =
+        usize::from(model.writable) + usize::from(model.read_only) + usize::from(model.has_reader);
     if replicas + requests.len() > NODES_MAX {
         return Err(CliError(format!("a model has at most {NODES_MAX} replicas and clients")));
     }

@@ -74,9 +74,9 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
     let wait = Duration::from_millis(args.timeout_ms);
     let mut client = status::data_client(&config, wait)?;
     let at = match args.at {
-        Some(at) if at < config.membership().replicas => ReplicaId(at),
+        Some(at) if at < config.membership_with_readers().replicas => ReplicaId(at),
         Some(at) => {
-            let most = config.membership().replicas - 1;
+            let most = config.membership_with_readers().replicas - 1;
             return Err(CliError::usage(format!("--replica: use 0 to {most}, not {at}")));
         }
         None => most_advanced(&status::ask_all(&mut client, wait / 10))?,
@@ -139,9 +139,10 @@ pub fn restore(args: &RestoreArgs) -> Result<(), CliError> {
     let configs: Vec<_> =
         args.config.iter().map(|path| read_config(path)).collect::<Result<_, _>>()?;
     for (path, config) in args.config.iter().zip(&configs) {
-        let Some(replica) = &config.replica else {
+        let Some(replica) = config.replica.as_ref().filter(|replica| replica.follow.is_none())
+        else {
             let path = path.display();
-            let problem = "replica: missing; name the configuration of a replica";
+            let problem = "replica: missing, or a reader; name the configuration of a member";
             return Err(CliError::usage(format!("{path}: {problem}")));
         };
         is_empty(&replica.data_dir).map_err(CliError::usage)?;

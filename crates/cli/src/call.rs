@@ -335,8 +335,8 @@ fn session(
         joined.map_err(|error| CliError::usage(format!("--token: {error}")))?;
     }
     if let Some(at) = args.at {
-        if at >= config.membership().replicas {
-            let most = config.membership().replicas - 1;
+        if at >= config.membership_with_readers().replicas {
+            let most = config.membership_with_readers().replicas - 1;
             return Err(CliError::usage(format!("--replica: use 0 to {most}, not {at}")));
         }
         client.set_route(Route::Only(ReplicaId(at)));

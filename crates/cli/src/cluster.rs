@@ -298,6 +298,7 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
         cluster: format!("local-{:08x}", getrandom::u32().map_err(CliError::usage)?),
         service: service.into(),
         replicas: addresses.iter().map(SocketAddr::to_string).collect(),
+        readers: Vec::new(),
         replaced: Vec::new(),
         value_bytes_max: None,
         congestion_control: None,

@@ -46,8 +46,9 @@ pub struct DoctorArgs {
 /// Prints the members of a cluster, without asking them.
 pub fn members(args: &StatusArgs) -> Result<(), CliError> {
     let config = config_with(&args.config, args.keys.as_ref())?;
-    let membership = config.membership();
-    let places = membership.places().zip(&config.replicas);
+    let membership = config.membership_with_readers();
+    let addresses = config.addresses();
+    let places = membership.places().zip(&addresses);
     for (replica, name) in places.filter(|(replica, _)| membership.is_member(*replica)) {
         let address = net::lookup(name).map(|address| address.to_string());
         let takes = if membership.is_writable(replica) { "updates" } else { "queries only" };
@@ -76,8 +77,9 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     let mut client = status::client(&config, wait)?;
     // Connects and measures the round trips, so that neither counts against the first replica.
     status::ask_all(&mut client, wait / 2);
-    let membership = config.membership();
-    let places = membership.places().zip(&config.replicas);
+    let membership = config.membership_with_readers();
+    let addresses = config.addresses();
+    let places = membership.places().zip(&addresses);
     let members: Vec<_> = places.filter(|(replica, _)| membership.is_member(*replica)).collect();
     let asked = members.into_iter().map(|(replica, name)| {
         let start = Instant::now();

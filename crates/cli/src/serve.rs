@@ -13,16 +13,32 @@ use std::{
     fs::File,
     io::{self, ErrorKind},
     path::{Path, PathBuf},
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
 };
+use tracing::{info, warn};
+
+/// How long a reader waits for the settings of its cluster before it checks whether it should stop.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How many of these waits pass before the first warning, and between later ones.
+const WARN_AFTER_FETCHES: u32 = 2;
+const WARN_EVERY_FETCHES: u32 = 30;
 
 /// The replica to run. Each setting here takes precedence over the configuration file, so all replicas can
 /// share the file of the cluster.
 #[derive(Args)]
 pub struct ReplicaArgs {
-    /// The configuration file.
-    #[arg(long, env = "CHINWAG_CONFIG")]
-    config: PathBuf,
+    /// The configuration file. A reader needs none.
+    #[arg(long, env = "CHINWAG_CONFIG", required_unless_present = "follow")]
+    config: Option<PathBuf>,
+    /// Serve as a reader: copy the data of the member at this address, keep them up to date, and answer
+    /// queries. No member waits for a reader. It needs --listen, and the key ring of the replicas.
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "id")]
+    follow: Option<String>,
     /// Create the data directory. Only for the first start of this replica.
     #[arg(long)]
     init: bool,
@@ -32,7 +48,7 @@ pub struct ReplicaArgs {
     /// The number of this replica, instead of `id` in the file.
     #[arg(long, value_name = "NUMBER")]
     id: Option<u16>,
-    /// The data directory, instead of `data_dir` in the file.
+    /// The data directory, instead of `data_dir` in the file. A reader can do without one.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// The address for UDP, instead of `listen` in the file.
@@ -57,13 +73,8 @@ pub struct ReplicaArgs {
 /// Serves until the process is asked to stop.
 pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
     args.logs.start()?;
-    let path = &args.config;
     let stop = stop_flag()?;
     let reload = reload_flag()?;
-    // A file that is not there yet can come later, for example with a mount: not exit code 2.
-    File::open(path).map_err(|error| CliError::new(1, format!("{}: {error}", path.display())))?;
-    let config = args.applied_to(read_config(path)?)?;
-    services::select_for(&config, path)?;
     if args.stop_on_eof {
         let stop = Arc::clone(&stop);
         std::thread::spawn(move || {
@@ -74,19 +85,71 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
     let on_status =
         Some((|state: &str| logs::notify_supervisor(&NotifyState::Status(state))) as fn(&str));
     let start = ServerOptions { init: args.init, stop, reload, on_status };
-    run_server(path, config, start)
+    let Some(path) = &args.config else { return follow(args, &start) };
+    // A file that is not there yet can come later, for example with a mount: not exit code 2.
+    File::open(path).map_err(|error| CliError::new(1, format!("{}: {error}", path.display())))?;
+    let config = args.applied_to(read_config(path)?, path)?;
+    services::select_for(&config, path)?;
+    run_server(config, start).map_err(|error| to_cli_error(path, error))
+}
+
+/// Serves as a reader with the settings that a member sends, and starts again when they have changed.
+fn follow(args: &ReplicaArgs, start: &ServerOptions) -> Result<(), CliError> {
+    let address = args.follow.as_deref().expect("the option is required without a file");
+    if args.listen.is_none() {
+        return Err(CliError::usage(
+            "--listen: missing; a reader needs its own address, as HOST:PORT",
+        ));
+    }
+    let place = PathBuf::from(format!("--follow {address}"));
+    while let Some(config) = fetch(address, args.keys.as_deref(), &start.stop)
+        .map_err(|error| to_cli_error(&place, error.into()))?
+    {
+        let config = args.applied_to(config, &place)?;
+        services::select_for(&config, &place)?;
+        match run_server(config, start.clone()) {
+            Err(ServerError::Host(HostError::MembersChanged)) => {
+                info!("reader: starts again, because a replica was replaced");
+            }
+            served => return served.map_err(|error| to_cli_error(&place, error)),
+        }
+    }
+    Ok(())
+}
+
+/// Asks a member for the settings of its cluster until it answers. Returns `None` if the process should stop.
+fn fetch(address: &str, keys: Option<&Path>, stop: &AtomicBool) -> io::Result<Option<Config>> {
+    for attempt in (1..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+        let began = Instant::now();
+        match Config::fetch(address, keys, FETCH_TIMEOUT * attempt.min(WARN_AFTER_FETCHES + 1)) {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::HostUnreachable) =>
+            {
+                if attempt % WARN_EVERY_FETCHES == WARN_AFTER_FETCHES {
+                    warn!("reader: waits for {address}: {error}");
+                }
+                std::thread::sleep(FETCH_TIMEOUT.saturating_sub(began.elapsed()));
+            }
+            fetched => return fetched.map(Some),
+        }
+    }
+    Ok(None)
 }
 
 impl ReplicaArgs {
-    fn applied_to(&self, mut config: Config) -> Result<Config, CliError> {
+    fn applied_to(&self, mut config: Config, path: &Path) -> Result<Config, CliError> {
         if let (None, Some(id), Some(data_dir)) = (&config.replica, self.id, &self.data_dir) {
             config.replica = Some(ReplicaConfig::new(id, data_dir.clone()));
+        }
+        if let (None, Some(member)) = (&config.replica, &self.follow) {
+            config.replica = Some(ReplicaConfig::reader(member.clone()));
         }
         config.key_file = self.keys.clone().or(config.key_file);
         if let Some(replica) = &mut config.replica {
             replica.id = self.id.unwrap_or(replica.id);
             let text =
                 |new: &Option<String>, old: &mut Option<String>| *old = new.clone().or(old.take());
+            text(&self.follow, &mut replica.follow);
             text(&self.listen, &mut replica.listen);
             text(&self.http, &mut replica.http_listen);
             text(&self.api, &mut replica.api);
@@ -95,19 +158,20 @@ impl ReplicaArgs {
                 replica.data_dir = data_dir.clone();
             }
         }
-        config.check(&self.config).map_err(CliError::usage)?;
+        config.check(path).map_err(CliError::usage)?;
         Ok(config)
     }
 }
 
-fn run_server(path: &Path, config: Config, start: ServerOptions) -> Result<(), CliError> {
-    let server =
-        Server::<ErasedService>::start(config, start).map_err(|error| to_cli_error(path, error))?;
+fn run_server(config: Config, start: ServerOptions) -> Result<(), ServerError> {
+    let server = Server::<ErasedService>::start(config, start)?;
     // Report readiness before the replica accepts updates, because that may need peers which start later.
     logs::notify_supervisor(&NotifyState::Ready);
     let served = server.run();
-    logs::notify_supervisor(&NotifyState::Stopping);
-    served.map_err(|error| to_cli_error(path, error))
+    if !matches!(served, Err(ServerError::Host(HostError::MembersChanged))) {
+        logs::notify_supervisor(&NotifyState::Stopping);
+    }
+    served
 }
 
 fn to_cli_error(path: &Path, error: ServerError) -> CliError {
@@ -154,7 +218,7 @@ fn exit_code(error: &HostError) -> u8 {
             | StateError::Panicked { .. }
             | StateError::ServiceFailed(_) => 4,
         },
-        HostError::OpaqueType(_) => 2,
+        HostError::OpaqueType(_) | HostError::MembersChanged => 2,
         // The other process may be about to end, so a supervisor should try again.
         HostError::SecondProcess { .. } => 1,
         HostError::OtherDirectory { accepted: true, .. } | HostError::RestoredApart { .. } => 2,

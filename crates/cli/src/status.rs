@@ -36,8 +36,9 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
     let wait = Duration::from_millis(args.timeout_ms);
     let json = args.json;
     let statuses = ask_all(&mut client(&config, wait)?, wait);
-    let membership = config.membership();
-    let places = membership.places().zip(&config.replicas).zip(&statuses);
+    let membership = config.membership_with_readers();
+    let addresses = config.addresses();
+    let places = membership.places().zip(&addresses).zip(&statuses);
     let members: Vec<_> = places.filter(|((r, _), _)| membership.is_member(*r)).collect();
     for ((replica, address), status) in &members {
         match status {

@@ -59,7 +59,7 @@ pub fn run(args: &TopArgs) -> Result<(), CliError> {
     let mut poll = Poller {
         client: client(&config, ANSWER_TIMEOUT)?,
         last: None,
-        membership: config.membership(),
+        membership: config.membership_with_readers(),
     };
     poll.poll();
     if args.once || args.json {
@@ -128,7 +128,7 @@ fn json(config: &Config, rows: &[Row]) -> serde_json::Value {
         let state = row.status.as_ref().map_or("down", |status| status.readiness().word());
         serde_json::json!({
             "replica": row.place,
-            "address": config.replicas[row.place],
+            "address": config.addresses()[row.place],
             "state": state,
             "updates_per_second": row.rates.map(|(updates, _)| updates),
             "queries_per_second": row.rates.map(|(_, queries)| queries),
@@ -160,7 +160,7 @@ fn lines(config: &Config, rows: &[Row], columns: usize, height: usize) -> Vec<St
     // Reserve one line for the omitted replicas and one for the key bindings.
     let room = height.saturating_sub(lines.len() + LEGEND.len() + 2).max(1);
     let all = rows.iter().take(room);
-    lines.extend(all.map(|row| line(row.place, &config.replicas[row.place], row, columns)));
+    lines.extend(all.map(|row| line(row.place, &config.addresses()[row.place], row, columns)));
     match rows.len().saturating_sub(room) {
         0 => lines.push(String::new()),
         hidden => lines.push(format!("and {hidden} more, for which there is no room")),

@@ -14,6 +14,7 @@ mod live;
 mod observability;
 mod operating;
 mod ordered;
+mod readers;
 mod reload;
 mod replace;
 mod secure;

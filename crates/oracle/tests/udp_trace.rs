@@ -56,6 +56,7 @@ fn config() -> Config {
         cluster: "linked".into(),
         service: "kv".into(),
         replicas: addresses.iter().map(|address| address.to_string()).collect(),
+        readers: Vec::new(),
         replaced: Vec::new(),
         value_bytes_max: None,
         congestion_control: None,
@@ -69,6 +70,7 @@ fn config() -> Config {
 /// Serves one replica from its start to `stop`. The guard compares each step before it has an effect.
 fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &AtomicBool) {
     let replica = ReplicaConfig {
+        follow: None,
         id,
         data_dir: directory.join(format!("rm{id}")),
         listen: None,

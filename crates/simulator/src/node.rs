@@ -174,6 +174,7 @@ impl ClusterConfig {
         replica.missing_dependencies = self.missing_dependencies;
         replica.durability = durability;
         Config {
+            readers: Vec::new(),
             cluster: "simulated".into(),
             service: "any".into(),
             replicas: membership.places().map(|id| node_address(id).to_string()).collect(),

@@ -214,6 +214,9 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
     if model.read_only > 0 {
         parts.push(format!("{} read-only", model.read_only));
     }
+    if model.has_reader {
+        parts.push("a reader".into());
+    }
     parts.push(match model.replica_choice {
         ReplicaChoice::Any => {
             let ask = if model.scripts.len() == 1 { "asks" } else { "ask" };

@@ -191,6 +191,8 @@ pub fn describe_event(event: &NodeEvent) -> String {
         NodeEvent::Membership(MembershipEvent::GraceEnds) => {
             "reaches the end of its grace period".to_owned()
         }
+        NodeEvent::Membership(MembershipEvent::Poll(Some(member))) => format!("polls {member:?}"),
+        NodeEvent::Membership(MembershipEvent::Poll(None)) => "polls all members".to_owned(),
         NodeEvent::Membership(MembershipEvent::Lost) => "is lost permanently".to_owned(),
         NodeEvent::Membership(MembershipEvent::RecordReplacement) => {
             "restarts and records the replacement".to_owned()

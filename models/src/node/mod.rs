@@ -10,6 +10,7 @@ mod feed;
 mod handshake;
 mod members;
 pub(crate) mod panics;
+mod reader;
 mod replacement;
 mod replica;
 mod replica_step;
@@ -22,6 +23,7 @@ pub use feed::FeedState;
 pub use handshake::HandshakeState;
 pub(crate) use members::after_replacing;
 pub use panics::is_panic_judged;
+pub use reader::ReaderState;
 pub use replacement::{MemberState, MembershipEvent, Role, describe_membership_message};
 pub use replica::{ReplicaNode, ReplicaNodeState, UNLIMITED};
 

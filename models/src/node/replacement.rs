@@ -8,6 +8,7 @@ use super::{
     DriverMutation, EffectKind, Outgoing, ReplicaNode, ReplicaNodeState,
     handshake::{self, HANDSHAKE},
     members::are_replaceable,
+    reader::{self, READER},
     violation,
 };
 use crate::application::Application;
@@ -83,14 +84,30 @@ pub enum MembershipEvent {
     AskPeers,
     /// The grace period after a start is over.
     GraceEnds,
+    /// The reader polls this member, or all members.
+    Poll(Option<ReplicaId>),
 }
 
 /// The copy for a new replica: the data, and the ghost state of its source.
 #[derive(Serialize, Deserialize)]
-struct StateTransfer {
+pub(super) struct StateTransfer {
     replica: Replica<Application>,
     received: BTreeMap<RecordKey, Arc<LogRecord<Application>>>,
     forgotten: BTreeSet<RequestId>,
+}
+
+impl StateTransfer {
+    pub fn of(source: &ReplicaNodeState) -> Self {
+        let ReplicaNodeState { disk, received, forgotten, .. } = source.clone();
+        Self { replica: disk, received, forgotten }
+    }
+
+    /// Replaces the disk and the ghost state of a replica, and returns its earlier disk.
+    pub fn replace(self, next: &mut ReplicaNodeState) -> Replica<Application> {
+        next.received = self.received;
+        next.forgotten = self.forgotten;
+        std::mem::replace(&mut next.disk, self.replica)
+    }
 }
 
 const CONFIRMATION: &[u8] = b"recorded";
@@ -110,7 +127,8 @@ impl ReplicaNode {
 
     /// Returns the possible events.
     pub fn membership_events(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
-        [self.events_of_role(local), self.handshake_events(local)].concat()
+        [self.events_of_role(local), self.handshake_events(local), self.polls(local, false)]
+            .concat()
     }
 
     fn events_of_role(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
@@ -158,6 +176,7 @@ impl ReplicaNode {
         events.retain(|event| {
             !matches!(event, MembershipEvent::BackedUp | MembershipEvent::Restored)
         });
+        events.extend(self.polls(local, true));
         events.truncate(1);
         events
     }
@@ -180,6 +199,10 @@ impl ReplicaNode {
         match event {
             MembershipEvent::AskPeers => {
                 let sends = self.ask_peers(&mut next);
+                return (next, sends);
+            }
+            MembershipEvent::Poll(member) => {
+                let sends = self.poll(&mut next, member);
                 return (next, sends);
             }
             MembershipEvent::GraceEnds => self.end_grace(&mut next),
@@ -269,8 +292,7 @@ impl ReplicaNode {
                 MemberState::Reconfigured,
                 Input::Message(Sender::Replica(from), Message::Tell { body, .. }),
             ) if body == SNAPSHOT_REQUEST => {
-                let ReplicaNodeState { disk, received, forgotten, .. } = local.clone();
-                let copy = StateTransfer { replica: disk, received, forgotten };
+                let copy = StateTransfer::of(local);
                 let body = postcard::to_allocvec(&copy).expect("a replica can be encoded");
                 Some((local.clone(), vec![self.membership_message(*from, body)]))
             }
@@ -286,12 +308,10 @@ impl ReplicaNode {
 
     /// Installs the copy, which is durable before any further message is sent.
     fn install(&self, next: &mut ReplicaNodeState, copy: &[u8]) {
-        let StateTransfer { replica, received, forgotten } =
+        let copy: StateTransfer =
             postcard::from_bytes(copy).expect("only copies and confirmations are sent to it");
-        let reported = std::mem::replace(&mut next.disk, replica);
+        let reported = copy.replace(next);
         self.add_votes(next, reported.votes());
-        next.received = received;
-        next.forgotten = forgotten;
         next.member_state = MemberState::Reconfigured;
         self.restart_from_disk(next);
     }
@@ -358,6 +378,7 @@ fn widening_adds_only_zeros(replica: &Replica<Application>) -> bool {
 pub fn describe_membership_message(body: &[u8]) -> &'static str {
     match body {
         _ if body.starts_with(HANDSHAKE) => handshake::describe(&body[HANDSHAKE.len()..]),
+        _ if body.starts_with(READER) => reader::describe(&body[READER.len()..]),
         _ if body.starts_with(VOTES) => "the replacement that it has recorded, with its votes",
         CONFIRMATION => "the replacement that it has recorded",
         CONFIRMATION_REQUEST => "its question whether it is recorded",

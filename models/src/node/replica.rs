@@ -1,9 +1,11 @@
 //! A replica of a model: the protocol's node, its disk and its ghost state.
 
 use super::{
-    DriverMutation, EffectKind, FeedState, HandshakeState, MemberState, Outgoing, Role,
+    DriverMutation, EffectKind, FeedState, HandshakeState, MemberState, Outgoing, ReaderState,
+    Role,
     handshake::add_digests,
     panics,
+    reader::note_recent,
     replica_step::{ReplicaStep, check_start_timers},
     violation,
 };
@@ -43,6 +45,8 @@ pub struct ReplicaNode {
     pub subscribers: bool,
     /// Whether the replica asks its peers after a restart whether it has lost state.
     pub handshakes: bool,
+    /// Whether the model has a reader.
+    pub has_reader: bool,
 }
 
 /// A replica that has violated a step property stops at this number of records. Otherwise a mistake that
@@ -76,6 +80,10 @@ pub struct ReplicaNodeState {
     pub feed: Option<Box<FeedState>>,
     /// The state for handshakes, if the model has them.
     pub handshake: Option<Box<HandshakeState>>,
+    /// The state for the exchange with a reader, if the model has one.
+    pub reader: Option<Box<ReaderState>>,
+    /// Ghost: the replica is a reader, and has installed a copy.
+    pub has_copied: bool,
     /// Ghost state: the peers that have already got the current gossip. Another copy adds nothing in a
     /// model where messages stay in the network.
     pub gossiped_to: u16,
@@ -161,6 +169,8 @@ impl ReplicaNode {
             held_replies: None,
             feed: self.subscribers.then(new_feed),
             handshake: self.handshakes.then(Box::default),
+            reader: None,
+            has_copied: false,
             gossiped_to: 0,
             received: BTreeMap::new(),
             forgotten: BTreeSet::new(),
@@ -178,7 +188,11 @@ impl ReplicaNode {
         local: &ReplicaNodeState,
         input: Input<Application>,
     ) -> (ReplicaNodeState, Vec<Outgoing>) {
-        self.without_panic(local, || self.handle(local, input))
+        self.without_panic(local, || {
+            let (mut next, mut sends) = self.handle(local, input);
+            self.serve_reader(&mut next, &mut sends);
+            (next, sends)
+        })
     }
 
     /// Runs a step. After a panic, the replica has its earlier state and remembers the violation.
@@ -218,6 +232,9 @@ impl ReplicaNode {
         }
         let mut next = local.clone();
         let mut fx = Effects::default();
+        if self.on_reader_message(&mut next, &input, &mut fx.sends) {
+            return (next, fx.sends);
+        }
         if let Input::Message(sender, message) = &input
             && !self.admit(&mut next, *sender, message, &mut fx.sends)
         {
@@ -248,6 +265,7 @@ impl ReplicaNode {
         let found_out = fx.events.iter().any(|event| matches!(event, Event::StateLost { .. }));
         self.journal(&mut next, &fx.journal);
         add_digests(&mut next, &fx.journal);
+        note_recent(&mut next, &fx.journal);
         self.withhold(&mut next, &mut fx.sends);
         if local.member_state == MemberState::Restored && found_out {
             next.member_state = MemberState::Lost;
@@ -297,6 +315,7 @@ impl ReplicaNode {
         next.stopped_timers = stopped_timers(node, &next.state, &fx, |_| false);
         next.held_replies =
             (self.ack_replicas > 1).then(|| HeldReplies::new(node.id, self.ack_replicas));
+        next.reader = self.has_reader.then(Box::default);
         if let Some(feed) = &mut next.feed {
             feed.restart(&next.state.replica);
         }

@@ -116,8 +116,11 @@ impl ReplicaStep<'_> {
             }
             Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
                 let known = self.before.replica.known(update.id);
-                let expected =
-                    if known.executed || known.waiting { None } else { self.refusal(update) };
+                let expected = if (known.executed || known.waiting) && !self.node.is_reader() {
+                    None
+                } else {
+                    self.refusal(update)
+                };
                 known.finished || replies(update.id).eq([(true, expected)])
             }
             Input::Message(Sender::FrontEnd(_), Message::Query { id, prev, .. }) => {
@@ -193,6 +196,7 @@ impl ReplicaStep<'_> {
     /// Returns whether a peer must get gossip although it has not asked for an acknowledgement.
     fn has_news(&self, state: &State, to: ReplicaId) -> bool {
         let drains = !self.is_writable()
+            && !self.node.is_reader()
             && self.node.membership.is_writable(to)
             && state.replica.log_len() > 0;
         // Without records, silence is harmless too, because a peer that needs the timestamp asks for it.
@@ -448,7 +452,9 @@ impl ReplicaStep<'_> {
         let held = self.before.replica.replica_ts();
         let lacks = |prev: &Timestamp| {
             let missing = prev.entries().find(|(k, count)| *count > held.get(*k)).map(|(k, _)| k);
-            missing.filter(|k| self.node.pulls && self.peers().any(|peer| peer == *k))
+            missing.filter(|k| {
+                self.node.pulls && !self.node.is_reader() && self.peers().any(|peer| peer == *k)
+            })
         };
         let expected = match self.input {
             Input::Message(_, Message::Update(update)) if self.makes_record() => {

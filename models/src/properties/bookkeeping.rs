@@ -109,19 +109,17 @@ pub fn timestamps_are_monotonic(view: &View<'_>) -> bool {
 /// See `docs/properties.md#a-replica-never-overestimates-the-data-of-a-peer`.
 pub fn timestamp_table_is_sound(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (j, b))| {
-        let known = &a.state.known_by_peer[j.index()];
+        let Some(known) = a.state.known_by_peer.get(j.index()) else { return true };
         b.state.replica.replica_ts().covers(known) && a.state.replica.replica_ts().covers(known)
     })
 }
 
 /// A record is discarded only after every replica that needs it has it. Read-only replicas keep no records
-/// for each other.
+/// for each other, and no replica keeps any for a reader.
 /// See `docs/properties.md#a-log-record-is-discarded-only-after-every-replica-has-it`.
 pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
-    let membership = view.constants.membership;
     view.replica_pairs().all(|((i, a), (j, b))| {
-        let matters = membership.is_writable(i) || membership.is_writable(j);
-        !matters || b.state.replica.replica_ts().covers(a.state.replica.discarded())
+        !view.waits_for(i, j) || b.state.replica.replica_ts().covers(a.state.replica.discarded())
     })
 }
 

@@ -177,6 +177,7 @@ pub const PROPERTIES: &[Property] = properties! {
     Sometimes Node "a replacement has taken over a proposal"                                       => witnesses::a_replacement_has_a_proposal;
     Sometimes Pair "a subscriber can change to a replica with further updates"                     => witnesses::a_subscriber_can_change;
     Sometimes Node "an update is settled"                                                          => witnesses::an_update_is_settled;
+    Sometimes Node "a reader takes a copy"                                                         => witnesses::a_reader_has_copied;
     Sometimes Node "a reply waits for another replica"                                             => witnesses::a_reply_is_held;
     Sometimes Idle "two updates are applied everywhere"                                             => witnesses::two_updates_are_everywhere;
 };

@@ -66,9 +66,8 @@ fn unseen(replica: &ReplicaNodeState, seen: Tags) -> impl Iterator<Item = Tag> {
 /// Every replica has applied the updates that [`Service::settled`](chinwag::Service::settled) has reported.
 /// See `docs/properties.md#a-settled-update-is-applied-everywhere`.
 pub fn settled_updates_are_applied(view: &View<'_>) -> bool {
-    let membership = view.constants.membership;
     view.replica_pairs().all(|((i, a), (j, b))| {
-        let matters = membership.is_writable(i) || membership.is_writable(j);
+        let matters = view.waits_for(i, j);
         settled(a)
             .map(|r| r.update.op.tag)
             .all(|tag| a.applied().contains(tag) && (!matters || b.applied().contains(tag)))

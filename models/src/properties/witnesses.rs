@@ -25,7 +25,9 @@ pub fn an_update_is_applied_at_two(view: &View<'_>) -> bool {
 /// A timestamp table is not empty.
 pub fn a_peer_is_known_to_hold(view: &View<'_>) -> bool {
     let zero = view.constants.membership.zero();
-    view.replica_pairs().any(|((_, a), (j, _))| a.state.known_by_peer[j.index()] != zero)
+    view.replica_pairs().any(|((_, a), (j, _))| {
+        a.state.known_by_peer.get(j.index()).is_some_and(|known| *known != zero)
+    })
 }
 
 /// An answer showed a client its own update.
@@ -187,4 +189,9 @@ pub fn a_reply_is_held(view: &View<'_>) -> bool {
 /// A replacement replica has the accepted proposal of a member before it has any data.
 pub fn a_replacement_has_a_proposal(view: &View<'_>) -> bool {
     view.joining.iter().any(|(_, m)| m.disk.votes().accepted.is_some())
+}
+
+/// A reader has installed a copy, because a member had discarded its next records.
+pub fn a_reader_has_copied(view: &View<'_>) -> bool {
+    view.replicas.iter().any(|(_, m)| m.has_copied)
 }

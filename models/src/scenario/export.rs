@@ -65,6 +65,7 @@ pub fn is_exportable(model: &Model) -> bool {
         && model.restart == crate::model::Restart::AtOnce
         && model.outage.is_empty()
         && model.family() != Family::Observed
+        && !model.has_reader
         && model.limits == Limits::STANDARD
         && model.scripts.iter().all(waits)
 }
@@ -223,8 +224,10 @@ impl Writer<'_> {
             Action::Fire { node, event: NodeEvent::Membership(event) } => match event {
                 MembershipEvent::BackedUp => format!("backup {node}"),
                 MembershipEvent::Restored => format!("restore {node}"),
-                MembershipEvent::AskPeers | MembershipEvent::GraceEnds => {
-                    unreachable!("models with handshakes are not exported")
+                MembershipEvent::AskPeers
+                | MembershipEvent::GraceEnds
+                | MembershipEvent::Poll(_) => {
+                    unreachable!("models with handshakes or readers are not exported")
                 }
                 MembershipEvent::Lost => format!("lose {node}"),
                 MembershipEvent::RecordReplacement => format!("record {node}"),

@@ -87,6 +87,7 @@ impl Shadow {
             ack_replicas: 1,
             subscribers: false,
             handshakes: false,
+            has_reader: false,
         };
         let replicas: Vec<_> = nodes.map(manager).collect();
         let locals = replicas.iter().map(|manager| NodeState::Replica(manager.start())).collect();

@@ -1,13 +1,18 @@
-//! How a replacement replica receives the snapshot of a peer. `host/snapshots.rs` sends it.
+//! How a replacement replica or a reader receives the snapshot of a peer. `host/snapshots.rs` sends it.
 
+use super::CopyProgress;
 use crate::{
-    host::{HostError, journal::Journal},
+    host::{
+        HostError, Observer,
+        journal::{CheckpointEnd, Journal},
+        state_machine::StateMachine,
+    },
     protocol::{Replica, ReplicaId, Service, Votes},
     storage::{
         Disk, ReadAt, Storage, StorageError, StreamReader, disk::io_error, file_storage::COPY,
         migration::recover_rows,
     },
-    wire::{Chunk, IncomingSnapshot, Packet, StateError},
+    wire::{Chunk, ChunkRequest, IncomingSnapshot, Packet, StateError},
 };
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
@@ -16,7 +21,7 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
 
 /// The state of the transfer.
 #[derive(Debug)]
-pub(super) struct Copying<S: Service> {
+pub(in crate::host) struct Copying<S: Service> {
     /// The promises of each member in the vote on ordered updates.
     votes: BTreeMap<ReplicaId, Votes<S>>,
     /// Selects the member to ask.
@@ -82,8 +87,54 @@ impl<S: Service> Copying<S> {
         members[self.turn % members.len()]
     }
 
+    /// Returns the request that lets the sender free the snapshot.
+    pub fn end(&self) -> ChunkRequest {
+        self.chunks.end()
+    }
+
+    /// Returns whether the first attempt has failed.
+    pub fn has_failed(&self) -> bool {
+        self.attempts > 0
+    }
+
+    /// Continues with the copy of `source` as soon as it is durable.
+    pub fn finish(
+        &mut self,
+        now: Duration,
+        source: ReplicaId,
+        machine: &mut StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<CopyProgress, HostError> {
+        let Some(replica) = &mut self.installing else { return Ok(CopyProgress::Pending) };
+        let Some(end) = journal.finish_checkpoint(replica, false, observer)? else {
+            return Ok(CopyProgress::Pending);
+        };
+        let replica = self.installing.take().expect("it was just used");
+        if !matches!(end, CheckpointEnd::Durable) {
+            return Ok(self.on_failed_checkpoint(now, source, end, journal));
+        }
+        Ok(CopyProgress::Installed(machine.restart(replica)))
+    }
+
+    /// Begins again, because the copy of `source` has not become durable.
+    pub fn on_failed_checkpoint(
+        &mut self,
+        now: Duration,
+        source: ReplicaId,
+        end: CheckpointEnd,
+        journal: &mut Journal<S, impl Storage>,
+    ) -> CopyProgress {
+        self.fail(now);
+        journal.set_disk_full(matches!(end, CheckpointEnd::NoSpace(_)));
+        match end {
+            CheckpointEnd::Unencodable(why) => CopyProgress::Unreadable(source, why),
+            CheckpointEnd::Durable | CheckpointEnd::NoSpace(_) => CopyProgress::Pending,
+        }
+    }
+
     /// Begins again after a pause, with the next member.
-    pub fn fail(&mut self, now: Duration) {
+    fn fail(&mut self, now: Duration) {
         self.restart(now + PAUSE_AFTER_FAILURE);
     }
 

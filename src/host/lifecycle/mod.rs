@@ -3,6 +3,7 @@
 //! ```text
 //! restored from a backup:  Restoring ─┐
 //! replaces a replica:      Copying ───┼─> Recovering ─> Serving
+//! reader without data:     NewReader ─┤
 //! any other start:         ───────────┘
 //! ```
 //!
@@ -15,10 +16,7 @@ mod restore;
 mod secret;
 
 use super::{
-    HostConfig, HostError, Observer,
-    journal::{CheckpointEnd, Journal},
-    outbox::Outbox,
-    state_machine::StateMachine,
+    HostConfig, HostError, Observer, journal::Journal, outbox::Outbox, state_machine::StateMachine,
 };
 use crate::{
     protocol::{
@@ -30,7 +28,7 @@ use crate::{
 };
 pub(super) use restore::offer_of;
 
-use copy::Copying;
+pub(super) use copy::Copying;
 use handshake::TimedHandshake;
 use restore::Restoring;
 use secret::SecretCandidates;
@@ -54,6 +52,8 @@ enum Phase<S: Service> {
     Restoring(Restoring),
     /// The replica holds nothing that anyone may build on, and receives the snapshot of a peer.
     Copying(Box<Copying<S>>),
+    /// The replica is a reader, and `readers/following.rs` fetches its first copy.
+    NewReader,
     /// Peers may still report that the replica has lost data.
     Recovering,
     /// The replica accepted updates at its last commit, and always will.
@@ -73,9 +73,13 @@ impl<S: Service> Lifecycle<S> {
     /// Chooses the first phase for a recovered replica.
     pub fn start(config: &HostConfig, now: Duration, machine: &StateMachine<S>) -> Self {
         let ReplicaManager { id: me, membership, .. } = config.node;
-        let peers: Vec<_> = membership.members().filter(|peer| *peer != me).collect();
+        let is_reader = config.node.is_reader();
+        // No member depends on the state of a reader, so it has no questions.
+        let peers: Vec<_> = membership.members().filter(|peer| *peer != me && !is_reader).collect();
         let is_empty = machine.replica().replica_ts().entries().all(|(_, count)| count == 0);
-        let phase = if !offer_of(machine.replica()).agreed {
+        let phase = if is_reader && is_empty && machine.secret().is_none() {
+            Phase::NewReader
+        } else if !offer_of(machine.replica()).agreed {
             Phase::Restoring(Restoring::new(now, &peers))
         } else if membership.is_newcomer(me) && is_empty && !config.grace.is_zero() {
             // If this is not the first start of the replacement, its peers report the lost data.
@@ -83,7 +87,7 @@ impl<S: Service> Lifecycle<S> {
         } else {
             Phase::Recovering
         };
-        let proposed = config.proposed_secret.filter(|_| machine.secret().is_none());
+        let proposed = config.proposed_secret.filter(|_| machine.secret().is_none() && !is_reader);
         let secret = proposed.map(|random| SecretCandidates::new(me, membership, random));
         let handshake = TimedHandshake::new(now, &peers, config.grace, is_empty);
         Self { phase, peers, rules: machine.node().rules(), handshake, secret }
@@ -111,7 +115,7 @@ impl<S: Service> Lifecycle<S> {
 
     /// Returns whether the replica has no valid state yet.
     pub fn awaits_data(&self) -> bool {
-        self.is_restoring() || self.is_copying()
+        self.is_restoring() || self.is_copying() || matches!(self.phase, Phase::NewReader)
     }
 
     pub fn awaits_secret(&self) -> bool {
@@ -121,7 +125,7 @@ impl<S: Service> Lifecycle<S> {
     /// Returns whether the replica may accept updates and send gossip.
     pub fn accepts_updates(&self, now: Duration) -> bool {
         match self.phase {
-            Phase::Restoring(_) | Phase::Copying(_) => false,
+            Phase::Restoring(_) | Phase::Copying(_) | Phase::NewReader => false,
             Phase::Recovering => {
                 !self.awaits_secret() && self.handshake.has_waited_enough(self.rules, now)
             }
@@ -193,7 +197,7 @@ impl<S: Service> Lifecycle<S> {
             Phase::Copying(copying) if self.may_copy(node) => {
                 handshake.into_iter().chain(copying.deadline()).min()
             }
-            Phase::Copying(_) | Phase::Recovering | Phase::Serving => handshake,
+            Phase::Copying(_) | Phase::NewReader | Phase::Recovering | Phase::Serving => handshake,
         }
     }
 
@@ -319,7 +323,7 @@ impl<S: Service> Lifecycle<S> {
         replica.lineage.secret = machine.secret();
         match journal.begin_checkpoint_of_copy(&mut replica, writable)? {
             None => copying.installing = Some(replica),
-            Some(end) => return Ok(self.on_copy_failed(now, end, journal)),
+            Some(end) => return Ok(copying.on_failed_checkpoint(now, from, end, journal)),
         }
         Ok(CopyProgress::Pending)
     }
@@ -333,31 +337,16 @@ impl<S: Service> Lifecycle<S> {
         observer: &mut impl Observer<S>,
     ) -> Result<CopyProgress, HostError> {
         let Phase::Copying(copying) = &mut self.phase else { return Ok(CopyProgress::Pending) };
-        let Some(replica) = &mut copying.installing else { return Ok(CopyProgress::Pending) };
-        let Some(end) = journal.finish_checkpoint(replica, false, observer)? else {
+        if copying.installing.is_none() {
             return Ok(CopyProgress::Pending);
-        };
-        let replica = copying.installing.take().expect("it was just used");
-        if !matches!(end, CheckpointEnd::Durable) {
-            return Ok(self.on_copy_failed(now, end, journal));
         }
-        self.phase = Phase::Recovering;
-        Ok(CopyProgress::Installed(machine.restart(replica)))
+        copying.finish(now, copying.source(&self.peers), machine, journal, observer)
     }
 
-    fn on_copy_failed(
-        &mut self,
-        now: Duration,
-        end: CheckpointEnd,
-        journal: &mut Journal<S, impl Storage>,
-    ) -> CopyProgress {
-        let Phase::Copying(copying) = &mut self.phase else { return CopyProgress::Pending };
-        let source = copying.source(&self.peers);
-        copying.fail(now);
-        journal.set_disk_full(matches!(end, CheckpointEnd::NoSpace(_)));
-        match end {
-            CheckpointEnd::Unencodable(why) => CopyProgress::Unreadable(source, why),
-            CheckpointEnd::Durable | CheckpointEnd::NoSpace(_) => CopyProgress::Pending,
+    /// Notes that a copy has replaced the state.
+    pub fn on_data(&mut self) {
+        if self.awaits_data() {
+            self.phase = Phase::Recovering;
         }
     }
 

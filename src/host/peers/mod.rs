@@ -74,7 +74,7 @@ pub(super) struct Peers {
 #[derive(Debug)]
 struct Peer {
     id: ReplicaId,
-    /// Whether this is another member of the cluster.
+    /// Whether this replica and the peer are two members of the cluster.
     is_active: bool,
     is_writable: bool,
     /// The configured address, once its name is resolved.
@@ -147,7 +147,7 @@ impl Peers {
         let is_voter = membership.is_writable(me);
         let peer = |id| Peer {
             id,
-            is_active: id != me && membership.is_member(id),
+            is_active: id != me && membership.is_member(id) && !config.node.is_reader(),
             is_writable: membership.is_writable(id),
             address: None,
             heard: None,

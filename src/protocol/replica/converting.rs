@@ -60,6 +60,11 @@ impl<S: Service> Replica<S> {
         }
     }
 
+    /// Drops the promises of the member whose copy this is.
+    pub(in crate::protocol) fn forget_votes(&mut self) {
+        self.votes = Votes::default();
+    }
+
     /// Returns the same state with the types of a later version of the service.
     pub fn migrated<New: Service>(
         self,

@@ -159,6 +159,7 @@ impl ReplicaManager {
         let known = self.known_through(state, to);
         let replica = &state.replica;
         let drains = !self.membership.is_writable(self.id)
+            && !self.is_reader()
             && self.keeps_records_for(to)
             && replica.log_len() > 0;
         (drains || self.partners.contains(&to))
@@ -261,40 +262,53 @@ impl ReplicaManager {
         if !is_long {
             return queues.flatten().collect();
         }
-        let mut queues: Vec<_> = queues.map(Iterator::peekable).collect();
+        let queues: Vec<_> = queues.collect();
         sent.merge(replica.discarded());
         // Another peer sends the other origins at the same time, and may be one message behind.
         for (origin, _) in held.entries().filter(|(origin, _)| !is_wanted(*origin)) {
             sent.set(origin, sent.get(origin).saturating_add(records_max as u64));
         }
         let records_max = window.map_or(records_max, |window| window.records.min(records_max));
-        let mut room =
-            window.map_or(usize::MAX, |window| window.bytes).min(self.limits.gossip_bytes);
-        let mut log = Vec::new();
-        while log.len() < records_max {
-            let is_ready = |record: &Arc<LogRecord<S>>| {
-                let mut others = record.ts.entries().filter(|(origin, _)| *origin != record.origin);
-                others.all(|(origin, count)| count.min(held.get(origin)) <= sent.get(origin))
-            };
-            queues.retain_mut(|queue| queue.peek().is_some());
-            // False dependencies can form a cycle, in which no record is ready. So each message has at least
-            // one record, also if the others wait for another peer.
-            let turn = queues.iter_mut().position(|queue| queue.peek().is_some_and(is_ready));
-            let Some(turn) = turn.or((window.is_none() || log.is_empty()).then_some(0)) else {
-                break;
-            };
-            let next = queues.get_mut(turn).and_then(Iterator::next);
-            let Some(record) = next.filter(|record| record.takes_room(&mut room)) else { break };
-            sent.set(record.origin, record.key().seq);
-            log.push(record);
-            queues[turn..].rotate_left(1);
-        }
-        log.sort_unstable_by_key(|record| record.key());
-        log
+        let room = window.map_or(usize::MAX, |window| window.bytes).min(self.limits.gossip_bytes);
+        take_in_turns(queues, (sent, held), (records_max, room), window.is_some())
     }
 
     /// Returns whether the log does not fit into a message with this number of records.
     fn is_long<S: Service>(&self, replica: &Replica<S>, records_max: usize) -> bool {
         replica.log_len() > records_max || replica.log_bytes() > self.limits.gossip_bytes
     }
+}
+
+/// Takes records from the queue of each origin in turn, each after its dependencies, and sorts them by key.
+///
+/// The receiver has the records in `sent`, and the sender those in `held`. With `may_stop`, the result ends
+/// before a record whose dependencies are in no queue.
+pub(in crate::protocol) fn take_in_turns<S: Service>(
+    queues: impl IntoIterator<Item = impl Iterator<Item = Arc<LogRecord<S>>>>,
+    (mut sent, held): (Timestamp, &Timestamp),
+    (records_max, mut room): (usize, usize),
+    may_stop: bool,
+) -> Vec<Arc<LogRecord<S>>> {
+    let mut queues: Vec<_> = queues.into_iter().map(Iterator::peekable).collect();
+    let mut log = Vec::new();
+    while log.len() < records_max {
+        let is_ready = |record: &Arc<LogRecord<S>>| {
+            let mut others = record.ts.entries().filter(|(origin, _)| *origin != record.origin);
+            others.all(|(origin, count)| count.min(held.get(origin)) <= sent.get(origin))
+        };
+        queues.retain_mut(|queue| queue.peek().is_some());
+        // False dependencies can form a cycle, in which no record is ready. So each message has at least
+        // one record, also if the others wait for another peer.
+        let turn = queues.iter_mut().position(|queue| queue.peek().is_some_and(is_ready));
+        let Some(turn) = turn.or((!may_stop || log.is_empty()).then_some(0)) else {
+            break;
+        };
+        let next = queues.get_mut(turn).and_then(Iterator::next);
+        let Some(record) = next.filter(|record| record.takes_room(&mut room)) else { break };
+        sent.set(record.origin, record.key().seq);
+        log.push(record);
+        queues[turn..].rotate_left(1);
+    }
+    log.sort_unstable_by_key(|record| record.key());
+    log
 }

@@ -9,6 +9,7 @@ mod positions;
 mod sequencer;
 
 pub use gossip::GossipWindow;
+pub(super) use gossip::take_in_turns;
 
 use super::{
     Change, Destination, Effects, Event, Limits, LogRecord, Membership, Message, Order, Refusal,
@@ -218,7 +219,8 @@ impl ReplicaManager {
         replica: &Replica<S>,
         update: &Update<S>,
     ) -> UpdateClass {
-        if self.rules.is_duplicate(replica.known(update.id)) {
+        // A reader cannot tell how many members have an update, so it does not confirm a known one either.
+        if self.rules.is_duplicate(replica.known(update.id)) && !self.is_reader() {
             return UpdateClass::Duplicate;
         }
         let Some(origin) = self.rules.own_entry(self.id, self.membership.writable) else {
@@ -341,7 +343,8 @@ impl ReplicaManager {
     }
 
     /// Requests the first missing record of a request from the replica that made it, or from the leader of
-    /// ordered updates. If that replica is unreachable, gossip from others brings the record later.
+    /// ordered updates. If that replica is unreachable, gossip from others brings the record later. A reader
+    /// polls instead.
     pub(crate) fn pull_for<S: Service>(
         &self,
         state: &ManagerState<S>,
@@ -355,7 +358,7 @@ impl ReplicaManager {
             (ReplicaId::SEQUENCER, view) => view.leader,
             (origin, _) => origin,
         };
-        if self.pulls && from != self.id && self.membership.is_member(from) {
+        if self.pulls && from != self.id && self.membership.is_member(from) && !self.is_reader() {
             let pull = Message::Pull { replica_ts: replica_ts.clone() };
             fx.sends.push((Destination::Replica(from), pull));
         }

@@ -162,6 +162,7 @@ fn what(
             | MembershipEvent::Lost
             | MembershipEvent::AskPeers
             | MembershipEvent::GraceEnds
+            | MembershipEvent::Poll(_)
             | MembershipEvent::RequestConfirmations,
         )) => None,
     }

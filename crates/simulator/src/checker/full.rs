@@ -91,6 +91,8 @@ impl Checker for FullChecker {
                 held_replies: None,
                 feed: None,
                 handshake: None,
+                reader: None,
+                has_copied: false,
                 panic: None,
                 violations: 0,
             }

@@ -1,0 +1,217 @@
+//! Real processes: readers (`serve --follow`) beside a cluster.
+
+use crate::common::processes::{
+    Cluster, Process, TIMEOUT, chinwag, connect, text, toml_of, wait_until,
+};
+use chinwag::{
+    Client, ClientError, Config, ReplicaId, Route, net,
+    services::{Store, StoreOp, StoreQuery},
+};
+use std::{
+    fs,
+    net::SocketAddr,
+    process::{Command, Output, Stdio},
+    time::Duration,
+};
+
+/// A cluster of three members, and the address of one reader.
+struct Site {
+    cluster: Cluster,
+    address: SocketAddr,
+}
+
+impl Site {
+    fn new(cluster: Cluster) -> Self {
+        Self { cluster, address: net::free_addresses(1).unwrap()[0] }
+    }
+
+    fn program(&self) -> Command {
+        let mut command = chinwag();
+        command.current_dir(self.cluster.directory.path());
+        command.env("TMPDIR", self.cluster.directory.path());
+        command
+    }
+
+    fn run(&self, words: &[&str]) -> Output {
+        self.program().args(words).output().unwrap()
+    }
+
+    /// Starts the reader, which follows rm1.
+    fn follow(&self, options: &[&str]) -> Process {
+        let mut command = self.program();
+        command.args(["serve", "--follow", &self.cluster.config.replicas[1]]);
+        command.args(["--listen", &self.address.to_string()]).args(options);
+        Process::spawn(command.stderr(Stdio::null()))
+    }
+
+    /// Returns the configuration of clients that know the reader.
+    fn config(&self) -> Config {
+        Config { readers: vec![self.address.to_string()], ..self.cluster.config.clone() }
+    }
+
+    fn reader(&self) -> Route {
+        Route::Only(ReplicaId(self.cluster.config.membership().replicas))
+    }
+
+    fn client(&self) -> Client<Store> {
+        connect(&self.config(), TIMEOUT)
+    }
+
+    /// Writes at a member, and reads at the reader in the same session.
+    fn assert_reader_shows_update_of(&self, member: u16, key: &str) {
+        let mut client = self.client();
+        client.set_route(Route::Only(ReplicaId(member)));
+        put(&mut client, key, "new").unwrap();
+        client.set_route(self.reader());
+        assert_eq!(get(&mut client, key).unwrap(), ["new"]);
+    }
+
+    /// Reads at the reader without a session.
+    fn read(&self, key: &str) -> Result<Vec<String>, ClientError> {
+        let mut client = connect(&self.config(), Duration::from_secs(1));
+        client.set_route(self.reader());
+        get(&mut client, key)
+    }
+}
+
+fn put(client: &mut Client<Store>, key: &str, value: &str) -> Result<(), ClientError> {
+    client.update(StoreOp::Put { key: key.into(), value: value.into() }).map(drop)
+}
+
+fn get(client: &mut Client<Store>, key: &str) -> Result<Vec<String>, ClientError> {
+    let answer = client.query(StoreQuery::Get(key.into()))?;
+    Ok(answer.texts().iter().map(|value| value.to_string()).collect())
+}
+
+#[test]
+fn reader_needs_only_an_address_and_the_key_ring() {
+    let site = Site::new(Cluster::start_with_keys::<Store>(3));
+    let large = "x".repeat(30_000);
+    let mut client = site.cluster.client::<Store>(TIMEOUT);
+    for key in 0..100 {
+        put(&mut client, &format!("old{key}"), &large).unwrap();
+    }
+    site.cluster.wait_until_all_agree::<Store>();
+
+    let reader = site.follow(&["--keys", "ring"]);
+
+    site.assert_reader_shows_update_of(2, "a");
+    assert_eq!(site.read("old99").unwrap(), [large]);
+    fs::write(site.cluster.file("clients.toml"), toml_of(&site.config())).unwrap();
+    let status = text(&site.run(&["status", "--config", "clients.toml"]));
+    assert!(status.contains(&site.address.to_string()), "{status}");
+    assert!(reader.terminate().success());
+    let mut files = fs::read_dir(site.cluster.directory.path()).unwrap();
+    assert!(!files.any(|file| file.unwrap().file_name().to_string_lossy().contains("reader")));
+}
+
+#[test]
+fn lost_reader_stops_nobody_and_returns_without_its_data() {
+    let cluster = Cluster::of::<Store>(3);
+    let site =
+        Site::new(cluster.launch::<Store>(|replica| replica.log_records_max = 50.try_into().ok()));
+    let reader = site.follow(&["--data-dir", "copy"]);
+    site.assert_reader_shows_update_of(0, "a");
+
+    drop(reader);
+    fs::remove_dir_all(site.cluster.file("copy")).unwrap();
+    let mut client = site.cluster.client::<Store>(TIMEOUT);
+    for n in 0..200 {
+        put(&mut client, "b", &n.to_string()).unwrap();
+    }
+    let _reader = site.follow(&["--data-dir", "copy"]);
+
+    wait_until("the reader has the data", || site.read("b").is_ok_and(|values| values == ["199"]));
+}
+
+#[test]
+fn reader_outlives_its_members() {
+    let mut site = Site::new(Cluster::start::<Store>(3, 0));
+    let options = ["--config", "clients.toml", "--data-dir", "copy"];
+    fs::write(site.cluster.file("clients.toml"), toml_of(&site.cluster.config)).unwrap();
+    let reader = site.follow(&options);
+    site.assert_reader_shows_update_of(1, "a");
+
+    site.cluster.kill(1);
+    site.assert_reader_shows_update_of(0, "b");
+    site.cluster.kill(0);
+    site.cluster.kill(2);
+    drop(reader);
+    let _reader = site.follow(&options);
+
+    wait_until("the reader answers", || site.read("b").is_ok());
+    assert_eq!(site.read("b").unwrap(), ["new"]);
+}
+
+#[test]
+fn reader_forgets_the_updates_that_a_restore_has_lost() {
+    let mut site = Site::new(Cluster::start::<Store>(3, 0));
+    let _reader = site.follow(&[]);
+    site.assert_reader_shows_update_of(0, "kept");
+    text(&site.run(&["backup", "monday", "--config", "rm0.toml", "--replica", "0"]));
+    site.assert_reader_shows_update_of(0, "lost");
+
+    for id in site.cluster.ids() {
+        site.cluster.kill(id);
+        fs::remove_dir_all(site.cluster.file(&format!("rm{id}"))).unwrap();
+    }
+    text(&site.run(&["restore", "monday", "--config", "rm0.toml", "rm1.toml", "rm2.toml"]));
+    for id in site.cluster.ids() {
+        site.cluster.run(id, false);
+    }
+
+    site.assert_reader_shows_update_of(0, "later");
+    assert_eq!([site.read("kept").unwrap().len(), site.read("lost").unwrap().len()], [1, 0]);
+}
+
+#[test]
+fn reader_continues_after_a_replacement() {
+    let mut site = Site::new(Cluster::start::<Store>(3, 0));
+    let _reader = site.follow(&["--data-dir", "copy"]);
+    site.assert_reader_shows_update_of(1, "a");
+
+    site.cluster.kill(0);
+    let by = net::free_addresses(1).unwrap()[0].to_string();
+    text(&site.run(&[
+        "replace",
+        "0",
+        "--with",
+        &by,
+        "rm1.toml",
+        "rm2.toml",
+        "--new-config",
+        "rm3.toml",
+    ]));
+    site.cluster.config = Config { replica: None, ..Config::read(site.cluster.path(3)).unwrap() };
+    for id in [1, 2] {
+        site.cluster.terminate(id);
+        site.cluster.run(id, false);
+    }
+    site.cluster.run(3, true);
+
+    site.assert_reader_shows_update_of(3, "b");
+    assert_eq!(site.read("a").unwrap(), ["new"]);
+}
+
+#[test]
+fn wrong_arguments_of_a_reader_are_explained() {
+    let mut site = Site::new(Cluster::start::<Store>(3, 0));
+    let _reader = site.follow(&[]);
+    site.assert_reader_shows_update_of(0, "a");
+    site.cluster.kill(0);
+    let (member, reader) = (&site.cluster.config.replicas[1], &site.address.to_string());
+    let listen = &format!("--listen={}", net::free_addresses(1).unwrap()[0]);
+
+    for (words, expected) in [
+        (&[member.as_str()][..], "--listen: missing"),
+        (&[reader, listen], "it is a reader. Name one of the members"),
+        (&["192.0.2.1:7000", listen], "--keys"),
+        (&["nowhere", listen], "port"),
+        (&[member, listen, "--config", "rm0.toml"], "a reader has no number"),
+        (&[member, listen, "--data-dir", "rm0"], "rm0"),
+    ] {
+        let output = site.run(&[&["serve", "--follow"], words].concat());
+        let why = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && why.contains(expected), "{words:?}: {output:?}");
+    }
+}

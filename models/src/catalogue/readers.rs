@@ -1,0 +1,56 @@
+//! Models with a reader, for which no member waits.
+
+use crate::{
+    model::{DEFAULTS, Model, NetworkModel, ReplicaChoice, ServiceKind},
+    node::UNLIMITED,
+};
+use chinwag::protocol::Limits;
+
+/// The members discard records that the reader lacks, so it needs their recent records or a copy.
+pub const ANY_MEMBER: Model = Model {
+    name: "reader",
+    purpose: "a reader that polls any member, takes copies, and answers a session",
+    has_reader: true,
+    scripts: &["uuq"],
+    replica_choice: ReplicaChoice::Route(&[&[0, 1, 2]]),
+    expected_size: (0, 0),
+    ..DEFAULTS
+};
+
+/// A reader that forgets an identifier too early would apply the second record of its update.
+pub const SENT_TWICE: Model = Model {
+    name: "reader-sent-twice",
+    purpose: "a reader that gets one record at a time, and updates that both members record",
+    has_reader: true,
+    scripts: &["uu"],
+    replica_choice: ReplicaChoice::Home(&[0]),
+    copies: 2,
+    limits: Limits { reader_records: 1, ..Limits::STANDARD },
+    expected_size: (0, 0),
+    ..DEFAULTS
+};
+
+/// A member loses its recent records and the held poll in a crash.
+pub const CRASH: Model = Model {
+    name: "reader-crash",
+    purpose: "a reader and its only member that crash at any point, and loss",
+    writable: 1,
+    has_reader: true,
+    scripts: &["uuq"],
+    crashes: &[UNLIMITED, UNLIMITED],
+    network: NetworkModel::Lossy,
+    expected_size: (0, 0),
+    ..DEFAULTS
+};
+
+/// The copy of a member can contain an open proposal.
+pub const OPEN_VOTE: Model = Model {
+    name: "reader-vote",
+    purpose: "a reader that takes its copy during a withdrawal",
+    has_reader: true,
+    scripts: &["uu"],
+    replica_choice: ReplicaChoice::Home(&[0]),
+    service: ServiceKind::Bank("dw"),
+    expected_size: (0, 0),
+    ..DEFAULTS
+};

@@ -1,0 +1,43 @@
+//! Prepares the data directory of a reader. A reader loses nothing with its data, so it needs no `--init`.
+
+use crate::{
+    config::Config,
+    host::HostError,
+    protocol::{Replica, ReplicaId, Service},
+    storage::{Checkpoint, FileStorage, Storage},
+};
+use std::io;
+use tempfile::TempDir;
+use tracing::info;
+
+/// Gives a reader without a data directory a temporary one, which is deleted when the result is dropped.
+pub(super) fn provide(config: &mut Config) -> io::Result<Option<TempDir>> {
+    let lacks_one =
+        config.replica.as_mut().filter(|replica| replica.data_dir.as_os_str().is_empty());
+    let Some(replica) = lacks_one else { return Ok(None) };
+    let directory = TempDir::with_prefix("chinwag-reader-").map_err(|error| {
+        let why = format!("cannot create a temporary directory: {error}. Name one by --data-dir");
+        io::Error::new(error.kind(), why)
+    })?;
+    replica.data_dir = directory.path().into();
+    Ok(Some(directory))
+}
+
+/// Empties the directory of a reader from before a replacement, because it can have updates that were lost
+/// with the replaced replica. Returns whether the directory holds any replica.
+pub(super) fn adapt<S: Service>(config: &Config) -> Result<bool, HostError> {
+    let directory = &config.replica.as_ref().expect("a reader has these settings").data_dir;
+    let Some(found) = FileStorage::identity_in(directory)? else { return Ok(false) };
+    let expected = config.identity::<S>(ReplicaId::READER);
+    let is_own = found.replica == expected.replica
+        && found.cluster == expected.cluster
+        && found.service == expected.service;
+    if is_own && found.cluster_id != expected.cluster_id {
+        info!("reader: drops its data, because the cluster has other members now");
+        let mut storage = FileStorage::open(directory, &found, false)?;
+        storage.load()?;
+        let mut empty = Replica::<S>::empty(expected.membership.writable.into());
+        storage.change_identity(&expected, Checkpoint::of(&mut empty)?)?;
+    }
+    Ok(true)
+}
