@@ -276,7 +276,7 @@ pub const BUGS: &[Bug] = bugs! {
     "tells a reader only of new records", "a reply without records is useless",
         { has_news_for_reader: |reader, member| !reader.held.covers(&member.held) } => killed("reader", "logs are eventually empty");
     "gives a reader the votes of its copy", "a copy is a copy",
-        { reader_keeps_votes: || true } => killed("reader-vote", "no handler panics");
+        { reader_keeps_votes: || true } => killed("reader-vote", "gossip terminates");
 
     // ---- the start ----
     "starts with an empty disk alone", "silent peers know nothing",

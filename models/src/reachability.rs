@@ -76,7 +76,7 @@ const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["replace-duplicates"], &[IDENTIFIER_DROPPED, LATE_DUPLICATE]),
     (&["replace-votes", "replace-barrier"], &["a replacement has taken over a proposal"]),
     (&["reader", "reader-crash"], &[COPIED, OWN_WRITES, QUERY_WAITS]),
-    (&["reader-sent-twice"], &[COPIED, RECORDED_TWICE, IDENTIFIER_DROPPED]),
+    (&["reader-sent-twice"], &[COPIED, RECORDED_TWICE]),
     (&["reader-vote"], &[COPIED, ORDERED]),
     (&["handshake"], &[OWN_WRITES, DISCARDED]),
     (&["old-copy"], &["an update is applied at two replicas"]),

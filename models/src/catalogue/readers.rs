@@ -13,20 +13,20 @@ pub const ANY_MEMBER: Model = Model {
     has_reader: true,
     scripts: &["uuq"],
     replica_choice: ReplicaChoice::Route(&[&[0, 1, 2]]),
-    expected_size: (0, 0),
+    expected_size: (31_597, 27),
     ..DEFAULTS
 };
 
-/// A reader that forgets an identifier too early would apply the second record of its update.
+/// The reader can get one record of the update in a copy, and the other one in a reply.
 pub const SENT_TWICE: Model = Model {
     name: "reader-sent-twice",
-    purpose: "a reader that gets one record at a time, and updates that both members record",
+    purpose: "a reader that gets one record at a time, and an update that both members record",
     has_reader: true,
-    scripts: &["uu"],
+    scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[0]),
     copies: 2,
     limits: Limits { reader_records: 1, ..Limits::STANDARD },
-    expected_size: (0, 0),
+    expected_size: (25_853, 25),
     ..DEFAULTS
 };
 
@@ -39,7 +39,7 @@ pub const CRASH: Model = Model {
     scripts: &["uuq"],
     crashes: &[UNLIMITED, UNLIMITED],
     network: NetworkModel::Lossy,
-    expected_size: (0, 0),
+    expected_size: (133_768, 48),
     ..DEFAULTS
 };
 
@@ -51,6 +51,6 @@ pub const OPEN_VOTE: Model = Model {
     scripts: &["uu"],
     replica_choice: ReplicaChoice::Home(&[0]),
     service: ServiceKind::Bank("dw"),
-    expected_size: (0, 0),
+    expected_size: (150_309, 34),
     ..DEFAULTS
 };

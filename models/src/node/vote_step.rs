@@ -617,7 +617,8 @@ impl<'a> VoteStep<'a> {
             Some((origin, _)) => origin,
             None => return true,
         };
-        !self.step.node.pulls || !self.voters.contains(&from) || self.pulls_from(from)
+        let pulls = self.step.node.pulls && !self.step.node.is_reader();
+        !pulls || !self.voters.contains(&from) || self.pulls_from(from)
     }
 
     /// The replica waits for the vote while it has work for it. A sign of life of a leader restarts the
