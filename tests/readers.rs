@@ -332,7 +332,8 @@ fn readers_stay_causal_and_converge_under_random_faults() {
         let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
         let mut dependencies = Vec::new();
         while dependencies.len() < UPDATES {
-            let (member, node) = (random.random_range(0..3), random.random_range(0..5));
+            let member = random.random_range(0..3);
+            let node = random.random_range(0..5);
             match random.random_range(0..100) {
                 0..15 if !network.hosts[&member].status().recovering => {
                     let shown = network.value(member);

@@ -98,7 +98,8 @@ fn exported_counterexamples_violate_the_same_property() {
             model.family(),
             Family::Observed | Family::Outage | Family::Handshake | Family::Readers
         ) {
-            continue; // Scenarios have no feeds, held replies, handshakes, readers or replicas that stay down.
+            // Scenarios have no feeds, held replies, handshakes, readers or replicas that stay down.
+            continue;
         }
         let tables = tables(model, Some(mutant));
         let system = tables.system();

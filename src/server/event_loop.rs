@@ -26,6 +26,10 @@ pub const RECEIVE_FAILURES_MAX: u32 = 100;
 /// A batch with answers ends after this time, because slow answers are large and stay in memory until then.
 const ANSWER_BATCH_DURATION_MAX: Duration = Duration::from_millis(10);
 
+/// Every batch ends after this time, because the replica sends nothing meanwhile. Steps that read a long log
+/// from disk are so slow that its peers would otherwise count it as lost.
+const BATCH_DURATION_MAX: Duration = Duration::from_millis(50);
+
 /// How often the host gets the measurements of the transport.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -106,8 +110,12 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
             };
             let now = clock.now();
             host.handle_input(now, Input::Message { from, bytes: &bytes })?;
-            let is_long = now > *batch_began.get_or_insert(now) + ANSWER_BATCH_DURATION_MAX;
-            if is_long && host.has_queued_answer() || host.has_full_batch() {
+            let limit = if host.has_queued_answer() {
+                ANSWER_BATCH_DURATION_MAX
+            } else {
+                BATCH_DURATION_MAX
+            };
+            if clock.now() > *batch_began.get_or_insert(now) + limit || host.has_full_batch() {
                 break;
             }
             wait = Duration::ZERO;

@@ -249,8 +249,12 @@ impl<S: Service> Session<S> {
     }
 
     fn on_bytes(&mut self, now: Duration, from: Option<SocketAddr>, bytes: &[u8]) {
-        match self.decode(from, bytes) {
-            Ok((sender, packet)) => self.on_packet(now, sender, packet, bytes),
+        match self.setup.codec.decode(bytes) {
+            Ok((named, packet)) => {
+                if let Ok(sender) = self.numbered(named, from) {
+                    self.on_packet(now, (sender, sender != named), packet, bytes);
+                }
+            }
             Err(_) => self.on_unreadable(bytes),
         }
         self.advance(now);
@@ -505,19 +509,30 @@ impl<S: Service> Session<S> {
         bytes: &[u8],
     ) -> Result<(Sender, Packet<S>), DecodeError> {
         let (sender, packet) = self.setup.codec.decode(bytes)?;
-        if sender != Sender::Replica(ReplicaId::READER) {
-            return Ok((sender, packet));
-        }
-        let reader = from.and_then(|address| self.replicas.reader_at(address));
-        Ok((Sender::Replica(reader.ok_or(DecodeError::Sender)?), packet))
+        Ok((self.numbered(sender, from)?, packet))
     }
 
-    fn on_packet(&mut self, now: Duration, sender: Sender, packet: Packet<S>, bytes: &[u8]) {
+    fn numbered(&self, sender: Sender, from: Option<SocketAddr>) -> Result<Sender, DecodeError> {
+        if sender != Sender::Replica(ReplicaId::READER) {
+            return Ok(sender);
+        }
+        let reader = from.and_then(|address| self.replicas.reader_at(address));
+        reader.map(Sender::Replica).ok_or(DecodeError::Sender)
+    }
+
+    fn on_packet(
+        &mut self,
+        now: Duration,
+        (sender, is_reader): (Sender, bool),
+        packet: Packet<S>,
+        bytes: &[u8],
+    ) {
         if let Packet::Restores(restores) = &packet {
             self.trust.on_restores(restores);
         }
-        let is_usable = match (self.verify(now, sender, bytes), &packet) {
+        let is_usable = match (self.verify(now, (sender, is_reader), bytes), &packet) {
             (Verdict::Accepted, _) => true,
+            (Verdict::Outdated, _) if is_reader => false,
             // The timestamps of another cluster mean nothing to this session, but its refusals end requests.
             (_, Packet::Message(Message::Refused { .. }) | Packet::PollReply { .. }) => true,
             // A request that was sent before the session got its lost updates must still end.
@@ -547,7 +562,12 @@ impl<S: Service> Session<S> {
     }
 
     /// Verifies the session with the cluster that a reply names.
-    fn verify(&mut self, now: Duration, sender: Sender, reply: &[u8]) -> Verdict {
+    fn verify(
+        &mut self,
+        now: Duration,
+        (sender, is_reader): (Sender, bool),
+        reply: &[u8],
+    ) -> Verdict {
         let Evidence { secret, timeline, .. } = self.setup.codec.evidence_in(reply);
         let (Some(secret), Sender::Replica(replica)) = (secret, sender) else {
             return Verdict::Accepted;
@@ -557,11 +577,13 @@ impl<S: Service> Session<S> {
         let dispatcher = requests.dispatcher_mut();
         let was_verified = cx.trust.is_verified();
         let known = cx.trust.issuer();
-        let verdict = cx.trust.on_reply(now, issuer, &dispatcher.state().ts);
+        let on_reply = if is_reader { Trust::on_reader_reply } else { Trust::on_reply };
+        let verdict = on_reply(cx.trust, now, issuer, &dispatcher.state().ts);
         if known.is_some() && known != cx.trust.issuer() {
             cx.replicas.forget_statuses();
         }
-        if !was_verified {
+        let is_ignored = verdict == Verdict::Outdated && is_reader;
+        if !was_verified && !is_ignored {
             dispatcher.release_held(&mut cx, replica);
         }
         if verdict == Verdict::NeedsRestores

@@ -25,8 +25,8 @@ const TIMELINE_KEPT_FOR: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Trust {
     issuer: Option<Issuer>,
-    /// The time of the last reply that named `issuer`.
-    heard_at: Duration,
+    /// The time of the last reply in which a member has named `issuer`.
+    heard_at: Option<Duration>,
     /// The restores of the cluster, if the session has needed them. They can be outdated.
     restores: Vec<Restore>,
     /// Claims that are part of the session's timestamp, but not verified. All name the same identity.
@@ -58,7 +58,7 @@ pub(super) enum Verdict {
     Accepted,
     /// The cluster was restored, and the session must first ask which updates are lost.
     NeedsRestores,
-    /// The reply is from an earlier timeline, and so proves nothing.
+    /// The reply is from an earlier timeline, or from a reader with other data, and so proves nothing.
     Outdated,
     Refuted(Refusal),
 }
@@ -108,11 +108,30 @@ impl Trust {
         self.admit(&[issuer.claim(theirs)], seen).is_ok()
     }
 
-    /// Handles the cluster that a reply names.
+    /// Handles the cluster that the reply of a reader names. A reader can still have the data of a cluster
+    /// that no longer exists, so it never contradicts a member, and never refutes a token of another cluster.
+    pub fn on_reader_reply(&mut self, now: Duration, issuer: Issuer, seen: &Timestamp) -> Verdict {
+        let is_known = self.issuer == Some(issuer);
+        if !is_known && self.is_recently_heard(now)
+            || self.judge(issuer, seen) == Verdict::Refuted(Refusal::UnknownSession)
+        {
+            return Verdict::Outdated;
+        }
+        let heard_at = self.heard_at.filter(|_| is_known);
+        let verdict = self.on_reply(now, issuer, seen);
+        self.heard_at = heard_at;
+        verdict
+    }
+
+    fn is_recently_heard(&self, now: Duration) -> bool {
+        self.heard_at.is_some_and(|at| now < at + TIMELINE_KEPT_FOR)
+    }
+
+    /// Handles the cluster that the reply of a member names.
     pub fn on_reply(&mut self, now: Duration, issuer: Issuer, seen: &Timestamp) -> Verdict {
         let is_later =
             |known: Issuer| known.secret == issuer.secret && known.timeline > issuer.timeline;
-        if self.issuer.is_some_and(is_later) && now < self.heard_at + TIMELINE_KEPT_FOR {
+        if self.issuer.is_some_and(is_later) && self.is_recently_heard(now) {
             return Verdict::Outdated;
         }
         let verdict = self.judge(issuer, seen);
@@ -133,7 +152,7 @@ impl Trust {
             self.issuer = Some(issuer);
         }
         if self.issuer == Some(issuer) {
-            self.heard_at = now;
+            self.heard_at = Some(now);
         }
         verdict
     }
@@ -256,6 +275,27 @@ mod tests {
                 .unwrap();
             assert_eq!(token.claims(codec, &[]).unwrap(), [Claim::new(None, &ts)]);
         }
+    }
+
+    #[test]
+    fn reader_of_another_cluster_or_timeline_never_overrules_a_member() {
+        let member = Issuer { secret: ClusterSecret::new([1; 24]), timeline: 0 };
+        let nothing = Timestamp::from_iter([0]);
+        let foreign = Issuer { secret: ClusterSecret::new([2; 24]), ..member };
+        for reader in [foreign, Issuer { timeline: 7, ..member }] {
+            let mut trust = Trust::default();
+            assert_eq!(trust.on_reader_reply(Duration::ZERO, reader, &nothing), Verdict::Accepted);
+            assert_eq!(trust.on_reply(Duration::ZERO, member, &nothing), Verdict::Accepted);
+            assert_eq!(trust.on_reader_reply(Duration::ZERO, reader, &nothing), Verdict::Outdated);
+            assert_eq!(trust.on_reader_reply(Duration::ZERO, member, &nothing), Verdict::Accepted);
+        }
+
+        let seen = Timestamp::from_iter([1]);
+        let mut trust = Trust::default();
+        trust.admit(&[member.claim(&seen)], &nothing).unwrap();
+        trust.on_question();
+        assert_eq!(trust.on_reader_reply(Duration::ZERO, foreign, &seen), Verdict::Outdated);
+        assert_eq!(trust.refutation(), None);
     }
 
     #[test]

@@ -201,7 +201,9 @@ impl Readiness {
 impl fmt::Display for Readiness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Recovering => "recovering: waiting for its peers to confirm that it lost no data",
+            Self::Recovering => {
+                "recovering: waiting for its peers to send a copy, or to confirm that it lost no data"
+            }
             Self::Full => "its disk is full: updates are refused",
             Self::LogFull => {
                 "its log is full of updates that an absent replica lacks: updates are refused"

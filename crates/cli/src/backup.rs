@@ -79,7 +79,7 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
             let most = config.membership_with_readers().replicas - 1;
             return Err(CliError::usage(format!("--replica: use 0 to {most}, not {at}")));
         }
-        None => most_advanced(&status::ask_all(&mut client, wait / 10))?,
+        None => most_advanced(&status::ask_all(&mut client, wait / 10)[..config.replicas.len()])?,
     };
     let bar = Bar::new();
     bar.begin(format!("backup of {at:?}"), 0);
@@ -116,7 +116,7 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Returns the ready replica that holds the most updates.
+/// Returns the ready member that holds the most updates.
 fn most_advanced(statuses: &[Option<Status>]) -> Result<ReplicaId, CliError> {
     let found = (0..).map(ReplicaId).zip(statuses);
     let found = found.filter_map(|(id, status)| Some((id, status.as_ref()?)));

@@ -29,7 +29,7 @@ pub enum LogFormat {
 }
 
 /// The log, which goes to standard error.
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub struct LogArgs {
     /// Log level: error, warn, info, debug (kind and size of each message) or off; or `target=level,..`.
     #[arg(long, env = "RUST_LOG", value_name = "LEVEL", default_value = "info")]

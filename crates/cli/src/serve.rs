@@ -30,7 +30,7 @@ const WARN_EVERY_FETCHES: u32 = 30;
 
 /// The replica to run. Each setting here takes precedence over the configuration file, so all replicas can
 /// share the file of the cluster.
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub struct ReplicaArgs {
     /// The configuration file. A reader needs none.
     #[arg(long, env = "CHINWAG_CONFIG", required_unless_present = "follow")]
@@ -102,10 +102,19 @@ fn follow(args: &ReplicaArgs, start: &ServerOptions) -> Result<(), CliError> {
         ));
     }
     let place = PathBuf::from(format!("--follow {address}"));
-    while let Some(config) = fetch(address, args.keys.as_deref(), &start.stop)
+    let mut members = vec![address.to_string()];
+    while let Some((member, config)) = fetch(&members, args.keys.as_deref(), &start.stop)
         .map_err(|error| to_cli_error(&place, error.into()))?
     {
-        let config = args.applied_to(config, &place)?;
+        // The named member can be the next one that is replaced.
+        let others = config.membership().members().map(|id| &config.replicas[id.index()]);
+        members = [&member]
+            .into_iter()
+            .chain(others.filter(|other| **other != member))
+            .cloned()
+            .collect();
+        let config =
+            ReplicaArgs { follow: Some(member), ..args.clone() }.applied_to(config, &place)?;
         services::select_for(&config, &place)?;
         match run_server(config, start.clone()) {
             Err(ServerError::Host(HostError::MembersChanged)) => {
@@ -117,9 +126,15 @@ fn follow(args: &ReplicaArgs, start: &ServerOptions) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Asks a member for the settings of its cluster until it answers. Returns `None` if the process should stop.
-fn fetch(address: &str, keys: Option<&Path>, stop: &AtomicBool) -> io::Result<Option<Config>> {
-    for attempt in (1..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+/// Asks these members in turn for the settings of their cluster. Returns the first one that answers, or
+/// `None` if the process should stop.
+fn fetch(
+    members: &[String],
+    keys: Option<&Path>,
+    stop: &AtomicBool,
+) -> io::Result<Option<(String, Config)>> {
+    let attempts = (1..).take_while(|_| !stop.load(Ordering::Relaxed));
+    for (attempt, address) in attempts.zip(members.iter().cycle()) {
         let began = Instant::now();
         match Config::fetch(address, keys, FETCH_TIMEOUT * attempt.min(WARN_AFTER_FETCHES + 1)) {
             Err(error)
@@ -130,7 +145,7 @@ fn fetch(address: &str, keys: Option<&Path>, stop: &AtomicBool) -> io::Result<Op
                 }
                 std::thread::sleep(FETCH_TIMEOUT.saturating_sub(began.elapsed()));
             }
-            fetched => return fetched.map(Some),
+            fetched => return fetched.map(|config| Some((address.clone(), config))),
         }
     }
     Ok(None)

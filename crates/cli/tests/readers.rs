@@ -100,6 +100,8 @@ fn reader_needs_only_an_address_and_the_key_ring() {
     fs::write(site.cluster.file("clients.toml"), toml_of(&site.config())).unwrap();
     let status = text(&site.run(&["status", "--config", "clients.toml"]));
     assert!(status.contains(&site.address.to_string()), "{status}");
+    let backup = text(&site.run(&["backup", "monday", "--config", "clients.toml"]));
+    assert!(!backup.contains("rm3"), "a reader can have old data: {backup}");
     assert!(reader.terminate().success());
     let mut files = fs::read_dir(site.cluster.directory.path()).unwrap();
     assert!(!files.any(|file| file.unwrap().file_name().to_string_lossy().contains("reader")));
@@ -144,7 +146,7 @@ fn reader_outlives_its_members() {
 }
 
 #[test]
-fn reader_forgets_the_updates_that_a_restore_has_lost() {
+fn reader_follows_a_restore_and_its_reversal() {
     let mut site = Site::new(Cluster::start::<Store>(3, 0));
     let _reader = site.follow(&[]);
     site.assert_reader_shows_update_of(0, "kept");
@@ -153,7 +155,8 @@ fn reader_forgets_the_updates_that_a_restore_has_lost() {
 
     for id in site.cluster.ids() {
         site.cluster.kill(id);
-        fs::remove_dir_all(site.cluster.file(&format!("rm{id}"))).unwrap();
+        fs::rename(site.cluster.file(&format!("rm{id}")), site.cluster.file(&format!("old{id}")))
+            .unwrap();
     }
     text(&site.run(&["restore", "monday", "--config", "rm0.toml", "rm1.toml", "rm2.toml"]));
     for id in site.cluster.ids() {
@@ -162,28 +165,43 @@ fn reader_forgets_the_updates_that_a_restore_has_lost() {
 
     site.assert_reader_shows_update_of(0, "later");
     assert_eq!([site.read("kept").unwrap().len(), site.read("lost").unwrap().len()], [1, 0]);
+
+    // The operator undoes the restore.
+    for id in site.cluster.ids() {
+        site.cluster.kill(id);
+    }
+    for id in site.cluster.ids() {
+        let directory = site.cluster.file(&format!("rm{id}"));
+        fs::remove_dir_all(&directory).unwrap();
+        fs::rename(site.cluster.file(&format!("old{id}")), directory).unwrap();
+        site.cluster.run(id, false);
+    }
+    wait_until("the reader has the old data", || {
+        site.read("lost").is_ok_and(|values| values == ["new"])
+    });
+    assert_eq!(site.read("later").unwrap().len(), 0);
 }
 
 #[test]
-fn reader_continues_after_a_replacement() {
+fn reader_continues_after_the_replacement_of_its_member() {
     let mut site = Site::new(Cluster::start::<Store>(3, 0));
     let _reader = site.follow(&["--data-dir", "copy"]);
     site.assert_reader_shows_update_of(1, "a");
 
-    site.cluster.kill(0);
+    site.cluster.kill(1);
     let by = net::free_addresses(1).unwrap()[0].to_string();
     text(&site.run(&[
         "replace",
-        "0",
+        "1",
         "--with",
         &by,
-        "rm1.toml",
+        "rm0.toml",
         "rm2.toml",
         "--new-config",
         "rm3.toml",
     ]));
     site.cluster.config = Config { replica: None, ..Config::read(site.cluster.path(3)).unwrap() };
-    for id in [1, 2] {
+    for id in [0, 2] {
         site.cluster.terminate(id);
         site.cluster.run(id, false);
     }
@@ -199,7 +217,8 @@ fn wrong_arguments_of_a_reader_are_explained() {
     let _reader = site.follow(&[]);
     site.assert_reader_shows_update_of(0, "a");
     site.cluster.kill(0);
-    let (member, reader) = (&site.cluster.config.replicas[1], &site.address.to_string());
+    let member = &site.cluster.config.replicas[1];
+    let reader = &site.address.to_string();
     let listen = &format!("--listen={}", net::free_addresses(1).unwrap()[0]);
 
     for (words, expected) in [

@@ -26,6 +26,10 @@ pub const SOURCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a reader probes the members that it does not poll.
 pub const PROBE_MEMBERS_INTERVAL: Duration = Duration::from_secs(10);
 
+/// How long a reader ignores earlier timelines after an answer from its own. They come from replicas that
+/// were forgotten in a restore. Only if the restore is undone, they are the only ones.
+const TIMELINE_KEPT_FOR: Duration = PROBE_MEMBERS_INTERVAL.saturating_mul(3);
+
 /// The pause after an answer or a copy that the reader could not use, for example because its disk is full.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -43,6 +47,8 @@ pub(in crate::host) struct Following<S: Service> {
     /// The records of the source according to its last answer, and the time of that answer.
     target: Timestamp,
     answered_at: Duration,
+    /// The time of the last answer of any member that was not from an earlier timeline.
+    timeline_heard_at: Duration,
     /// Whether the last answer had records that the reader should hold by now.
     expects_progress: bool,
     /// How often the source has changed since a member has lacked the next records, if one has.
@@ -84,6 +90,7 @@ impl<S: Service> Following<S> {
             probe_at: now,
             target: membership.zero(),
             answered_at: now,
+            timeline_heard_at: now,
             expects_progress: false,
             changes_since_too_old: None,
             has_data,
@@ -209,8 +216,9 @@ impl<S: Service> Following<S> {
         let now = envelope.now;
         let place = self.members.iter().position(|member| member.id == from)?;
         let is_same_cluster = answer.secret == machine.secret();
-        // A replica from before a restore still runs.
-        if is_same_cluster && answer.timeline < machine.replica().timeline() {
+        if !is_same_cluster || answer.timeline >= machine.replica().timeline() {
+            self.timeline_heard_at = now;
+        } else if now < self.timeline_heard_at + TIMELINE_KEPT_FOR {
             return None;
         }
         self.members[place].error = None;
@@ -264,7 +272,8 @@ impl<S: Service> Following<S> {
         let ReaderAnswer { secret, timeline, member, digests, reply, .. } = answer;
         let reason = match reply? {
             _ if secret != machine.secret() => "the cluster was created again",
-            _ if timeline != machine.replica().timeline() => "the cluster was restored",
+            _ if timeline > machine.replica().timeline() => "the cluster was restored",
+            _ if timeline < machine.replica().timeline() => "a restore was undone",
             ReaderReply::Records(gossip)
                 if machine.digests().differences(digests, &gossip.log).is_empty() =>
             {
