@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures chinwag beside etcd and TCP on emulated links between three sites, in about 12 minutes.
+"""Measures chinwag beside etcd and TCP on emulated links between three sites, in about 13 minutes.
 
 The sites have round trips of 40, 80 and 150 ms, and each link carries 10 Mbit/s. Prints a table, and exits with 1
 if a ratio misses its aim. Use an idle machine, and compare only figures of the same run.

@@ -89,7 +89,7 @@ def backlog(bench, _, options):
         with peak_memory(absent.process) as returning, peak_memory(second.process) as peer:
             absent.wait_until_ready()
             for replica in replicas:
-                replica.wait_until(replica.has_empty_log, pause_s=0.1)
+                replica.wait_until(replica.has_empty_log, pause_s=0.1, patience_s=600 + size // 2000)
     yield size, "return", larger_peaks(figures, returning, peer)
 
 

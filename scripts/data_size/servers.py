@@ -76,15 +76,15 @@ class Server:
         if self.process.poll() is not None:
             raise Failure(f"{self.system} exited with {self.process.returncode}")
 
-    def wait_until(self, condition, pause_s=0.005):
-        end = time.monotonic() + PATIENCE_S
+    def wait_until(self, condition, pause_s=0.005, patience_s=PATIENCE_S):
+        end = time.monotonic() + patience_s
         while time.monotonic() < end:
             self.require_running()
             with contextlib.suppress(OSError):
                 if condition():
                     return
             time.sleep(pause_s)
-        raise Failure(f"{self.system} did not reach the expected state in {PATIENCE_S} s")
+        raise Failure(f"{self.system} did not reach the expected state in {patience_s} s")
 
     def wait_until_ready(self):
         self.wait_until(self.is_ready)

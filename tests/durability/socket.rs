@@ -4,12 +4,13 @@ use super::{address, config, is_reply, open, update};
 use chinwag::{
     ReplicaId, ServerError,
     host::DropReason,
-    net::{Address, SystemClock, Transport},
+    net::{Address, Clock, SystemClock, Transport},
     server::{RECEIVE_FAILURES_MAX, serve},
     services::Counter,
     storage::MemoryStorage,
 };
 use std::{
+    cell::Cell,
     collections::VecDeque,
     io,
     net::SocketAddr,
@@ -80,4 +81,31 @@ fn socket_errors_are_counted_and_fatal_only_if_persistent() {
     let mut closed = Struck { arrives, fails: VecDeque::new(), sent: Vec::new(), stop: &stop };
     let ended = serve(&mut host, &mut closed, &clock, &none, &stop);
     assert!(matches!(ended, Err(ServerError::Io(error)) if error.raw_os_error() == Some(9)));
+}
+
+/// A clock that advances by a fixed step whenever it is read.
+struct SteppingClock {
+    now: Cell<Duration>,
+    step: Duration,
+}
+
+impl Clock for SteppingClock {
+    fn now(&self) -> Duration {
+        self.now.replace(self.now.get() + self.step)
+    }
+}
+
+#[test]
+fn slow_inputs_do_not_share_a_batch() {
+    let batches = [Duration::ZERO, Duration::from_millis(60)].map(|step| {
+        let stop = AtomicBool::new(false);
+        let (_addresses, none) = channel::<(ReplicaId, SocketAddr)>();
+        let mut host = open::<Counter, _>(config(0), MemoryStorage::default(), Duration::ZERO);
+        let arrives = (1..=9).map(|n| Ok(update(n))).collect();
+        let mut socket = Struck { arrives, fails: VecDeque::new(), sent: Vec::new(), stop: &stop };
+        serve(&mut host, &mut socket, &SteppingClock { now: Cell::default(), step }, &none, &stop)
+            .unwrap();
+        host.observer().batches
+    });
+    assert_eq!(batches, [1, 9]);
 }
