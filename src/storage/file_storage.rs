@@ -541,7 +541,7 @@ pub fn is_empty(directory: &Path) -> Result<(), StorageError> {
 }
 
 /// The file that keeps space on a disk that is nearly full. Its size is one extent of the journal, and the
-/// space for a compaction up to [`COMPACTION_RESERVE_BYTES_MAX`].
+/// space for a compaction up to 64 MiB.
 ///
 /// Gossip, removals and checkpoints free a full disk, but all of them write first. So a file of zeros keeps
 /// some space that updates cannot use. It is removed when one of them finds no other space, and written again

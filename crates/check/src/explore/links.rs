@@ -77,5 +77,6 @@ const WITNESS_MODELS: &[(&str, &str)] = &[
     ("a replacement has taken over a proposal", "replace-votes"),
     ("a subscriber can change to a replica with further updates", "subscribers"),
     ("an update is settled", "settled"),
+    ("a reader takes a copy", "reader"),
     ("a reply waits for another replica", "held-replies"),
 ];
