@@ -168,7 +168,6 @@ impl<C> ClientBuilder<C> {
             front_end: transport.begin_session(seed),
             incarnation: 0,
             codec: Codec { membership: config.membership_with_readers(), ..config.codec() },
-            earlier: config.earlier_codecs(),
             replicas: vec![None; config.addresses().len()],
             retry_after: config.retry_after(),
             give_up_after: timeout.unwrap_or(REQUEST_TIMEOUT),

@@ -53,11 +53,7 @@ impl SessionFile {
     ///
     /// Returns the session's token, for `merge_token`. `earlier` are the encodings before each replacement,
     /// whose sessions stay valid.
-    pub fn open(
-        path: &Path,
-        codec: Codec,
-        earlier: &[Codec],
-    ) -> Result<(Self, SessionToken), SessionFileError> {
+    pub fn open(path: &Path, codec: Codec) -> Result<(Self, SessionToken), SessionFileError> {
         let mut beside = path.as_os_str().to_os_string();
         beside.push(".lock");
         let lock = lock(Path::new(&beside))?;
@@ -66,7 +62,7 @@ impl SessionFile {
                 SessionToken::of(codec.cluster, &[Claim::new(None, &codec.membership.zero())])
             }
             Err(error) => return Err(SessionFileError::Io(error)),
-            Ok(text) => read(&text, codec, earlier)?,
+            Ok(text) => read(&text, codec)?,
         };
         let session = Self { path: path.into(), _lock: lock };
         session.save(&token)?;
@@ -81,11 +77,11 @@ impl SessionFile {
     }
 }
 
-fn read(text: &str, codec: Codec, earlier: &[Codec]) -> Result<SessionToken, SessionFileError> {
+fn read(text: &str, codec: Codec) -> Result<SessionToken, SessionFileError> {
     let bad = |why: String| SessionFileError::NotASession(why.trim().into());
     let content: Content = crate::encoding::toml_reader::from_toml(text).map_err(bad)?;
     let token: SessionToken = content.token.parse()?;
-    token.claims(codec, earlier)?;
+    token.claims(codec)?;
     Ok(token)
 }
 

@@ -3,17 +3,31 @@
 use super::{ClientConfig, Config, ConfigError, address_problem, transport::options_with_keys};
 use crate::{
     net::{ClientOptions, ClientTransport, Clock, SystemClock, Transport, lookup},
-    protocol::ClientId,
-    wire::description,
+    protocol::{ClientId, ReplicaId},
+    wire::{Description, description},
 };
 use std::{
+    fs,
     io::{self, ErrorKind},
     path::Path,
-    time::Duration,
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+    time::{Duration, Instant},
 };
+use tracing::warn;
 
 /// How often the request for the settings is repeated.
 const ASK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The file in which a replica that has joined keeps the shared settings, so that it starts without its peers.
+pub(crate) const SETTINGS_FILE: &str = "cluster.toml";
+
+/// How long a process waits for the settings of its cluster before it checks whether it should stop.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How many of these waits pass before the first warning, and between later ones.
+const WARN_AFTER_FETCHES: u32 = 2;
+const WARN_EVERY_FETCHES: u32 = 30;
 
 impl Config {
     /// Asks the member at `address` (`host:port`) for the settings of its cluster. In the result, this member
@@ -23,6 +37,82 @@ impl Config {
     /// [`InvalidData`](ErrorKind::InvalidData) mean that the caller must correct an argument. All others may
     /// be temporary, such as [`TimedOut`](ErrorKind::TimedOut) after `wait`.
     pub fn fetch(address: &str, key_file: Option<&Path>, wait: Duration) -> io::Result<Self> {
+        let Description { replica, settings, mut group, .. } =
+            Self::describe(address, key_file, wait)?;
+        let mut config = Self::parse(Path::new("its settings"), &settings).map_err(unreadable)?;
+        let Some(name) = group.name_of(replica) else {
+            let members: Vec<_> =
+                group.members().map(|(_, member)| member.address.as_str()).collect();
+            let role = if replica == ReplicaId::READER { "is a reader" } else { "was removed" };
+            let why = format!("it {role}. Name one of the members: {}", members.join(", "));
+            return Err(io::Error::new(ErrorKind::InvalidInput, why));
+        };
+        group.entries[replica.index()].address = address.into();
+        if let Some(own) = config.replicas.get_mut(replica.index()).filter(|_| name.generation == 0)
+        {
+            *own = address.into();
+        }
+        Ok(Self { key_file: key_file.map(Path::to_path_buf), group: Some(group), ..config })
+    }
+
+    /// Repeats [`Config::fetch`] until the member answers. Returns `None` if `stop` is set before.
+    pub fn fetch_until(
+        address: &str,
+        key_file: Option<&Path>,
+        stop: &AtomicBool,
+    ) -> io::Result<Option<Self>> {
+        for attempt in (1..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+            let began = Instant::now();
+            match Self::fetch(
+                address,
+                key_file,
+                FETCH_TIMEOUT * attempt.min(WARN_AFTER_FETCHES + 1),
+            ) {
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::HostUnreachable) =>
+                {
+                    if attempt % WARN_EVERY_FETCHES == WARN_AFTER_FETCHES {
+                        warn!("waits for {address}: {error}");
+                    }
+                    thread::sleep(FETCH_TIMEOUT.saturating_sub(began.elapsed()));
+                }
+                fetched => return fetched.map(Some),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the settings that a replica has stored in its data directory when it joined, if it has.
+    pub fn stored_in(data_dir: &Path) -> io::Result<Option<Self>> {
+        let path = data_dir.join(SETTINGS_FILE);
+        match fs::read_to_string(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(io::Error::new(error.kind(), format!("{}: {error}", path.display()))),
+            Ok(text) => Self::parse(&path, &text).map(Some).map_err(unreadable),
+        }
+    }
+
+    /// Takes over the settings that all processes share. Errors: they are those of another cluster.
+    pub(crate) fn take_settings(&mut self, shared: Self) -> Result<(), String> {
+        if (&shared.cluster, &shared.service) != (&self.cluster, &self.service) {
+            return Err(format!(
+                "cluster: {:?} with the service {:?}, but the member belongs to {:?} with {:?}",
+                self.cluster, self.service, shared.cluster, shared.service
+            ));
+        }
+        self.replicas = shared.replicas;
+        self.value_bytes_max = shared.value_bytes_max;
+        self.group = shared.group;
+        Ok(())
+    }
+
+    /// Asks the replica at `address` how it sees its cluster. The errors are those of [`Config::fetch`].
+    #[doc(hidden)]
+    pub fn describe(
+        address: &str,
+        key_file: Option<&Path>,
+        wait: Duration,
+    ) -> io::Result<Description> {
         let invalid = |why: String| io::Error::new(ErrorKind::InvalidInput, why);
         if let Some(problem) = address_problem(address) {
             return Err(invalid(problem));
@@ -43,15 +133,9 @@ impl Config {
         while clock.now() < wait {
             transport.send(socket.into(), description::request(client))?;
             let Some((_, bytes)) = transport.receive(ASK_INTERVAL)? else { continue };
-            let Some((replica, text)) = description::read_reply(&bytes) else { continue };
-            let unreadable = |error: ConfigError| io::Error::new(ErrorKind::InvalidData, error);
-            let mut config = Self::parse(Path::new("its settings"), &text).map_err(unreadable)?;
-            let Some(own) = config.replicas.get_mut(replica.index()) else {
-                let members = config.replicas.join(", ");
-                return Err(invalid(format!("it is a reader. Name one of the members: {members}")));
-            };
-            *own = address.into();
-            return Ok(Self { key_file: key_file.map(Path::to_path_buf), ..config });
+            if let Some(description) = description::read_reply(&bytes) {
+                return Ok(description);
+            }
         }
         let why =
             "it does not answer. Check that the replica runs, and that it has the same key ring";
@@ -70,4 +154,8 @@ impl Config {
         };
         toml::to_string(&shared).expect("it has only text and numbers")
     }
+}
+
+fn unreadable(error: ConfigError) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, error)
 }

@@ -9,17 +9,17 @@
 mod client;
 mod description;
 pub(crate) mod interval;
-mod replaced;
 mod transport;
 
 pub use client::{COPIES_MAX, ClientConfig, Hedge, RequestPolicy};
+pub(crate) use description::SETTINGS_FILE;
 pub use interval::INTERVAL_MS_MAX;
 pub use transport::{client_options, key_file, replica_options};
 
 use crate::{
     config::interval::interval_problem,
     net::{CongestionControl, Found, Lookups},
-    protocol::{Membership, REPLACEABLE_MAX, ReplicaId, Service},
+    protocol::{ADDRESS_BYTES_MAX, Group, MemberName, Membership, ReplicaId, Service},
     storage::{Backup, BackupError, DurabilityConfig, Identity},
     wire::{ClusterId, Codec, Schema, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE, WRITABLE_MAX},
 };
@@ -33,10 +33,7 @@ use std::{
     time::Duration,
 };
 
-// Every replica that accepts updates can be replaced.
-const _: () = assert!(WRITABLE_MAX <= REPLACEABLE_MAX as usize);
-
-/// Maximum number of replicas in a cluster.
+/// Maximum number of replicas and readers in a configuration.
 pub const REPLICAS_MAX: usize = 256;
 
 /// Maximum number of characters in the name of a cluster.
@@ -50,20 +47,17 @@ pub struct Config {
     pub cluster: String,
     /// The service's name.
     pub service: String,
-    /// The addresses of all replicas, in the order of their numbers: `host:port`.
+    /// The addresses of the founding members, in the order of their numbers: `host:port`. The list stays as it
+    /// is when members join or leave. For a client, it only names the addresses to start from.
     pub replicas: Vec<String>,
     /// The addresses of the readers that clients with this configuration use for queries: `host:port`. Their
     /// numbers follow those of the replicas. No replica needs this list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub readers: Vec<String>,
-    /// How many replicas accept updates: the first ones. The default is all.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub writable_replicas: Option<u16>,
-    /// The numbers of replaced replicas, in the order of their replacement. Their successors are the last
-    /// ones in `replicas`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// The members as a replica has just described them. No file has this setting.
+    #[serde(skip)]
     #[doc(hidden)]
-    pub replaced: Vec<u16>,
+    pub group: Option<Group>,
     /// The key ring that authenticates connections, relative to the file. Without one, everybody is accepted,
     /// and only loopback addresses are allowed.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -89,12 +83,23 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaConfig {
-    /// The index of this replica in `replicas`. A reader has none, and gets [`ReplicaId::READER`].
+    /// The index of this replica in `replicas`. A reader has none, and gets [`ReplicaId::READER`]. A replica
+    /// that joins gets its number from the cluster.
     #[serde(default = "no_id", skip_serializing_if = "is_no_id")]
     pub id: u16,
-    /// Makes this process a reader: the address in `replicas` of the member that it polls first.
+    /// Makes this process a reader: the address of the member that it polls first.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub follow: Option<String>,
+    /// Makes this process a new member: the address of any present one. After the join, it has no effect.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub join: Option<String>,
+    /// The name or the address of a lost member, which is removed before the join. Updates that only that member
+    /// had are lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replacing: Option<String>,
+    /// The address at which others reach a replica that joins, if it differs from `listen`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub advertise: Option<String>,
     /// The data directory, relative to the file. Without one, a reader uses a temporary directory.
     #[serde(default, skip_serializing_if = "is_no_path")]
     pub data_dir: PathBuf,
@@ -234,8 +239,8 @@ impl Config {
             let what = format!("use 1 to {NAME_MAX} letters, digits, `-`, `_` or `.`");
             return found("cluster", format!("{what}, not {name:?}"));
         }
-        if count == 0 || count > REPLICAS_MAX {
-            return found("replicas", format!("name 1 to {REPLICAS_MAX} addresses, not {count}"));
+        if count == 0 || count > WRITABLE_MAX {
+            return found("replicas", format!("name 1 to {WRITABLE_MAX} addresses, not {count}"));
         }
         let mut seen = BTreeSet::new();
         if count + self.readers.len() > REPLICAS_MAX {
@@ -253,25 +258,18 @@ impl Config {
             if let Some(problem) = address_problem(address) {
                 return found(&key, problem);
             }
-            // A new replica may have the address of the one that it replaces.
-            let serves = u16::try_from(i).is_ok_and(|i| !self.replaced.contains(&i));
-            if serves && !seen.insert(address) {
+            if !seen.insert(address) {
                 return found(
                     &key,
                     format!("{address} is listed twice; give each replica its own address"),
                 );
             }
         }
-        let most = count.min(WRITABLE_MAX);
-        let writable = self.membership().writable;
-        if writable == 0 || usize::from(writable) > most {
-            return found("writable_replicas", format!("use 1 to {most}, not {writable}"));
-        }
         if let Some(bytes) = self.value_bytes_max.filter(|n| !VALUE_BYTES_RANGE.contains(n)) {
             let (least, most) = VALUE_BYTES_RANGE.into_inner();
             return found("value_bytes_max", format!("use {least} to {most}, not {bytes}"));
         }
-        if let Some(problem) = self.replacement_problem().or_else(|| self.client.problem()) {
+        if let Some(problem) = self.client.problem() {
             return Some(problem);
         }
         self.replica
@@ -279,20 +277,17 @@ impl Config {
             .and_then(|replica| replica.role_problem(self).or_else(|| replica.problem(count)))
     }
 
-    /// Returns the members of the cluster.
+    /// Returns the founding members of the cluster.
     #[doc(hidden)]
     pub fn membership(&self) -> Membership {
-        let replicas = u16::try_from(self.replicas.len()).unwrap_or(u16::MAX);
-        let writable = self.writable_replicas.unwrap_or(replicas);
-        Membership { writable, replicas, ..Membership::replaced(&self.replaced) }
+        Membership::of(u16::try_from(self.replicas.len()).unwrap_or(u16::MAX))
     }
 
     /// Returns the member that the reader of this configuration polls first.
     pub(crate) fn followed_member(&self) -> Option<ReplicaId> {
         let address = self.replica.as_ref()?.follow.as_ref()?;
-        let membership = self.membership();
-        let mut members = membership.members().filter(|member| membership.is_writable(*member));
-        members.find(|member| self.replicas[member.index()] == *address)
+        let founding = || Group::founding(self.membership(), &self.replicas);
+        self.group.clone().unwrap_or_else(founding).find(address).map(|name| name.id)
     }
 
     /// Returns the members, and after them the readers that the clients use.
@@ -311,7 +306,7 @@ impl Config {
     #[doc(hidden)]
     pub fn codec(&self) -> Codec {
         let membership = self.membership();
-        Codec::new(ClusterId::of(&self.cluster, &self.service, membership), membership)
+        Codec::new(ClusterId::of(&self.cluster, &self.service), membership)
             .with_value_bytes_max(self.value_bytes_max.unwrap_or(VALUE_BYTES_DEFAULT))
     }
 
@@ -359,6 +354,9 @@ impl ReplicaConfig {
         Self {
             id,
             follow: None,
+            join: None,
+            replacing: None,
+            advertise: None,
             data_dir,
             listen: None,
             gossip_interval_ms: gossip_interval_ms(),
@@ -381,6 +379,17 @@ impl ReplicaConfig {
         Self { follow: Some(follow), ..Self::new(no_id(), PathBuf::new()) }
     }
 
+    /// Creates the default settings for a replica that joins through the member at this address. It still needs
+    /// [`ReplicaConfig::listen`].
+    pub fn joining(join: String, data_dir: PathBuf) -> Self {
+        Self { join: Some(join), ..Self::new(no_id(), data_dir) }
+    }
+
+    /// Returns the address at which others reach a replica that joins.
+    pub(crate) fn advertised(&self) -> Option<&str> {
+        self.advertise.as_deref().or(self.listen.as_deref())
+    }
+
     /// Returns the address for metrics and health pages, if there is one.
     pub fn http_address(&self) -> Option<SocketAddr> {
         page_address(self.http_listen.as_deref()?)
@@ -395,6 +404,14 @@ impl ReplicaConfig {
     fn role_problem(&self, config: &Config) -> Option<(String, String)> {
         let found =
             |key: &str, problem: &str| Some((format!("replica.{key}"), problem.to_string()));
+        if let Some(address) = &self.join {
+            return self.join_problem(address).and_then(|(key, problem)| found(key, &problem));
+        }
+        for (key, value) in [("replacing", &self.replacing), ("advertise", &self.advertise)] {
+            if value.is_some() {
+                return found(key, "only for a replica that joins; add `join`, or --join");
+            }
+        }
         let Some(address) = &self.follow else {
             let most = config.replicas.len() - 1;
             return match () {
@@ -406,10 +423,7 @@ impl ReplicaConfig {
             };
         };
         match () {
-            () if config.followed_member().is_none() => found(
-                "follow",
-                &format!("{address} is not in `replicas`; name a replica that takes updates"),
-            ),
+            () if let Some(problem) = address_problem(address) => found("follow", &problem),
             () if !is_no_id(&self.id) => found("id", "a reader has no number; leave it out"),
             () if self.listen.is_none() => {
                 found("listen", "missing; a reader needs its own address, here or as --listen")
@@ -420,6 +434,38 @@ impl ReplicaConfig {
             ),
             () => None,
         }
+    }
+
+    fn join_problem(&self, member: &str) -> Option<(&'static str, String)> {
+        let is_wildcard =
+            |text: &str| text.parse().is_ok_and(|at: SocketAddr| at.ip().is_unspecified());
+        let is_member =
+            |text: &str| text.parse::<MemberName>().is_ok() || address_problem(text).is_none();
+        let (key, problem) = match self.advertised() {
+            _ if let Some(problem) = address_problem(member) => return Some(("join", problem)),
+            _ if self.follow.is_some() => {
+                ("follow", "not together with `join`; a replica is a reader or a member")
+            }
+            _ if is_no_path(&self.data_dir) => {
+                ("data_dir", "missing; name a directory, here or as --data-dir")
+            }
+            _ if self.listen.is_none() => {
+                ("listen", "missing; a new replica needs its own address, here or as --listen")
+            }
+            Some(own) if let Some(problem) = address_problem(own) => {
+                return Some(("advertise", problem));
+            }
+            Some(own) if is_wildcard(own) => (
+                "advertise",
+                "name the address at which others reach this replica, here or as --advertise",
+            ),
+            _ if !self.replacing.as_deref().is_none_or(is_member) => (
+                "replacing",
+                "use a name such as rm1, or `host:port`, as `chinwag members` shows them",
+            ),
+            _ => return None,
+        };
+        Some((key, problem.into()))
     }
 
     fn problem(&self, replicas: usize) -> Option<(String, String)> {
@@ -440,6 +486,8 @@ impl ReplicaConfig {
         if let Some(problem) = interval_problem(interval_ms) {
             return found("durability.interval_ms", problem);
         }
+        // The founding members say nothing about the size of a cluster that this replica joins.
+        let replicas = if self.join.is_some() { WRITABLE_MAX } else { replicas };
         let problem = || format!("use 1 to {replicas}, not {ack_replicas}");
         let sound = (1..=replicas).contains(&ack_replicas.into());
         (!sound).then(problem).and_then(|problem| found("durability.ack_replicas", problem))
@@ -455,6 +503,9 @@ fn page_address(text: &str) -> Option<SocketAddr> {
 fn address_problem(address: &str) -> Option<String> {
     let port = address.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>()));
     match port {
+        _ if address.len() > ADDRESS_BYTES_MAX => {
+            Some(format!("an address has at most {ADDRESS_BYTES_MAX} bytes"))
+        }
         Some((host, Ok(1..))) if !host.is_empty() => None,
         Some((_, Ok(0))) => Some(format!("port 0 of {address:?} means any; choose one")),
         _ => Some(format!("{address:?} is not `host:port`, with the host of IPv6 in `[]`")),

@@ -1,9 +1,9 @@
 //! The settings of a host, and how they follow from a configuration file.
 
-use super::{CHECKPOINT_BYTES_MIN, RECENT_BYTES_MAX};
+use super::{Applicant, CHECKPOINT_BYTES_MIN, RECENT_BYTES_MAX};
 use crate::{
     config::{Config, MissingDependencies, ReplicaConfig},
-    protocol::{ClusterSecret, ReplicaId, ReplicaManager},
+    protocol::{ClusterSecret, Group, ReplicaId, ReplicaManager},
     storage::{Background, Durability},
     wire::Codec,
 };
@@ -15,7 +15,7 @@ pub const START_GRACE: Duration = Duration::from_millis(300);
 /// Everything that [`Host::open`](super::Host::open) needs besides the storage. No setting changes later.
 #[derive(Clone, Debug)]
 pub struct HostConfig {
-    /// The replica, its group and its gossip partners.
+    /// The replica, its founding members and its gossip partners.
     pub node: ReplicaManager,
     /// The encoding of messages. Peers count as supporting its version until they say otherwise.
     pub codec: Codec,
@@ -28,8 +28,6 @@ pub struct HostConfig {
     pub durability: Durability,
     /// How many replicas must hold an update before its client gets the reply, this one included.
     pub ack_replicas: u16,
-    /// The encodings before each replacement, to inform replicas that still use them.
-    pub earlier_codecs: Vec<Codec>,
     /// How to handle updates with missing dependencies.
     pub missing_dependencies: MissingDependencies,
     /// How many records the log may have while updates are accepted. With `None`, only the disk limits it.
@@ -51,6 +49,10 @@ pub struct HostConfig {
     pub recent_bytes_max: usize,
     /// The member that a reader polls first.
     pub first_source: ReplicaId,
+    /// The members that a reader polls until its own data name later ones. `None`: the founding members.
+    pub first_group: Option<Group>,
+    /// `Some` if a reader wants to become a member.
+    pub applicant: Option<Applicant>,
     /// The text of a configuration file with the settings that all processes of the cluster share.
     pub description: String,
 }
@@ -69,10 +71,9 @@ impl HostConfig {
             node: replica_manager(config, replica),
             codec: config.codec(),
             gossip_interval: Duration::from_millis(replica.gossip_interval_ms),
-            grace: if config.replicas.len() == 1 { Duration::ZERO } else { START_GRACE },
+            grace: START_GRACE,
             durability,
             ack_replicas,
-            earlier_codecs: config.earlier_codecs(),
             missing_dependencies: replica.missing_dependencies,
             log_records_max: replica.log_records_max.map(NonZeroU64::get),
             process_id,
@@ -81,6 +82,8 @@ impl HostConfig {
             background: Background::Inline,
             recent_bytes_max: RECENT_BYTES_MAX,
             first_source: config.followed_member().unwrap_or(ReplicaId(0)),
+            first_group: config.group.clone(),
+            applicant: None,
             description: config.description(),
         }
     }
@@ -95,7 +98,6 @@ impl HostConfig {
             grace: Duration::ZERO,
             durability: Durability::Fsync,
             ack_replicas: 1,
-            earlier_codecs: Vec::new(),
             missing_dependencies: MissingDependencies::default(),
             log_records_max: None,
             process_id: 0,
@@ -104,6 +106,8 @@ impl HostConfig {
             background: Background::Inline,
             recent_bytes_max: RECENT_BYTES_MAX,
             first_source: ReplicaId(0),
+            first_group: None,
+            applicant: None,
             description: String::new(),
         }
     }
@@ -112,6 +116,7 @@ impl HostConfig {
 /// Returns the protocol's settings for the replica that a configuration describes.
 pub fn replica_manager(config: &Config, replica: &ReplicaConfig) -> ReplicaManager {
     let mut node = ReplicaManager::new(ReplicaId(replica.id), config.membership());
+    node.addresses = config.replicas.clone();
     node.batch = replica.gossip_batch;
     // Two replicas may reach each other only through a third. The host omits the table while all is well.
     node.relays = true;

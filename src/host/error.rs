@@ -1,6 +1,10 @@
 //! Why a host stops.
 
-use crate::{protocol::ReplicaId, storage::StorageError, wire::StateError};
+use crate::{
+    protocol::{MemberName, ReplicaId},
+    storage::StorageError,
+    wire::StateError,
+};
 use std::{fmt, net::SocketAddr};
 
 /// Why a host stops. Nothing was sent that is not durable.
@@ -18,18 +22,46 @@ pub enum HostError {
          `Service::ENCODING` to use the self-describing encoding"
     )]
     OpaqueType(String),
-    /// A peer says that this replica was replaced by another one.
+    /// This member has left the cluster, as an operator has asked. The other members have all of its updates.
+    #[error("this replica has left its cluster. Its data directory is of no use any more")]
+    Left,
+    /// A peer says that this replica was removed as lost.
     #[error(
-        "this replica was replaced: a peer says that another one has its place. Its directory is of \
-         no use any more, and it must not serve"
+        "this replica was removed as lost, as {peer:?} says, and must not serve. `chinwag dump` shows the \
+         updates in its data directory. To make it a member again, start it with --join and an empty directory"
     )]
-    Replaced,
-    /// A member has told this reader that the cluster has other members now.
+    Removed {
+        /// The peer.
+        peer: ReplicaId,
+    },
+    /// This reader is now the member with this name. It must start again as that member.
+    #[error("this replica has joined its cluster as {0}, and must start again")]
+    Joined(MemberName),
+    /// The address of a new replica belongs to a member.
     #[error(
-        "a replica of the cluster was replaced. Give this reader the new configuration, and start it again. \
-         It then takes a new copy"
+        "{address} is the address of the member {member}. If its data directory is lost, add \
+         --replacing {member}. Otherwise choose another address. The members have not changed"
     )]
-    MembersChanged,
+    AddressInUse {
+        /// The address.
+        address: String,
+        /// The member.
+        member: MemberName,
+    },
+    /// A new replica should replace a member that the cluster never had.
+    #[error("--replacing: the cluster never had a member {0}. `chinwag members` shows the names")]
+    NoSuchMember(MemberName),
+    /// No majority of the members has reached the address of a new replica.
+    #[error(
+        "the members {by:?} do not reach this replica at {address}, so it has not joined. Check that they \
+         run, and correct --listen or --advertise. The members have not changed"
+    )]
+    Unreached {
+        /// The address.
+        address: String,
+        /// The members from which no probe has arrived.
+        by: Vec<MemberName>,
+    },
     /// This replica was restored from a backup, and a peer was not restored together with it.
     #[error(fmt = restored_apart)]
     RestoredApart {
@@ -43,7 +75,8 @@ pub enum HostError {
     #[error(
         "state was lost: a peer knows that this replica had {known} updates of {origin:?}, but it has \
          {remembered}. The data directory was wiped or is an old copy. Put back the newest copy; if \
-         there is none, use `chinwag replace`"
+         there is none, use \
+         `chinwag serve --join ADDRESS --replacing NAME` with an empty directory"
     )]
     StateLost {
         /// The replica that accepted the updates.
@@ -58,7 +91,8 @@ pub enum HostError {
     #[error(
         "state was lost: {peer:?} has other updates of this replica under the same numbers, because \
          an old copy of the data directory has served. Keep this directory: `chinwag dump` shows its \
-         updates. Put back the newest copy; if there is none, use `chinwag replace`"
+         updates. Put back the newest copy; if there is none, use \
+         `chinwag serve --join ADDRESS --replacing NAME` with an empty directory"
     )]
     NumbersReused {
         /// The peer.
@@ -67,7 +101,8 @@ pub enum HostError {
     /// The cluster was restored from a backup, and this data directory is from before.
     #[error(
         "this data directory is from before the cluster was restored: {peer:?} serves with the data of a \
-         backup. Start this replica with its restored directory; if there is none, use `chinwag replace`"
+         backup. Start this replica with its restored directory; if there is none, use \
+         `chinwag serve --join ADDRESS --replacing NAME` with an empty directory"
     )]
     Superseded {
         /// The peer.
@@ -76,7 +111,8 @@ pub enum HostError {
     /// A peer has received votes on ordered updates that this replica has forgotten.
     #[error(
         "state was lost: {peer:?} has votes of this replica that its data directory lacks, so the \
-         directory is an old copy. Put back the newest copy; if there is none, use `chinwag replace`"
+         directory is an old copy. Put back the newest copy; if there is none, use \
+         `chinwag serve --join ADDRESS --replacing NAME` with an empty directory"
     )]
     VotesLost {
         /// The peer.
@@ -116,7 +152,7 @@ fn restored_apart(peer: &ReplicaId, same_backup: &bool, f: &mut fmt::Formatter<'
         return write!(
             f,
             "this replica was restored, but {peer:?} has served since an earlier restore. One \
-             that is lost again cannot be restored beside the others: replace it with `chinwag replace`"
+             that is lost again cannot be restored beside the others: replace it with `chinwag serve --join ADDRESS --replacing NAME`"
         );
     }
     write!(
@@ -157,7 +193,7 @@ fn other_directory(
     write!(
         f,
         "and this one is new. If the old directory was lost, put back its newest copy, or give its place to \
-         a new replica with `chinwag replace`. If {from} belongs to another cluster, correct `replicas` \
+         a new replica with `chinwag serve --join ADDRESS --replacing NAME`. If {from} belongs to another cluster, correct `replicas` \
          instead"
     )
 }

@@ -16,7 +16,7 @@ use crate::{
         migration::check_sound,
     },
     types::Rows,
-    wire::StateError,
+    wire::{GROUP_BYTES_MAX, StateError},
 };
 use std::{mem, sync::Arc, time::Duration};
 use tracing::error;
@@ -274,8 +274,9 @@ impl<S: Service, D: Storage> Journal<S, D> {
     ) -> Result<bool, HostError> {
         match message {
             Message::Gossip(gossip) => {
+                let group = gossip.group.record.as_ref().map_or(0, |_| GROUP_BYTES_MAX);
                 let records = gossip.log.iter().map(|record| record_bytes_max(&record.update));
-                self.reserve_for_step(now, state, records.sum())
+                self.reserve_for_step(now, state, group + records.sum::<usize>())
             }
             Message::Sequencing(
                 Sequencing::Propose(proposal) | Sequencing::Joined { accepted: Some(proposal), .. },
@@ -453,11 +454,10 @@ impl<S: Service, D: Storage> Journal<S, D> {
     pub fn begin_checkpoint_of_copy(
         &mut self,
         replica: &mut Replica<S>,
-        writable: u16,
     ) -> Result<Option<CheckpointEnd>, HostError> {
         self.begin_checkpoint(replica, |checkpoint, replica| {
             let replica = replica.clone();
-            checkpoint.after_check(move || check_sound(&replica, writable))
+            checkpoint.after_check(move || check_sound(&replica))
         })
     }
 
@@ -587,12 +587,17 @@ fn vote_bytes_max<S: Service>(state: &ManagerState<S>) -> usize {
     };
     let all = [own, &sequencer.offered, &replica.votes().accepted].into_iter().flatten();
     let open = all.filter(|proposal| proposal.last() > replica.replica_ts().ordered());
-    open.map(|proposal| proposal_bytes_max(proposal)).sum()
+    // A step can accept a group record, enter it, and do the same with one that closes entries.
+    let has_group = replica.epoch() > 0 || sequencer.command.is_some();
+    let groups = if has_group { 4 * GROUP_BYTES_MAX } else { 0 };
+    groups + open.map(|proposal| proposal_bytes_max(proposal)).sum::<usize>()
 }
 
 /// Returns the space for a proposal, which enters the journal twice: as a vote, and as log records.
 fn proposal_bytes_max<S: Service>(proposal: &Proposal<S>) -> usize {
-    proposal.records.iter().map(|record| 2 * record_bytes_max(&record.update)).sum()
+    let group = proposal.group.as_ref().map_or(0, |_| 2 * GROUP_BYTES_MAX);
+    group
+        + proposal.records.iter().map(|record| 2 * record_bytes_max(&record.update)).sum::<usize>()
 }
 
 /// Returns the space for a record in the journal. Messages have a shorter form, so their size is no bound.

@@ -19,6 +19,7 @@
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 mod admission;
+mod changes;
 mod clients;
 mod config;
 mod deferred;
@@ -51,7 +52,8 @@ pub use peers::{
     WINDOW_BYTES_MIN,
 };
 pub use readers::{
-    PROBE_MEMBERS_INTERVAL, READER_POLL_HELD_FOR, READERS_MAX, RECENT_BYTES_MAX, SOURCE_TIMEOUT,
+    Applicant, PROBE_MEMBERS_INTERVAL, PROBE_TIMEOUT, READER_POLL_HELD_FOR, READERS_MAX,
+    RECENT_BYTES_MAX, SOURCE_TIMEOUT,
 };
 pub use status::lagging_replicas;
 pub(crate) use status::{lags, recorded_by};
@@ -62,30 +64,33 @@ pub use value_digests::VALUE_DIGEST_REST_FACTOR;
 use crate::{
     net::{Address, Link},
     protocol::{
-        Destination, Effects, Gossip, GossipWindow, Input as NodeInput, ManagerState, Message,
-        Phase, Refusal, ReplicaId, RequestId, Sender, Sequencing, Service, ServiceTypes, Timer,
-        Update, Votes,
+        Change, Destination, Effects, Gossip, GossipWindow, Group, Input as NodeInput,
+        ManagerState, Message, Phase, Refusal, Relation, ReplicaId, RequestId, Sender, Sequencing,
+        Service, ServiceTypes, Timer, Update,
     },
     storage::{Storage, catch_read_failure},
     wire::{
-        ChunkRequest, DATA_PROBLEM_BYTES_MAX, DecodeError, InstanceId, LAGS_MAX, LinkError, Packet,
-        Readiness, RestoreOffer, Schema, Status, description, payload,
+        ChunkRequest, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, GROUP_BYTES_MAX,
+        GroupReply, GroupRequest, InstanceId, LAGS_MAX, LinkError, Packet, Readiness, RestoreOffer,
+        Schema, Status, description, payload,
     },
 };
 use admission::{Admission, Decision, Denial};
+use changes::Departure;
 use clients::Clients;
 use deferred::Deferred;
 use journal::Journal;
-use lifecycle::{CopyProgress, Lifecycle};
+use lifecycle::Lifecycle;
 use outbox::Outbox;
 use peers::{Peers, Verdict};
-use readers::{Following, Readers};
+use readers::{CopyProgress, Following, Joining, Readers};
 use snapshots::{Receiver, Snapshots};
 use state_machine::{InterruptedStep, StateMachine};
 use status::Statistics;
 use std::{mem, net::SocketAddr, task::Waker, time::Duration};
 use subscriptions::Subscribers;
 use timers::Timers;
+use tracing::info;
 use value_digests::ValueDigests;
 
 /// Maximum number of inputs that share one write to the journal.
@@ -101,11 +106,16 @@ const LINK_REPORT_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub struct Host<S: Service, D, O = ()> {
     machine: StateMachine<S>,
-    lifecycle: Lifecycle<S>,
+    lifecycle: Lifecycle,
     peers: Peers,
     readers: Readers<S>,
     /// `Some` if this replica is a reader.
     following: Option<Following<S>>,
+    /// `Some` if this reader wants to become a member.
+    joining: Option<Joining>,
+    departure: Departure,
+    /// The newest group that this replica knows. A reader can know it before its data do.
+    group: Group,
     clients: Clients,
     admission: Admission,
     deferred: Deferred,
@@ -117,8 +127,8 @@ pub struct Host<S: Service, D, O = ()> {
     value_digests: ValueDigests,
     observer: (Statistics, O),
     report_links_at: Duration,
-    /// The encoded reply to a request for the settings of the cluster.
-    description: Vec<u8>,
+    /// The settings that all processes of the cluster share, as the text of a configuration file.
+    settings: String,
     /// Empty lists for the effects of the next step, so that steps do not allocate them.
     spare_effects: Effects<S>,
 }
@@ -185,23 +195,23 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             StateMachine::recover(config.node.clone(), saved, &mut observer)?;
         let lifecycle = Lifecycle::start(&config, now, &machine);
         let directories = journal.storage().directories();
+        let own = machine.node().group(machine.replica()).into_owned();
+        let group = config.first_group.clone().filter(|_| config.node.is_reader()).unwrap_or(own);
         let mut host = Self {
             peers: Peers::new(&config, &directories, now),
             readers: Readers::new(&config),
-            following: Following::new(&config, now, !lifecycle.awaits_data()),
-            description: description::reply(config.node.id, &config.description),
+            following: Following::new(&config, &group, now, !lifecycle.awaits_data()),
+            joining: config.applicant.clone().map(|applicant| Joining::new(applicant, now)),
+            departure: Departure::default(),
+            group,
+            settings: config.description.clone(),
             clients: Clients::new(config.node.id, config.ack_replicas, now),
             admission: Admission::new(&config),
             deferred: Deferred::default(),
             outbox: Outbox::new(&config, &directories),
             timers: Timers::new(config.node.id, config.gossip_interval),
             snapshots: Snapshots::new(config.background),
-            subscribers: Subscribers::new(
-                feed,
-                machine.replica(),
-                config.codec,
-                config.earlier_codecs,
-            ),
+            subscribers: Subscribers::new(feed, machine.replica(), config.codec),
             value_digests: ValueDigests::new(config.background),
             report_links_at: now,
             spare_effects: Effects::default(),
@@ -212,6 +222,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         };
         // A replica without peers completes its restore at once.
         host.advance_restore()?;
+        host.follow_group(now, false);
         host.update_issuer();
         host.pull_from_all();
         host.observer.stepped(&Step {
@@ -263,6 +274,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if let Some(following) = &mut self.following {
             following.ask(now, &self.machine, &mut self.journal, &mut self.outbox);
             following.report_lost(now, &mut self.observer);
+            if let Some(joining) = self.joining.as_mut().filter(|_| !following.is_copying()) {
+                joining.ask(now, &self.machine, following, &mut self.outbox)?;
+            }
         }
         let replica = self.machine.replica();
         let held = (replica.replica_ts(), replica.votes().view);
@@ -277,11 +291,15 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             &mut self.observer,
         )?;
         self.store_secret(now)?;
+        if let Some(name) = self.joining.as_ref().and_then(Joining::joined) {
+            self.journal.sync()?;
+            return Err(HostError::Joined(name));
+        }
 
         let released = self.send(now, &mut messages)?;
         *self.outbox.messages_mut() = messages;
 
-        if !self.lifecycle.is_copying() && !self.is_installing() {
+        if !self.is_installing() {
             self.journal.advance_checkpoint(now, self.machine.replica_mut(), &mut self.observer)?;
         }
         self.admission.measure_log(&self.machine, |peer| self.peers.is_silent(peer, now));
@@ -309,8 +327,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Returns whether the running checkpoint is that of a copy, which has not replaced the state yet.
     fn is_installing(&self) -> bool {
-        self.lifecycle.is_installing()
-            || self.following.as_ref().is_some_and(Following::is_installing)
+        self.following.as_ref().is_some_and(Following::is_installing)
     }
 
     // ---- reports of the event loop ----
@@ -377,6 +394,12 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.machine.state()
     }
 
+    /// Returns the newest group that the replica knows. The caller must look up the addresses of new members, and
+    /// pass them to [`Host::set_peer`].
+    pub fn group(&self) -> &Group {
+        &self.group
+    }
+
     /// Returns the state of the replica for operators and clients. Whether it takes updates is as of the
     /// last commit.
     pub fn status(&self) -> Status {
@@ -404,7 +427,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
     }
 
-    /// Returns whether the replica cannot take part yet: it is a replacement without its snapshot, or it was
+    /// Returns whether the replica cannot take part yet: it is a reader without its copy, or it was
     /// restored and has not agreed with its peers.
     pub fn awaits_data(&self) -> bool {
         self.lifecycle.awaits_data()
@@ -498,11 +521,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         error: DecodeError,
     ) -> Option<DropReason> {
         if description::is_request(bytes) {
-            self.outbox.queue_bytes(from, "description", self.description.clone());
+            self.outbox.queue_bytes(from, "description", description::reply(&self.description()));
             return None;
-        }
-        if error == DecodeError::Cluster {
-            self.outbox.notify_if_replaced(from, bytes);
         }
         if error == DecodeError::Data
             && let Some(packet) = self.outbox.codec().unreadable::<S>(bytes)
@@ -528,13 +548,27 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Verifies the sender of a packet, and passes the packet to the part that handles it.
     fn on_packet(&mut self, envelope: Envelope<'_>, packet: Packet<S>) -> Handled {
         let Envelope { now, sender, from, bytes } = envelope;
+        // The sender can have the entry of this replica by now.
+        if let (Sender::Replica(peer), &Packet::Removed { to, members }) = (sender, &packet) {
+            let codec = self.outbox.codec();
+            if to != codec.instance || !codec.is_of_same_history(bytes) || self.following.is_some()
+            {
+                return Ok(Some(DropReason::Unexpected));
+            }
+            return self.departure.on_notice(peer, members, &self.machine).map(|()| None);
+        }
+        if let Sender::Replica(peer) = sender
+            && let Some(why) = self.verify_membership(envelope, peer)
+        {
+            return Ok(Some(why));
+        }
         if sender == Sender::Replica(self.machine.node().id) {
             return Ok(Some(DropReason::OwnMessage));
         }
         self.observer.packet_received(payload::name(&packet), bytes.len());
         match sender {
             Sender::Replica(ReplicaId::READER) => {
-                return Ok(self.on_packet_of_reader(envelope, packet));
+                return self.on_packet_of_reader(envelope, packet);
             }
             Sender::Replica(member) if self.following.is_some() => {
                 return self.on_packet_at_reader(envelope, member, packet);
@@ -549,16 +583,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             return Ok(Some(why));
         }
         match (sender, packet) {
-            (
-                Sender::Replica(peer),
-                Packet::Message(Message::Sequencing(Sequencing::Joined {
-                    view,
-                    accepted,
-                    barrier,
-                })),
-            ) if self.lifecycle.is_copying() => {
-                self.lifecycle.on_votes(peer, Votes { view, accepted, barrier });
-            }
             (_, Packet::Message(message)) => return self.on_message(envelope, message),
             (Sender::Replica(peer), Packet::Heartbeat { replica_ts }) => {
                 self.peers.on_heartbeat(now, peer, &replica_ts, &self.machine, &mut self.outbox);
@@ -566,21 +590,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             (Sender::Replica(peer), Packet::HeartbeatReply(report)) => {
                 self.peers.on_heartbeat_reply(now, peer);
                 self.lifecycle.on_report(peer, report.secret);
-            }
-            (Sender::Replica(peer), Packet::SnapshotRequest(request)) => {
-                if !self.machine.node().membership.is_newcomer(peer) || self.lifecycle.awaits_data()
-                {
-                    return Ok(Some(DropReason::Unexpected));
-                }
-                return Ok(self.on_chunk_request(now, Receiver::Peer(peer), request));
-            }
-            (Sender::Replica(peer), Packet::SnapshotChunk(chunk))
-                if self.lifecycle.is_copying() =>
-            {
-                let progress =
-                    self.lifecycle.on_chunk(now, peer, &chunk, &self.machine, &mut self.journal)?;
-                self.on_copy_progress(now, progress);
-                self.finish_copy(now)?;
             }
             // The request changes nothing, so every process gets an answer: also one that was restored alone.
             (_, Packet::OfferRequest) => {
@@ -597,7 +606,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 let restores = self.machine.replica().restores().to_vec();
                 self.outbox.queue_addressed(from, &Packet::Restores(restores));
             }
-            (Sender::Replica(_), Packet::Replaced) => return Err(HostError::Replaced),
             (Sender::FrontEnd(client), Packet::BackupRequest(request)) => {
                 if !self.lifecycle.accepts_updates(now) {
                     // The data may be old or incomplete.
@@ -639,7 +647,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 | Packet::SnapshotChunk(_)
                 | Packet::Offer { .. }
                 | Packet::Restores(_)
-                | Packet::Replaced
+                | Packet::GroupRequest(_)
+                | Packet::GroupReply(_)
+                | Packet::Removed { .. }
                 | Packet::Rejected { .. }
                 | Packet::BackupRequest(_)
                 | Packet::BackupChunk(_)
@@ -655,22 +665,23 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     // ---- readers ----
 
-    /// Handles the packet of a reader at a member. No reader can change the state of a member.
-    fn on_packet_of_reader(
-        &mut self,
-        envelope: Envelope<'_>,
-        packet: Packet<S>,
-    ) -> Option<DropReason> {
+    /// Handles the packet of a reader or an operator at a member.
+    fn on_packet_of_reader(&mut self, envelope: Envelope<'_>, packet: Packet<S>) -> Handled {
         let Envelope { now, from, .. } = envelope;
-        match packet {
+        Ok(match packet {
             // The data may be old or incomplete.
             _ if !self.lifecycle.is_serving() => Some(DropReason::Starting),
+            Packet::GroupRequest(request) => return self.on_group_request(envelope, request),
+            // Its records end here, so its readers must turn to a member.
+            _ if self.machine.node().is_removed(self.machine.replica()) => {
+                Some(DropReason::NoMember)
+            }
             Packet::ReaderPoll(poll) => self.readers.on_poll(now, from.socket, poll),
             Packet::SnapshotRequest(request) => {
                 self.on_chunk_request(now, Receiver::Reader(from), request)
             }
             _ => Some(DropReason::Unexpected),
-        }
+        })
     }
 
     /// Handles the packet of a member at a reader.
@@ -701,14 +712,21 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.on_copy_progress(now, progress);
                 Ok(None)
             }
-            Packet::Replaced => Err(HostError::MembersChanged),
+            Packet::GroupReply(reply) if let Some(joining) = &mut self.joining => {
+                joining.on_group_reply(now, member, reply);
+                Ok(None)
+            }
             _ => Ok(Some(DropReason::Unexpected)),
         }
     }
 
     fn on_followed_gossip(&mut self, envelope: Envelope<'_>, gossip: Gossip<S>) -> Handled {
         let before = self.machine.replica().replica_ts().clone();
+        let reply = Gossip { log: Vec::new(), ..gossip.clone() };
         let handled = self.on_message(envelope, Message::Gossip(gossip));
+        if let Some(joining) = &mut self.joining {
+            joining.on_reply(&reply, &self.machine);
+        }
         if let Some(following) = &mut self.following {
             following.on_handled(envelope.now, *self.machine.replica().replica_ts() != before);
         }
@@ -729,7 +747,131 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         Ok(())
     }
 
+    // ---- changes of the members ----
+
+    /// Handles the request of an operator or of a new replica.
+    fn on_group_request(&mut self, envelope: Envelope<'_>, request: GroupRequest) -> Handled {
+        let Envelope { now, from, .. } = envelope;
+        let command = match request {
+            GroupRequest::Probe { at, directory } => {
+                self.outbox.queue_addressed(
+                    at.into(),
+                    &Packet::GroupReply(GroupReply::Reached { directory }),
+                );
+                return Ok(None);
+            }
+            GroupRequest::Submit(command) => command,
+        };
+        let answers = |peer| self.peers.answers(peer, now);
+        let objection =
+            changes::objection(&command, &self.machine, self.clients.ack_replicas(), answers);
+        if objection.is_none() {
+            if !self.journal.reserve_for_step(now, self.machine.state(), 2 * GROUP_BYTES_MAX)? {
+                return Ok(Some(DropReason::DiskFull));
+            }
+            let me = Sender::Replica(self.machine.node().id);
+            self.step(
+                now,
+                NodeInput::Message(me, Message::Sequencing(Sequencing::Command(command))),
+            )?;
+        }
+        let reply = objection.map_or(GroupReply::Submitted, GroupReply::Refused);
+        self.outbox.queue_addressed(from, &Packet::GroupReply(reply));
+        Ok(None)
+    }
+
+    /// Lets all parts follow the group of the replica. After `is_copy`, its epoch can be an earlier one.
+    fn follow_group(&mut self, now: Duration, is_copy: bool) {
+        let node = self.machine.node();
+        let replica = self.machine.replica();
+        self.outbox.set_group(node.membership, replica.standing());
+        self.lifecycle.on_group(node.membership);
+        self.observer.started(node.membership);
+        if let Some(group) = replica.group() {
+            self.peers.set_group(group, now);
+        }
+        if is_copy || replica.epoch() > self.group.epoch {
+            self.group = node.group(replica).into_owned();
+            if let Some(following) = &mut self.following {
+                following.set_group(&self.group, now, &mut self.journal);
+            }
+        }
+    }
+
+    /// Follows the changes of a step that concern the group.
+    fn on_group_changes(&mut self, now: Duration, changes: &[Change<S>]) {
+        for change in changes {
+            match change {
+                Change::Enter { group, .. } => {
+                    info!("{:?}: has entered {group}", self.machine.node().id);
+                    self.follow_group(now, false);
+                    let peers = self
+                        .machine
+                        .node()
+                        .membership
+                        .members()
+                        .filter(|to| *to != self.machine.node().id);
+                    self.timers.start_due(now, peers.map(|to| Timer::Gossip { to }));
+                }
+                Change::PassGap { .. } => self.subscribers.on_gap(self.machine.replica()),
+                Change::Leave { .. } => {
+                    info!("{:?}: takes no more updates, because it leaves", self.machine.node().id)
+                }
+                Change::Log { .. }
+                | Change::Discard { .. }
+                | Change::Join { .. }
+                | Change::Accept { .. }
+                | Change::RaiseBarrier { .. } => {}
+            }
+        }
+    }
+
+    fn description(&self) -> Description {
+        let node = self.machine.node();
+        let replica = self.machine.replica();
+        Description {
+            replica: node.id,
+            settings: self.settings.clone(),
+            timeline: replica.timeline(),
+            group: self.group.clone(),
+            unconfirmed: node
+                .unconfirmed(self.machine.state())
+                .filter(|_| !node.is_reader())
+                .collect(),
+            is_leaving: replica.leave().is_some(),
+        }
+    }
+
     // ---- verify the peer ----
+
+    /// Drops the packet of a removed member, and tells it so.
+    fn verify_membership(&mut self, envelope: Envelope<'_>, peer: ReplicaId) -> Option<DropReason> {
+        let Envelope { now, from, bytes, .. } = envelope;
+        let node = self.machine.node();
+        if peer == ReplicaId::READER || node.is_reader() {
+            return None;
+        }
+        let codec = *self.outbox.codec();
+        let standing = codec.evidence_in(bytes).standing;
+        match node.relation(self.machine.replica(), peer, standing) {
+            Relation::Member => {}
+            Relation::Newer
+                if codec.is_of_same_history(bytes) && peer != node.id && !self.awaits_data() =>
+            {
+                self.peers.add_newer(peer, standing.generation, now);
+            }
+            Relation::Removed
+                if codec.standing.epoch > 0 && !node.is_removed(self.machine.replica()) =>
+            {
+                let members = node.membership.members().map(|_| 1).sum();
+                self.outbox
+                    .queue_addressed(from, &Packet::Removed { to: InstanceId::of(bytes), members });
+                return Some(DropReason::NoMember);
+            }
+            Relation::Newer | Relation::Removed => return Some(DropReason::NoMember),
+        }
+        (!self.peers.knows(peer, standing.generation)).then_some(DropReason::NoMember)
+    }
 
     /// Drops the packet unless its sender is the known process of this peer, with the same history.
     fn verify_peer(
@@ -744,7 +886,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
         // The message can be from before the restore. If its directory were recorded, the restored peer
         // would be refused forever.
-        if lifecycle.is_restoring() && !matches!(packet, Packet::Replaced) {
+        if lifecycle.is_restoring() {
             return Ok(Some(DropReason::Starting));
         }
         let arrival = peers::Arrival::new(envelope, peer, packet);
@@ -862,6 +1004,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.timers.on_step(now, self.machine.state(), &mut fx);
         self.send_dependencies(now, &fx);
         self.readers.on_changes(&fx.journal);
+        self.on_group_changes(now, &fx.journal);
         self.journal.queue(&mut fx.journal);
         self.subscribers.on_processed(&mut fx.processed);
         self.outbox.messages_mut().append(&mut fx.sends);
@@ -963,7 +1106,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             self.machine.replica().replica_ts(),
             &mut self.outbox,
         );
-        self.lifecycle.request_snapshot(now, self.machine.node(), &mut self.outbox);
     }
 
     /// Requests missing updates from all peers, so that the replica catches up sooner.
@@ -1008,11 +1150,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     fn finish_copy(&mut self, now: Duration) -> Result<(), HostError> {
-        let Self { lifecycle, following, machine, journal, observer, .. } = self;
-        let progress = match following {
-            Some(following) => following.finish_copy(now, machine, journal, observer)?,
-            None => lifecycle.finish_copy(now, machine, journal, observer)?,
+        let Self { following: Some(following), machine, journal, observer, .. } = self else {
+            return Ok(());
         };
+        let progress = following.finish_copy(now, machine, journal, observer)?;
         self.on_copy_progress(now, progress);
         Ok(())
     }
@@ -1023,6 +1164,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             CopyProgress::Unreadable(peer, why) => self.peers.on_unreadable(now, peer, &why),
             CopyProgress::Installed(timers) => {
                 self.lifecycle.on_data();
+                self.follow_group(now, true);
                 self.subscribers.follow(self.machine.node().rules(), self.machine.replica());
                 self.update_issuer();
                 self.timers.cancel_all();
@@ -1162,7 +1304,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     fn readiness(&self) -> Readiness {
         Readiness::of(
-            !self.lifecycle.is_serving(),
+            !self.lifecycle.is_serving() || self.joining.is_some(),
             self.journal.is_disk_full(),
             self.admission.is_log_full(),
         )
@@ -1181,7 +1323,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             self.peers.deadline(),
             self.readers.deadline(now),
             self.following.as_ref().map(|following| following.deadline(now, &self.journal)),
-            self.lifecycle.deadline(self.machine.node()),
+            self.lifecycle.deadline(),
+            self.joining
+                .as_ref()
+                .and_then(Joining::deadline)
+                .filter(|_| !self.following.as_ref().is_some_and(Following::is_copying)),
             self.subscribers.deadline(now).filter(|_| self.may_publish()),
             self.value_digests.deadline(),
         ];
@@ -1445,23 +1591,5 @@ mod tests {
         });
 
         assert_eq!(stops, [false, true]);
-    }
-
-    /// It does not know the timeline yet, so its replies would refute the tokens of a restored cluster.
-    #[test]
-    fn replacement_names_no_secret_before_it_has_its_snapshot() {
-        let members = MEMBERS.replacing(PEER).unwrap();
-        let newcomer = members.members().find(|id| members.is_newcomer(*id)).unwrap();
-        let node = crate::protocol::ReplicaManager::new(newcomer, members);
-        let codec = Codec::new(crate::wire::ClusterId(7), members);
-        let config = HostConfig { grace: SECOND, ..HostConfig::without_handshake(node, codec) };
-        let Parts { mut machine, mut journal, mut observer, .. } = Parts::new(&config);
-        let secret = crate::protocol::ClusterSecret::new([1; 24]);
-        assert!(machine.store_secret(secret, &mut journal, &mut observer).unwrap());
-
-        let host = open(config, journal.into_storage());
-
-        assert!(host.lifecycle.is_copying() && host.machine.secret().is_some());
-        assert_eq!(host.outbox.codec().secret, None);
     }
 }

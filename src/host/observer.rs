@@ -52,7 +52,7 @@ pub trait Observer<S: Service> {
         let _ = (kind, bytes);
     }
 
-    /// The host starts as a member of this group.
+    /// The host starts with these members, or they have changed.
     fn started(&mut self, membership: Membership) {
         let _ = membership;
     }
@@ -237,6 +237,8 @@ pub enum DropReason {
     OwnMessage,
     /// Replicas do not handle this kind of message.
     Unexpected,
+    /// The sender or the receiver is no member of the cluster any more.
+    NoMember,
     /// The receiver's address is not known: a peer's name was not resolved yet, or a client has sent nothing
     /// recently.
     NoAddress,
@@ -279,6 +281,7 @@ impl DropReason {
             Self::Undecodable(error) => error.reason(),
             Self::OwnMessage => "from itself",
             Self::Unexpected => "unexpected message",
+            Self::NoMember => "no member",
             Self::NoAddress => "unknown address",
             Self::Unencodable => "cannot be encoded",
             Self::Starting => "recovering",

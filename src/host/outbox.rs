@@ -6,7 +6,10 @@
 use super::{DropReason, HostConfig, Observer};
 use crate::{
     net::Address,
-    protocol::{ClusterSecret, Destination, Gossip, Message, ReplicaId, Sender, Service},
+    protocol::{
+        ClusterSecret, Destination, Gossip, Membership, Message, ReplicaId, Sender, Service,
+        Standing,
+    },
     storage::digests::Digests,
     wire::{Codec, EncodeError, Flow, InstanceId, Packet, payload},
 };
@@ -17,8 +20,6 @@ use std::{mem, net::SocketAddr};
 pub(super) struct Outbox<S: Service> {
     me: ReplicaId,
     codec: Codec,
-    /// The encodings before each replacement, to inform replicas that still use them.
-    earlier_codecs: Vec<Codec>,
     /// Whether gossip carries the digests of records.
     sends_digests: bool,
     /// The messages of the protocol.
@@ -43,11 +44,6 @@ impl<S: Service> Outbox<S> {
         Self {
             me,
             codec: Codec { instance, ..config.codec.of_service::<S>() },
-            earlier_codecs: config
-                .earlier_codecs
-                .iter()
-                .map(|codec| Codec { instance, ..*codec })
-                .collect(),
             sends_digests: !config.grace.is_zero(),
             messages: Vec::new(),
             packets: Vec::new(),
@@ -64,6 +60,12 @@ impl<S: Service> Outbox<S> {
     pub fn set_issuer(&mut self, secret: Option<ClusterSecret>, timeline: u64) {
         self.codec.secret = secret;
         self.codec.timeline = timeline;
+    }
+
+    /// Writes further messages as a replica with these members and this standing.
+    pub fn set_group(&mut self, membership: Membership, standing: Standing) {
+        self.codec.membership = membership;
+        self.codec.standing = standing;
     }
 
     // ---- queueing ----
@@ -84,7 +86,9 @@ impl<S: Service> Outbox<S> {
 
     /// Queues a packet for a certain address.
     pub fn queue_addressed(&mut self, to: Address, packet: &Packet<S>) {
-        self.queue_encoded(self.codec, to, packet);
+        if let Some(bytes) = self.encode(packet) {
+            self.queue_bytes(to, payload::name(packet), bytes);
+        }
     }
 
     /// Encodes a packet that several receivers get. Returns `None` if it cannot be encoded.
@@ -97,31 +101,12 @@ impl<S: Service> Outbox<S> {
         self.addressed.push((to, kind, bytes));
     }
 
-    /// Handles a message with another cluster identifier. If its sender is a replaced member of this
-    /// cluster, or a reader from before the replacement, notifies the sender of the replacement.
-    pub fn notify_if_replaced(&mut self, from: Address, bytes: &[u8]) {
-        let is_of_replaced = |codec: &&Codec| {
-            // Only a replica of that earlier group is a valid sender in its encoding.
-            let Ok((Sender::Replica(sender), _)) = codec.decode::<S>(bytes) else { return false };
-            !self.codec.membership.is_member(sender) && self.me.0 < codec.membership.replicas
-        };
-        if let Some(codec) = self.earlier_codecs.iter().find(is_of_replaced) {
-            self.queue_encoded(*codec, from, &Packet::Replaced);
-        }
-    }
-
     /// Returns whether any queued output may reach a peer, so that the journal must be synced first.
     pub fn addresses_peers(&self) -> bool {
         let is_for_peer = |(to, _): &(Destination, _)| matches!(to, Destination::Replica(_));
         self.messages.iter().any(is_for_peer)
             || !self.packets.is_empty()
             || !self.addressed.is_empty()
-    }
-
-    fn queue_encoded(&mut self, codec: Codec, to: Address, packet: &Packet<S>) {
-        if let Ok(bytes) = codec.encode(Sender::Replica(self.me), packet) {
-            self.queue_bytes(to, payload::name(packet), bytes);
-        }
     }
 
     // ---- releasing ----

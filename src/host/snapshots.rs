@@ -1,4 +1,4 @@
-//! Sends the replica in chunks: to a replacement replica, to readers, and to a client as a backup.
+//! Sends the replica in chunks: to readers, and to a client as a backup.
 //! `storage/stream.rs` makes the bytes, and `lifecycle/copy.rs` receives them.
 
 use super::{DropReason, HostError, journal::Journal, outbox::Outbox};

@@ -8,7 +8,7 @@ use super::{HostError, Observer, Step, StepInput, journal::Journal};
 use crate::{
     protocol::{
         ClusterSecret, Effects, Event, Feed, GossipWindow, Input, Interruption, ManagerState,
-        Message, Replica, ReplicaId, ReplicaManager, RequestId, Sender, Service, Timer,
+        Membership, Message, Replica, ReplicaId, ReplicaManager, RequestId, Sender, Service, Timer,
     },
     storage::{
         Saved, Storage,
@@ -21,7 +21,9 @@ use std::mem;
 /// The replica of the protocol: its constants and its variables.
 #[derive(Debug)]
 pub(super) struct StateMachine<S: Service> {
+    /// Its `membership` follows the newest group record, for the other parts of the host.
     node: ReplicaManager,
+    founders: Membership,
     state: ManagerState<S>,
 }
 
@@ -43,18 +45,20 @@ pub(super) struct Rollback {
 impl<S: Service> StateMachine<S> {
     /// Replays the saved data. Also returns the updates in the journal, and the timers to start.
     pub fn recover(
-        node: ReplicaManager,
+        mut node: ReplicaManager,
         saved: Saved,
         observer: &mut impl Observer<S>,
     ) -> Result<(Self, Feed<S>, Vec<Timer>), HostError> {
         let (replica, feed) = replay(&node, &saved, &[], Vec::new())?;
+        let founders = node.membership;
+        node.membership = node.members(&replica);
         observer.started(node.membership);
         for failure in replica.failures() {
             observer.event(&Event::Panicked(failure.panic.clone()));
         }
         let mut fx = Effects::default();
         let state = node.start(replica, &mut fx);
-        Ok((Self { node, state }, feed, fx.start_timers))
+        Ok((Self { node, founders, state }, feed, fx.start_timers))
     }
 
     pub fn node(&self) -> &ReplicaManager {
@@ -109,6 +113,7 @@ impl<S: Service> StateMachine<S> {
             observer.event(&Event::Panicked(interruption.panic.clone()));
             return Ok(Some(InterruptedStep { interruption, update }));
         }
+        self.node.membership = self.node.members(&self.state.replica);
         Digests::add(&mut self.state.replica, &fx.journal);
         if let Some(input) = &traced {
             self.trace(StepInput::Handled(input), fx, observer);
@@ -215,6 +220,7 @@ impl<S: Service> StateMachine<S> {
     /// Continues with a replica that is durable. Returns the timers to start.
     pub fn restart(&mut self, replica: Replica<S>) -> Vec<Timer> {
         let mut fx = Effects::default();
+        self.node.membership = replica.group().map_or(self.founders, |group| group.membership());
         self.state = self.node.start(replica, &mut fx);
         fx.start_timers
     }

@@ -151,16 +151,13 @@ pub fn lagging_replicas(lags: &[u64]) -> Vec<ReplicaId> {
 }
 
 /// Returns for each replica how many updates it is not known to hold, of those that `me` holds. Zero for `me`
-/// and for replaced replicas.
+/// and for entries without a member.
 pub(crate) fn lags<S: Service>(
     me: ReplicaId,
     membership: Membership,
     state: &ManagerState<S>,
 ) -> impl Iterator<Item = u64> + '_ {
-    let held = state.replica.replica_ts();
-    let lag = move |row: &Timestamp| {
-        held.entries().map(|(origin, count)| count.saturating_sub(row.get(origin))).sum()
-    };
+    let lag = move |row: &Timestamp| state.replica.count_beyond(row);
     let counts = move |place: ReplicaId| place != me && membership.is_member(place);
     let rows = (0..).map(ReplicaId).zip(&state.known_by_peer);
     rows.map(move |(place, row)| if counts(place) { lag(row) } else { 0 })

@@ -115,11 +115,6 @@ impl<S: Service> Sessions<S> {
         &self.memory
     }
 
-    /// The configuration of the cluster.
-    pub fn config(&self) -> &Config {
-        &self.config
-    }
-
     /// The name of the cluster.
     pub fn cluster(&self) -> &str {
         &self.config.cluster

@@ -98,8 +98,8 @@ pub async fn watch<S: Service>(
     };
     let query = watched.query::<S>()?;
     rights.check_read(S::prefix_of_query(&query))?;
-    // A gateway cannot check the start itself, and no replica knows which updates a replaced one has lost.
-    if local.is_none() || !api.config().replaced.is_empty() {
+    // A gateway cannot check the start itself.
+    if local.is_none() {
         check_start(&*api.begin_slow(&rights).await?, &query, &since).await?;
     }
     let source = match local {

@@ -3,8 +3,9 @@
 //! One lookup can take many seconds, so each name has a thread of its own. A name without an address delays
 //! no other name.
 
-use crate::protocol::{Membership, ReplicaId};
+use crate::protocol::{Group, Member, Membership, ReplicaId};
 use std::{
+    collections::BTreeMap,
     net::{SocketAddr, ToSocketAddrs},
     sync::{
         Arc,
@@ -36,8 +37,17 @@ pub fn resolve(
     is_ipv6: bool,
     stop: Arc<AtomicBool>,
 ) -> Receiver<(ReplicaId, SocketAddr)> {
+    resolve_members((0..).map(ReplicaId).zip(names), is_ipv6, stop)
+}
+
+/// Does [`resolve`] for replicas with any numbers.
+fn resolve_members(
+    names: impl IntoIterator<Item = (ReplicaId, String)>,
+    is_ipv6: bool,
+    stop: Arc<AtomicBool>,
+) -> Receiver<(ReplicaId, SocketAddr)> {
     let (sender, receiver) = channel();
-    for (replica, name) in (0..).map(ReplicaId).zip(names) {
+    for (replica, name) in names {
         let sender = sender.clone();
         let stop = Arc::clone(&stop);
         if let Ok(address) = name.parse() {
@@ -56,6 +66,63 @@ pub fn resolve(
         });
     }
     receiver
+}
+
+/// The addresses of the members of a replica's group.
+///
+/// The configuration has the addresses of founding members, which can differ between hosts. Group records have
+/// those of later members.
+#[derive(Debug)]
+pub(crate) struct AddressBook {
+    is_ipv6: bool,
+    configured: BTreeMap<ReplicaId, SocketAddr>,
+    /// The members at the last update.
+    members: Vec<Member>,
+    /// The lookups of later members, with the flag that ends them.
+    lookups: Option<(Receiver<(ReplicaId, SocketAddr)>, Arc<AtomicBool>)>,
+}
+
+impl AddressBook {
+    pub fn new(is_ipv6: bool) -> Self {
+        Self { is_ipv6, configured: BTreeMap::new(), members: Vec::new(), lookups: None }
+    }
+
+    /// Returns the addresses that are new since the last call, and all of them after a change of the group.
+    pub fn update(
+        &mut self,
+        group: &Group,
+        configured: &Receiver<(ReplicaId, SocketAddr)>,
+    ) -> Vec<(ReplicaId, SocketAddr)> {
+        let mut found: Vec<_> = configured.try_iter().collect();
+        self.configured.extend(found.iter().copied());
+        let has_joined = |id: ReplicaId| {
+            group.entries.get(id.index()).is_some_and(|member| member.directory != 0)
+        };
+        if self.members != group.entries {
+            self.members.clone_from(&group.entries);
+            self.end_lookups();
+            let later = group.members().filter(|(name, _)| has_joined(name.id));
+            let names = later.map(|(name, member)| (name.id, member.address.clone()));
+            let stop = Arc::default();
+            self.lookups = Some((resolve_members(names, self.is_ipv6, Arc::clone(&stop)), stop));
+            found = self.configured.clone().into_iter().collect();
+        }
+        found.retain(|(id, _)| !has_joined(*id));
+        found.extend(self.lookups.iter().flat_map(|(addresses, _)| addresses.try_iter()));
+        found
+    }
+
+    fn end_lookups(&mut self) {
+        if let Some((_, stop)) = self.lookups.take() {
+            stop.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for AddressBook {
+    fn drop(&mut self) {
+        self.end_lookups();
+    }
 }
 
 /// Returns the first address of a name, if it has one at present.

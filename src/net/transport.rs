@@ -28,6 +28,11 @@ pub trait Transport {
     /// Waits at most `wait` for a message, and returns it with its sender. Errors can be temporary.
     fn receive(&mut self, wait: Duration) -> io::Result<Option<(Address, Vec<u8>)>>;
 
+    /// Returns whether the socket can send to IPv6 addresses.
+    fn is_ipv6(&self) -> bool {
+        false
+    }
+
     /// Returns the state of the connection to a replica, if there ever was one.
     fn link(&self, to: SocketAddr) -> Option<Link> {
         let _ = to;

@@ -99,6 +99,11 @@ impl<S: Service> Feed<S> {
         }
     }
 
+    /// Follows the value timestamp over gaps, after [`Feed::note`] has got the records of the same step.
+    pub fn reach(&mut self, value_ts: &Timestamp) {
+        self.reached.merge(value_ts);
+    }
+
     /// Appends an operation to `ops`, and returns its size in bytes.
     fn push_op(&mut self, op: &S::Op) -> usize {
         // The runtime has encoded the operation for the journal, and stops if that fails.

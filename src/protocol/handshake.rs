@@ -83,7 +83,7 @@ impl Handshake {
         self.was_empty
     }
 
-    /// Handles an answer that shows no loss of state.
+    /// Handles an answer that shows no loss of state, or the removal of a peer.
     pub fn on_answer(&mut self, peer: ReplicaId) {
         self.unanswered.retain(|unanswered| *unanswered != peer);
     }
@@ -96,11 +96,9 @@ impl Handshake {
     /// Returns whether a handler may get this message.
     pub fn may_handle<S: Service>(
         &self,
-        rules: &Rules,
         accepts_updates: bool,
         sender: Sender,
         message: &Message<S>,
-        replica: &Replica<S>,
     ) -> bool {
         // An empty directory may have replaced the real one. With records of a peer, it would look valid
         // after the next start.
@@ -108,7 +106,7 @@ impl Handshake {
         match (sender, message) {
             (Sender::Replica(_), _) if must_stay_empty => false,
             (_, Message::Update(_)) => accepts_updates,
-            (_, Message::Sequencing(_)) => accepts_updates && self.may_vote(rules, sender, replica),
+            (_, Message::Sequencing(_)) => accepts_updates && self.may_vote(sender),
             _ => true,
         }
     }
@@ -119,17 +117,9 @@ impl Handshake {
         accepts_updates || !matches!(message, Message::Gossip(_))
     }
 
-    /// Returns whether this replica holds the dependencies of its accepted proposal, and the sender of a vote
-    /// has confirmed that this replica has forgotten no earlier vote.
-    ///
-    /// A replacement replica can take over a vote that is newer than its snapshot. It waits for gossip then,
-    /// because recording this proposal would leave a gap in its log.
-    fn may_vote<S: Service>(&self, rules: &Rules, sender: Sender, replica: &Replica<S>) -> bool {
-        if matches!(sender, Sender::Replica(peer) if self.unanswered.contains(&peer)) {
-            return false;
-        }
-        let prev = replica.votes().accepted.as_ref().and_then(|proposal| proposal.prev());
-        prev.is_none_or(|prev| rules.may_vote(prev, replica.replica_ts()))
+    /// Returns whether the sender of a vote has confirmed that this replica has forgotten no earlier vote.
+    fn may_vote(&self, sender: Sender) -> bool {
+        !matches!(sender, Sender::Replica(peer) if self.unanswered.contains(&peer))
     }
 }
 
@@ -147,7 +137,7 @@ impl Promises {
             Sequencing::BarrierRaised { position, .. } => {
                 self.barrier = self.barrier.max(*position)
             }
-            Sequencing::Forward(_) | Sequencing::RaiseBarrier { .. } => {}
+            Sequencing::Forward(_) | Sequencing::RaiseBarrier { .. } | Sequencing::Command(_) => {}
         }
     }
 }
@@ -178,13 +168,10 @@ impl PeerEvidence<'_> {
 impl<S: Service> ManagerState<S> {
     /// Returns the updates that a peer must have, according to this replica.
     pub fn expected_at(&self, peer: ReplicaId) -> Timestamp {
-        let row = self.known_by_peer[peer.index()].clone();
-        if peer.index() < row.len() {
-            // The peer must also have all records that it made itself.
-            row.with(peer, self.replica.replica_ts().get(peer).max(row.get(peer)))
-        } else {
-            row
-        }
+        let row = self.known_by_peer.get(peer.index()).cloned().unwrap_or(Timestamp::zero(1));
+        // The peer must also have all records with its entry.
+        let own = self.replica.replica_ts().get(peer);
+        if own > row.get(peer) { row.with(peer, own) } else { row }
     }
 }
 

@@ -1,52 +1,33 @@
-//! The members of a cluster.
+//! The entries of timestamps that have members. `group.rs` has the records that change them.
 
 use super::{ReplicaId, Timestamp};
 
-/// The members of the cluster. They are fixed while a replica runs.
+/// The members of the cluster at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Membership {
     /// Number of replicas that accept updates, from `rm0` on. Timestamps have one entry for each.
     pub writable: u16,
     /// Number of all replicas. Those from `writable` on are read-only.
     pub replicas: u16,
-    /// Replicas that are not members any more, or not yet, one bit each. Their entries stay in timestamps, so
-    /// that no number is used twice.
+    /// The entries without a member, one bit each.
     pub absent: u16,
-    /// Number of replacements so far. The same number of replicas at the end of the group are the
-    /// replacements.
-    pub epoch: u16,
+    /// Those absent entries whose members were removed as lost, until a group record closes them.
+    pub lost: u16,
 }
 
-/// Maximum number of replicas in a cluster in which replicas can be replaced: the bits of
-/// [`Membership::absent`].
-pub const REPLACEABLE_MAX: u16 = 16;
+/// Maximum number of members at one moment, because each has an entry in timestamps. The entry of a lost
+/// member counts until it is closed.
+pub const MEMBERS_MAX: u16 = 16;
 
 impl Membership {
     /// Returns a cluster in which every replica accepts updates.
     pub const fn of(replicas: u16) -> Self {
-        Self { writable: replicas, replicas, absent: 0, epoch: 0 }
+        Self { writable: replicas, replicas, absent: 0, lost: 0 }
     }
 
     /// Adds read-only replicas.
     pub const fn and_read_only(self, count: u16) -> Self {
         Self { replicas: self.replicas + count, ..self }
-    }
-
-    /// Returns the group after the replacement of a member. The new replica gets an entry of its own at the
-    /// end.
-    ///
-    /// Returns `None` if there is no such member, if there are read-only replicas, whose numbers would
-    /// change, or if the group would exceed [`REPLACEABLE_MAX`].
-    pub fn replacing(self, old: ReplicaId) -> Option<Self> {
-        let possible = self.is_member(old)
-            && self.writable == self.replicas
-            && self.replicas < REPLACEABLE_MAX;
-        possible.then(|| Self {
-            writable: self.writable + 1,
-            replicas: self.replicas + 1,
-            absent: self.absent | 1 << old.0,
-            epoch: self.epoch + 1,
-        })
     }
 
     /// Returns the timestamp that counts no updates.
@@ -59,22 +40,15 @@ impl Membership {
         replica.0 < self.writable
     }
 
-    /// Returns the fields of a group that describe these replacements, for an otherwise empty group.
-    pub fn replaced(old: &[u16]) -> Self {
-        let bits = old.iter().filter(|place| **place < REPLACEABLE_MAX);
-        let absent = bits.fold(0, |bits, place| bits | 1 << place);
-        Self { absent, epoch: old.len().try_into().unwrap_or(u16::MAX), ..Self::of(0) }
-    }
-
     /// Returns whether this replica is a member now.
     pub fn is_member(&self, replica: ReplicaId) -> bool {
-        let absent = replica.0 < REPLACEABLE_MAX && self.absent >> replica.0 & 1 == 1;
+        let absent = replica.0 < MEMBERS_MAX && self.absent >> replica.0 & 1 == 1;
         replica.0 < self.replicas && !absent
     }
 
-    /// Returns whether this replica has replaced another one.
-    pub fn is_newcomer(&self, replica: ReplicaId) -> bool {
-        replica.0 < self.replicas && replica.0 >= self.replicas.saturating_sub(self.epoch)
+    /// Returns whether this entry belongs to a lost member, and is not closed yet.
+    pub fn is_lost(&self, replica: ReplicaId) -> bool {
+        replica.0 < MEMBERS_MAX && self.lost >> replica.0 & 1 == 1
     }
 
     /// Returns all present members.

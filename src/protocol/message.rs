@@ -8,7 +8,9 @@
 //! | `Tell` | client | client |
 
 use super::{
-    LogRecord, Replica, RequestId, Sequencing, Service, ServiceTypes, Timestamp, Update,
+    GroupReport, LogRecord, Replica, RequestId, Sequencing, Service, ServiceTypes, Timestamp,
+    Update,
+    group::groups_cmp,
     record::{records_cmp, update_cmp},
 };
 use crate::protocol::Hashable;
@@ -32,9 +34,9 @@ pub struct Gossip<S: Service> {
     pub asks: bool,
     /// The timestamp table of the sender, if it forwards gossip for others. Otherwise empty.
     pub table: Vec<Timestamp>,
-    /// The number of replacements that the sender has recorded. It is not encoded, because clusters with
-    /// different numbers ignore each other's messages.
-    pub epoch: u16,
+    /// The group of the sender.
+    #[serde(default, skip_serializing_if = "GroupReport::is_founding")]
+    pub group: GroupReport,
 }
 
 impl<S: Service> Gossip<S> {
@@ -65,7 +67,7 @@ impl<S: Service> Gossip<S> {
         for record in log.iter() {
             ts.set(record.origin, record.key().seq);
         }
-        Self { log, ts, complete: false, table: Vec::new(), ..*self }
+        Self { log, ts, complete: false, table: Vec::new(), group: self.group.clone(), ..*self }
     }
 }
 
@@ -73,7 +75,7 @@ impl<S: Service> Gossip<S> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "internals"), non_exhaustive)]
 pub enum Refusal {
-    /// A read-only replica accepts no updates. Any other replica does.
+    /// A reader, or a member that leaves, accepts no updates. Any other replica does.
     ReadOnly,
     /// The request depends on an update of this replica that it does not have. Either the client is wrong, or
     /// the replica has lost data.
@@ -84,10 +86,10 @@ pub enum Refusal {
     /// There is no room in the journal. Try again later, or at another replica.
     DiskFull,
     /// The log has reached its limit, because it keeps records for an absent member. Try again when that
-    /// member is back or replaced.
+    /// member is back or removed.
     LogFull,
-    /// The request builds on updates that are lost: the cluster was restored from an older backup. No replica
-    /// will ever accept the request.
+    /// The request builds on updates that are lost: the cluster was restored from an older backup, or the only
+    /// member that had them was removed. No replica will ever accept the request.
     Restored,
     /// The replica cannot decode the request, or cannot encode its answer.
     Encoding,
@@ -213,6 +215,7 @@ impl<S: Service> Message<S> {
             Message::Sequencing(Sequencing::Chosen { .. }) => "chosen",
             Message::Sequencing(Sequencing::RaiseBarrier { .. }) => "raise barrier",
             Message::Sequencing(Sequencing::BarrierRaised { .. }) => "barrier raised",
+            Message::Sequencing(Sequencing::Command(_)) => "command",
             Message::Tell { .. } => "tell",
         }
     }
@@ -252,8 +255,9 @@ fn gossip_cmp<S: Hashable>(a: &Gossip<S>, b: &Gossip<S>) -> Ordering {
         pairs.fold(a.table.len().cmp(&b.table.len()), Ordering::then)
     };
     let records = || records_cmp(&a.log, &b.log);
-    (a.epoch, a.complete, a.asks)
-        .cmp(&(b.epoch, b.complete, b.asks))
+    (a.group.sender, a.complete, a.asks)
+        .cmp(&(b.group.sender, b.complete, b.asks))
+        .then_with(|| groups_cmp(&a.group.record, &b.group.record))
         .then_with(|| a.ts.total_cmp(&b.ts))
         .then_with(records)
         .then_with(tables)
@@ -270,6 +274,13 @@ impl<S: Service> fmt::Debug for Gossip<S> {
         }
         if self.asks {
             f.write_str(" (asks)")?;
+        }
+        match &self.group.record {
+            Some(group) => write!(f, " with {group}")?,
+            None if self.group.sender.epoch > 0 => {
+                write!(f, " in epoch {}", self.group.sender.epoch)?
+            }
+            None => {}
         }
         if !self.table.is_empty() {
             write!(f, " table {:?}", self.table)?;

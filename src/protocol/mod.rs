@@ -15,6 +15,7 @@
 mod effects;
 mod feed;
 mod front_end;
+mod group;
 mod handshake;
 mod held_replies;
 mod limits;
@@ -33,20 +34,24 @@ mod sequencer;
 pub use effects::{Destination, Effects, Event, Sender, Timer};
 pub use feed::{Feed, Unseen};
 pub use front_end::{Cancel, FrontEnd, FrontEndState, InFlight, Routing};
+pub use group::{
+    ADDRESS_BYTES_MAX, GAP_NUMBERS, Gap, Group, GroupAction, GroupCommand, GroupReport, Member,
+    MemberName, MemberState, NoMemberName, Objection, Standing,
+};
 pub use handshake::{Finding, Handshake, Loss, PeerEvidence, Promises};
 pub use held_replies::HeldReplies;
 pub use limits::{
     GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, Limits, PENDING_UPDATES_MAX, WAITING_QUERIES_MAX,
 };
-pub use membership::{Membership, REPLACEABLE_MAX};
+pub use membership::{MEMBERS_MAX, Membership};
 pub use message::{Gossip, Message, Refusal};
 pub use node::{Input, Node, NodeState};
 pub use phase::{Barrier, OrderedRequest, Phase, Sequencer};
 pub use readers::{ReaderProgress, ReaderReply, RecentRecords};
 pub use record::{LogRecord, ProcessedRecord, Update};
-pub use replica::{Change, ClusterSecret, RESTORES_MAX, Replica, Restore};
+pub use replica::{Change, ClusterSecret, GAPS_MAX, RESTORES_MAX, Replica, Restore};
 pub(crate) use replica_manager::UpdateClass;
-pub use replica_manager::{GossipWindow, ManagerState, ReplicaManager, WaitingQuery};
+pub use replica_manager::{GossipWindow, ManagerState, Relation, ReplicaManager, WaitingQuery};
 pub use rules::Rules;
 pub use sequencer::{
     BARRIER_TRIES_MAX, Ballot, ORDERED_BATCH_BYTES_MAX, ORDERED_BATCH_MAX, Proposal, Sequencing,

@@ -1,6 +1,6 @@
 //! The state of the vote that a replica loses in a crash. `sequencer.rs` explains the vote.
 
-use super::{Proposal, ReplicaId, RequestId, Service, Timestamp, Update};
+use super::{GroupCommand, Proposal, ReplicaId, RequestId, Service, Timestamp, Update};
 use crate::protocol::Hashable;
 use derive_where::derive_where;
 use std::{
@@ -18,11 +18,13 @@ pub struct Sequencer<S: Service> {
     pub requests: BTreeMap<RequestId, OrderedRequest<S>>,
     /// A proposal whose dependencies have not arrived here.
     pub offered: Option<Arc<Proposal<S>>>,
+    /// The latest command to change the members, until it is carried out or invalid.
+    pub command: Option<Arc<GroupCommand>>,
 }
 
 impl<S: Service> Default for Sequencer<S> {
     fn default() -> Self {
-        Self { phase: Phase::Follower, requests: BTreeMap::new(), offered: None }
+        Self { phase: Phase::Follower, requests: BTreeMap::new(), offered: None, command: None }
     }
 }
 

@@ -10,7 +10,7 @@
 //! when it holds all records of the sender, because it could otherwise forget an identifier too early.
 
 use super::{
-    Change, Gossip, LogRecord, ManagerState, Replica, ReplicaId, ReplicaManager, Service,
+    Change, Gap, Gossip, LogRecord, ManagerState, Replica, ReplicaId, ReplicaManager, Service,
     Timestamp, replica_manager::take_in_turns,
 };
 use crate::protocol::Hashable;
@@ -31,12 +31,18 @@ pub struct ReaderProgress {
     pub held: Timestamp,
     /// The records that the reader knows every member to have.
     pub discarded: Timestamp,
+    /// The epoch of the reader.
+    pub epoch: u64,
 }
 
 impl ReaderProgress {
     /// Returns the progress of a reader with this state.
     pub fn of<S: Service>(replica: &Replica<S>) -> Self {
-        Self { held: replica.replica_ts().clone(), discarded: replica.discarded().clone() }
+        Self {
+            held: replica.replica_ts().clone(),
+            discarded: replica.discarded().clone(),
+            epoch: replica.epoch(),
+        }
     }
 }
 
@@ -55,7 +61,7 @@ pub enum ReaderReply<S: Service> {
 #[derive_where(Eq, Hash; S: Hashable)]
 #[derive_where(Default)]
 pub struct RecentRecords<S: Service> {
-    /// The records of each origin, without gaps.
+    /// The latest records of each origin, in ascending order.
     by_origin: BTreeMap<ReplicaId, VecDeque<Arc<LogRecord<S>>>>,
     /// The origin and the size of each record, oldest first.
     arrivals: VecDeque<(ReplicaId, usize)>,
@@ -89,8 +95,7 @@ impl<S: Service> RecentRecords<S> {
         known: u64,
     ) -> Option<impl Iterator<Item = Arc<LogRecord<S>>>> {
         let records = self.by_origin.get(&origin)?;
-        let skipped = known.checked_sub(records.front()?.key().seq - 1)?;
-        let skipped = usize::try_from(skipped).ok().filter(|count| *count < records.len())?;
+        let skipped = records.binary_search_by_key(&(known + 1), |record| record.key().seq).ok()?;
         Some(records.range(skipped..).cloned())
     }
 }
@@ -98,7 +103,7 @@ impl<S: Service> RecentRecords<S> {
 impl ReplicaManager {
     /// Returns whether this replica is a reader: it has no place in the cluster.
     pub fn is_reader(&self) -> bool {
-        self.id.0 >= self.membership.replicas
+        self.id == ReplicaId::READER
     }
 
     /// Returns whether a reply would help a reader. A member holds a poll until then.
@@ -110,18 +115,26 @@ impl ReplicaManager {
         self.rules().has_news_for_reader(reader, &ReaderProgress::of(&state.replica))
     }
 
-    /// Returns the reply to the poll of a reader that has the records in `held`. The member does not change.
+    /// Returns the reply to the poll of a reader. The member does not change.
     pub fn reply_to_reader<S: Service>(
         &self,
         state: &ManagerState<S>,
         recent: &RecentRecords<S>,
-        held: &Timestamp,
+        reader: &ReaderProgress,
     ) -> ReaderReply<S> {
         let replica = &state.replica;
+        let held = &reader.held;
+        // The reader learns only the gaps that the newest group names.
+        let named = replica.group().map(|group| replica.gaps_of(group)).unwrap_or_default();
+        let is_unknown = |gap: &Gap| held.get(gap.origin) < gap.end && !named.contains(gap);
+        let has_lost = replica.gaps().iter().any(|gap| gap.has_lost(held));
+        if has_lost && self.rules().reader_drops_lost() || replica.gaps().iter().any(is_unknown) {
+            return ReaderReply::TooOld;
+        }
         let ts = replica.replica_ts().clone();
         let mut queues = Vec::<Box<dyn Iterator<Item = _>>>::new();
         for (origin, _) in ts.entries().filter(|(origin, count)| *count > held.get(*origin)) {
-            let known = held.get(origin);
+            let known = replica.after_gaps(origin, held.get(origin));
             if let Some(records) = recent.after(origin, known) {
                 queues.push(Box::new(records));
             } else if self.rules().is_too_old(known, replica.discarded().get(origin)) {
@@ -133,9 +146,9 @@ impl ReplicaManager {
         let limits = (self.limits.reader_records, self.limits.reader_bytes);
         let log = take_in_turns(queues, (held.clone(), &ts), limits, false);
         let everywhere = self.rules().everywhere_for_reader(replica.discarded(), &ts);
-        let table = vec![everywhere; self.membership.replicas.into()];
-        let epoch = self.membership.epoch;
-        ReaderReply::Records(Gossip { log, ts, complete: true, asks: false, table, epoch })
+        let table = vec![everywhere; self.members(replica).replicas.into()];
+        let group = Self::group_report(replica, reader.epoch);
+        ReaderReply::Records(Gossip { log, ts, complete: true, asks: false, table, group })
     }
 
     /// Turns the copy of a member into the state of a reader.
@@ -143,8 +156,6 @@ impl ReplicaManager {
     /// The copy replaces the reader's own state, although that can have further records. A reader has
     /// acknowledged none of them, and sessions that have seen them wait until they return.
     pub fn adopt_copy<S: Service>(&self, copy: &mut Replica<S>) {
-        if !self.rules().reader_keeps_votes() {
-            copy.forget_votes();
-        }
+        copy.forget_member(self.rules().reader_keeps_votes());
     }
 }

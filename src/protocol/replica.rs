@@ -3,19 +3,21 @@
 //! The runtime writes each [`Change`] to the journal. Replaying the changes with [`Replica::commit`] restores
 //! the state.
 
+mod belonging;
 mod converting;
 mod failures;
 mod lineage;
 mod restoring;
 mod retired;
 
+pub use belonging::GAPS_MAX;
 pub use lineage::ClusterSecret;
 pub use restoring::{RESTORES_MAX, Restore};
 
 use super::{
-    AppliedUpdate, ClientId, Datum, Interruption, LogRecord, ProcessedRecord, Proposal, RecordKey,
-    ReplicaId, RequestId, Rules, Serial, Service, ServicePanic, Table, Tables, Timestamp, View,
-    Votes,
+    AppliedUpdate, ClientId, Datum, Gap, Group, GroupCommand, Interruption, LogRecord,
+    ProcessedRecord, Proposal, RecordKey, ReplicaId, RequestId, Rules, Serial, Service,
+    ServicePanic, Table, Tables, Timestamp, View, Votes,
     pending::Pending,
     rules::{Forgetting, Known},
 };
@@ -62,6 +64,23 @@ pub enum Change<S: Service> {
         /// The position of the immediate update.
         position: u64,
     },
+    /// The replica has all records of an origin before a gap, and continues after it.
+    PassGap {
+        /// The gap.
+        gap: Gap,
+    },
+    /// The replica has entered the epoch of a chosen group record.
+    Enter {
+        /// The group record.
+        group: Arc<Group>,
+        /// Whether this replica is one of its members.
+        is_member: bool,
+    },
+    /// The member has stopped recording updates, because it wants to leave.
+    Leave {
+        /// Its request, with its replica timestamp.
+        command: Arc<GroupCommand>,
+    },
 }
 
 /// The data with its log and timestamps.
@@ -80,7 +99,7 @@ pub struct Replica<S: Service, V = S> {
     replica_ts: Timestamp,
     /// Exactly the records with `discarded < seq <= replica_ts`, and those in `pending` or `applied_late`.
     ///
-    /// A record from before a replacement has shorter timestamps here, so read it with [`Replica::record`].
+    /// A record from before a join has shorter timestamps here, so read it with [`Replica::record`].
     log: Table<RecordKey, Arc<LogRecord<S>>>,
     /// The size of the encoded operations in the log, in bytes.
     log_bytes: usize,
@@ -103,6 +122,8 @@ pub struct Replica<S: Service, V = S> {
     retired: retired::RetiredEntries,
     /// Evidence for the runtime, which no handler uses.
     pub(crate) lineage: lineage::Lineage,
+    /// The group, and the place of this replica in it.
+    belonging: belonging::Belonging,
     /// Promises in the vote on ordered updates.
     votes: Votes<S>,
     /// The decided operations of the ordered updates in `executed`, for replies to repeated requests.
@@ -131,6 +152,7 @@ impl<S: Service> Replica<S> {
             restores: Vec::new(),
             retired: retired::RetiredEntries::default(),
             lineage: lineage::Lineage::default(),
+            belonging: belonging::Belonging::default(),
             votes: Votes::default(),
             decided: Table::new(),
             failures: Vec::new(),
@@ -155,7 +177,9 @@ impl<S: Service> Replica<S> {
     ) {
         match change {
             Change::Log { replica_ts, records } => {
+                let entries = self.replica_ts.len().max(replica_ts.len());
                 self.replica_ts = replica_ts.clone();
+                self.widen_to(entries);
                 for record in records {
                     self.add(rules, record);
                 }
@@ -164,6 +188,9 @@ impl<S: Service> Replica<S> {
             Change::Discard { upto } => self.discard(rules, upto),
             Change::Join { view } => self.votes.view = *view,
             Change::RaiseBarrier { position } => self.votes.barrier = *position,
+            Change::PassGap { gap } => self.pass_gap(rules, *gap, processed),
+            Change::Enter { group, is_member } => self.enter(rules, group, *is_member),
+            Change::Leave { command } => self.begin_leave(command),
             Change::Accept { proposal } => {
                 self.votes.view = proposal.ballot.view;
                 self.votes.accepted = Some(Arc::clone(proposal));
@@ -394,14 +421,14 @@ impl<S: Service> Replica<S> {
         let mut limited = upto.clone();
         let mut room = bytes;
         for (origin, last) in upto.entries() {
-            let discarded = self.discarded.get(origin);
+            let discarded = self.after_gaps(origin, self.discarded.get(origin));
             let mut count = last.saturating_sub(discarded).min(records);
             if self.log_bytes > bytes && count > 0 {
                 let taken = self.records_after(origin, discarded).take(count as usize);
                 count = taken.take_while(|record| record.takes_room(&mut room)).count() as u64;
             }
             records -= count;
-            limited.set(origin, last.min(discarded + count));
+            limited.set(origin, last.min(self.after_gaps(origin, discarded + count)));
         }
         limited
     }
@@ -513,6 +540,6 @@ impl<S: Service> Replica<S> {
     /// Returns the number of updates that this replica has recorded itself. It is zero for a read-only
     /// replica.
     pub fn count_of(&self, me: ReplicaId) -> u64 {
-        if me.index() < self.replica_ts.len() { self.replica_ts.get(me) } else { 0 }
+        self.replica_ts.get(me)
     }
 }

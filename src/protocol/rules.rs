@@ -7,7 +7,8 @@
 //! describes the situations for which they exist.
 
 use super::{
-    Ballot, Membership, Promises, ReaderProgress, RecordKey, ReplicaId, Serial, Timestamp, View,
+    Ballot, GAP_NUMBERS, Membership, Promises, ReaderProgress, RecordKey, Relation, ReplicaId,
+    Serial, Timestamp, View,
 };
 
 /// Knowledge of a replica about the identifier of an arriving update.
@@ -205,11 +206,8 @@ rules! {
 
     // ---- gossip arrives ----
 
-    /// Gossip is accepted only from replicas that have recorded the same number of replacements.
-    ///
-    /// Messages of a replaced replica are ignored. Others may have accepted records from it until they
-    /// recorded its replacement, so their earlier messages must not teach anything either.
-    fn accepts_epoch(said: u16, mine: u16) -> bool { said == mine }
+    /// Gossip of a removed member is ignored. Otherwise its records could arrive after its entry is closed.
+    fn hears(relation: Relation) -> bool { relation != Relation::Removed }
 
     /// The log accepts the next expected record of each origin, as far as the message claims to reach.
     /// See `docs/corner-cases.md#c5-filter-before-merging`.
@@ -236,16 +234,22 @@ rules! {
         known
     }
 
+    /// A peer has confirmed its epoch only if this replica has all records that the peer had by then.
+    fn confirms_epoch(complete: bool, covered: bool) -> bool { complete && covered }
+
+    /// A forwarded timestamp table counts only in its own epoch, because entries get other members.
+    fn takes_table(said: u64, mine: u64) -> bool { said == mine }
+
     // ---- collection ----
 
-    /// A record stays in the log until every member has it.
-    fn blocks_discard(peer: ReplicaId, membership: Membership) -> bool { membership.is_member(peer) }
-
-    /// At the start, a member is known to have the discarded records. A replacement replica is known to have
-    /// none.
-    fn knows_at_start(discarded: &Timestamp, held: &Timestamp, newcomer: bool) -> Timestamp {
-        if newcomer { Timestamp::zero(discarded.len()) } else { discarded.clone() }
+    /// A record stays in the log until every member has it. Until its entry is closed, a lost member counts as
+    /// a silent one, because further records of it can arrive.
+    fn blocks_discard(peer: ReplicaId, membership: Membership) -> bool {
+        membership.is_member(peer) || membership.is_lost(peer)
     }
+
+    /// At the start, a member is known to have the discarded records.
+    fn knows_at_start(discarded: &Timestamp, held: &Timestamp) -> Timestamp { discarded.clone() }
 
     /// Collection passes all records that every member has. It does not stop at a blocked record, because
     /// that record can stay blocked forever.
@@ -304,9 +308,11 @@ rules! {
 
     // ---- readers ----
 
-    /// A member has news for a reader if it holds or has discarded further records.
+    /// A member has news for a reader if it holds or has discarded further records, or has a newer group.
     fn has_news_for_reader(reader: &ReaderProgress, member: &ReaderProgress) -> bool {
-        !reader.held.covers(&member.held) || !reader.discarded.covers(&member.discarded)
+        !reader.held.covers(&member.held)
+            || !reader.discarded.covers(&member.discarded)
+            || reader.epoch < member.epoch
     }
 
     /// A reader needs a copy if its next record of an origin has left the log, and is not a recent one.
@@ -315,6 +321,9 @@ rules! {
     /// A reader may discard only the records that its member has discarded, because it forgets identifiers
     /// with them.
     fn everywhere_for_reader(discarded: &Timestamp, held: &Timestamp) -> Timestamp { discarded.clone() }
+
+    /// A reader that holds a lost record needs a copy. Otherwise it would differ from the members forever.
+    fn reader_drops_lost() -> bool { true }
 
     /// A reader drops the votes in a copy. Otherwise it would try to complete an open proposal.
     fn reader_keeps_votes() -> bool { false }
@@ -331,19 +340,66 @@ rules! {
 
     /// A replica has lost state if a peer has heard of a higher view, ballot or barrier than it has kept.
     fn has_forgotten(made: Promises, kept: Promises) -> bool {
-        made.view > kept.view || made.ballot > kept.ballot || made.barrier > kept.barrier
+        // A replica drops its accepted proposal when it enters an epoch.
+        let is_current = |ballot: &Ballot| Some(ballot.view.epoch()) >= kept.view.map(View::epoch);
+        made.view > kept.view || made.ballot.filter(is_current) > kept.ballot || made.barrier > kept.barrier
     }
 
     /// If two replicas have different records of one origin, only this origin stops.
     fn has_reused(origin: ReplicaId, me: ReplicaId) -> bool { origin == me }
 
-    // ---- replacement ----
+    // ---- changes of the members ----
 
-    /// A replacement replica copies a member only after all members have recorded the replacement.
-    ///
-    /// Any other member could still discard records that the copy lacks, and forget identifiers that the
-    /// replacement would then accept again.
-    fn may_copy(confirmed: usize, others: usize) -> bool { confirmed == others }
+    /// A command takes effect only in the group that its sender saw. Otherwise a late copy of a join could add a
+    /// removed replica again, and a member could be removed after it has resumed recording.
+    fn is_command_current(seen: u64, changes: u64) -> bool { seen == changes }
+
+    /// A member that wants to leave records no further updates.
+    fn may_record(is_leaving: bool) -> bool { !is_leaving }
+
+    /// The cut of a leave covers all records of the member. It can have the only copy of a record of another
+    /// origin.
+    fn handed_over(held: &Timestamp, me: ReplicaId) -> Timestamp { held.clone() }
+
+    /// A member records updates again when another command has made its request to leave invalid.
+    fn resumes_recording(seen: u64, changes: u64) -> bool { changes > seen }
+
+    /// A member that has left ends when a majority of the new group has its removal. The others may need its
+    /// vote until then.
+    fn has_handed_over(told: usize, members: usize) -> bool { 2 * told > members }
+
+    /// A replica enters an epoch only if it holds the cut, so that it has all records of former members.
+    fn may_enter(cut: &Timestamp, held: &Timestamp) -> bool { held.covers(cut) }
+
+    /// Each epoch has a vote of its own, because a majority of the old members is none of the new ones.
+    fn votes_anew() -> bool { true }
+
+    /// A replica ignores the votes of other epochs.
+    fn counts_in_epoch(said: u64, mine: u64) -> bool { said == mine }
+
+    /// A reader becomes a member only when it holds everything that a member held after the join. Members can
+    /// have discarded those records, and forgotten identifiers with them.
+    fn may_become_member(has_all: bool, said: u64, mine: u64) -> bool { has_all && said == mine }
+
+    /// The causal updates of a new member run after all earlier immediate updates.
+    fn first_barrier(ordered: u64) -> u64 { ordered }
+
+    /// The entry of a lost member is closed only after all members have confirmed the newest group. Any one of
+    /// them can have further records of it.
+    fn may_close(unconfirmed: usize, peers: usize) -> bool { unconfirmed == 0 }
+
+    /// The next member of a closed entry skips all numbers that the lost one can have used.
+    fn end_of_gap(last: u64) -> u64 { last + GAP_NUMBERS }
+
+    /// The value timestamp passes a gap too, so that records which depend on a lost one are applied.
+    fn value_after_gap(applied: u64, end: u64) -> u64 { end }
+
+    /// A request that depends on a lost update is refused.
+    fn refuses_lost() -> bool { true }
+
+    /// A lost member can have recorded updates without a barrier, so no immediate update is placed until its
+    /// entry is closed.
+    fn barrier_awaits_lost(membership: Membership) -> bool { membership.lost != 0 }
 
     // ---- ordered updates ----
 

@@ -17,7 +17,8 @@
 //! `replica_manager/sequencer.rs` has the handlers.
 
 use super::{
-    ClientId, LogRecord, ReplicaId, Service, Timestamp, Update,
+    ClientId, Group, GroupCommand, LogRecord, ReplicaId, Service, Timestamp, Update,
+    group::groups_cmp,
     record::{records_cmp, update_cmp},
 };
 use crate::protocol::Hashable;
@@ -38,7 +39,8 @@ pub const BARRIER_TRIES_MAX: u8 = 20;
 /// A period in which one replica leads. Each replica starts views of its own, so no two leaders share one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct View {
-    /// Higher than in all views that the leader knew. Zero: nobody has led yet.
+    /// Higher than in all views that the leader knew. The upper half is the epoch. The lower half is zero if
+    /// nobody has led in this epoch yet.
     pub round: u64,
     /// The replica that leads.
     pub leader: ReplicaId,
@@ -51,7 +53,22 @@ impl ClientId {
 
 impl View {
     /// The view before the first one. It has no leader.
-    pub const NONE: Self = Self { round: 0, leader: ReplicaId(0) };
+    pub const NONE: Self = Self::first_of(0);
+
+    /// Returns the view with which an epoch begins. It has no leader.
+    pub const fn first_of(epoch: u64) -> Self {
+        Self { round: epoch << u32::BITS, leader: ReplicaId(0) }
+    }
+
+    /// Returns the epoch whose members vote in this view.
+    pub const fn epoch(self) -> u64 {
+        self.round >> u32::BITS
+    }
+
+    /// Returns whether a replica has started this view.
+    pub fn has_leader(self) -> bool {
+        self.round != Self::first_of(self.epoch()).round
+    }
 }
 
 /// The number of a proposal. Proposals with higher ballots replace those with lower ones.
@@ -63,27 +80,30 @@ pub struct Ballot {
     pub count: u64,
 }
 
-/// Updates for the next positions of the total order.
+/// Updates for the next positions of the total order, or the next group record.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[derive_where(Eq, Hash; S: Hashable)]
 #[serde(bound = "")]
 pub struct Proposal<S: Service> {
     /// The number of the proposal.
     pub ballot: Ballot,
-    /// At least one record of [`ReplicaId::SEQUENCER`]. Their positions follow one another.
+    /// Records of [`ReplicaId::SEQUENCER`], whose positions follow one another. Empty only with a `group`.
     pub records: Vec<Arc<LogRecord<S>>>,
+    /// The group record that ends the epoch, if the proposal has no updates.
+    pub group: Option<Arc<Group>>,
 }
 
 impl<S: Service> Proposal<S> {
-    /// Returns the last position.
+    /// Returns the last position, or zero for a group record.
     pub fn last(&self) -> u64 {
         self.records.last().map_or(0, |record| record.key().seq)
     }
 
     /// Returns the dependencies of the first update. The others depend on the same updates, and on the
-    /// previous ones in this proposal.
+    /// previous ones in this proposal. A group record depends on its cut.
     pub(super) fn prev(&self) -> Option<&Timestamp> {
-        self.records.first().map(|record| &record.update.prev)
+        let cut = self.group.as_ref().map(|group| &group.cut);
+        cut.or(self.records.first().map(|record| &record.update.prev))
     }
 }
 
@@ -117,18 +137,13 @@ impl<S: Service> Update<S> {
 }
 
 impl<S: Service> Proposal<S> {
-    /// Returns the proposal with longer timestamps: see [`Timestamp::widened`].
-    pub fn widened(&self, entries: usize) -> Arc<Self> {
-        let records = self.records.iter().map(|record| Arc::new(record.widened(entries)));
-        Arc::new(Self { ballot: self.ballot, records: records.collect() })
-    }
-
     /// Returns the proposal for another service, with other operations.
     pub fn map<T: Service>(&self, op: impl Fn(&Update<S>) -> T::Op) -> Arc<Proposal<T>> {
         let record = |record: &Arc<LogRecord<S>>| Arc::new(record.with_op(op(&record.update)));
         Arc::new(Proposal {
             ballot: self.ballot,
             records: self.records.iter().map(record).collect(),
+            group: self.group.clone(),
         })
     }
 }
@@ -157,7 +172,11 @@ impl<S: Service> Votes<S> {
     /// If the leader fails now, another replica must take over even without a request: a client may already
     /// depend on the proposal, and causal updates wait behind the barrier.
     pub fn are_unfinished(&self, ordered: u64) -> bool {
-        let is_open = |accepted: &Arc<Proposal<S>>| accepted.last() > ordered;
+        let is_open = |accepted: &Arc<Proposal<S>>| match &accepted.group {
+            // A later position shows that another proposal has taken the place of the group record.
+            Some(group) => group.cut.ordered() >= ordered,
+            None => accepted.last() > ordered,
+        };
         self.is_barrier_open(ordered) || self.accepted.as_ref().is_some_and(is_open)
     }
 }
@@ -186,8 +205,6 @@ pub enum Sequencing<S: Service> {
         view: View,
         /// The last proposal that the sender has accepted.
         accepted: Option<Arc<Proposal<S>>>,
-        /// The sender's [`Votes::barrier`], which a replacement replica takes over.
-        barrier: u64,
     },
     /// From the leader: asks for a vote.
     Propose(Arc<Proposal<S>>),
@@ -212,26 +229,44 @@ pub enum Sequencing<S: Service> {
         position: u64,
         /// The records of the sender. It includes all that it has recorded without the barrier.
         replica_ts: Timestamp,
+        /// The epoch of the sender.
+        epoch: u64,
     },
+    /// To the leader: a request to change the members. A replica submits one by sending it to itself.
+    Command(GroupCommand),
 }
 
 impl<S: Service> Sequencing<S> {
+    /// Returns the epoch in which the message counts, or `None` if it counts in any.
+    pub fn epoch(&self) -> Option<u64> {
+        match self {
+            Self::NewView { view } | Self::Joined { view, .. } => Some(view.epoch()),
+            Self::Propose(proposal) => Some(proposal.ballot.view.epoch()),
+            Self::Accepted { ballot } | Self::Chosen { ballot } => Some(ballot.view.epoch()),
+            Self::BarrierRaised { epoch, .. } => Some(*epoch),
+            Self::Forward(_) | Self::RaiseBarrier { .. } | Self::Command(_) => None,
+        }
+    }
+
     /// Returns the message for another service, with other operations.
     pub fn map<T: Service>(&self, op: impl Fn(&Update<S>) -> T::Op) -> Sequencing<T> {
         match self {
             Self::Forward(update) => Sequencing::Forward(update.with_op(op(update))),
             Self::NewView { view } => Sequencing::NewView { view: *view },
-            Self::Joined { view, accepted, barrier } => {
+            Self::Joined { view, accepted } => {
                 let accepted = accepted.as_ref().map(|proposal| proposal.map(op));
-                Sequencing::Joined { view: *view, accepted, barrier: *barrier }
+                Sequencing::Joined { view: *view, accepted }
             }
             Self::Propose(proposal) => Sequencing::Propose(proposal.map(op)),
             Self::Accepted { ballot } => Sequencing::Accepted { ballot: *ballot },
             Self::Chosen { ballot } => Sequencing::Chosen { ballot: *ballot },
             Self::RaiseBarrier { position } => Sequencing::RaiseBarrier { position: *position },
-            Self::BarrierRaised { position, replica_ts } => {
-                Sequencing::BarrierRaised { position: *position, replica_ts: replica_ts.clone() }
-            }
+            Self::BarrierRaised { position, replica_ts, epoch } => Sequencing::BarrierRaised {
+                position: *position,
+                replica_ts: replica_ts.clone(),
+                epoch: *epoch,
+            },
+            Self::Command(command) => Sequencing::Command(command.clone()),
         }
     }
 }
@@ -241,29 +276,28 @@ impl<S: Hashable> Sequencing<S> {
     pub(super) fn total_cmp(&self, other: &Self) -> Ordering {
         use Sequencing::*;
         let proposals = |a: &Proposal<S>, b: &Proposal<S>| {
-            a.ballot.cmp(&b.ballot).then_with(|| records_cmp(&a.records, &b.records))
+            let records = || records_cmp(&a.records, &b.records);
+            a.ballot.cmp(&b.ballot).then_with(records).then_with(|| groups_cmp(&a.group, &b.group))
         };
         match (self, other) {
             (Forward(a), Forward(b)) => update_cmp(a, b),
             (NewView { view: a }, NewView { view: b }) => a.cmp(b),
-            (
-                Joined { view: a, accepted: p, barrier: x },
-                Joined { view: b, accepted: q, barrier: y },
-            ) => {
+            (Joined { view: a, accepted: p }, Joined { view: b, accepted: q }) => {
                 let accepted = || match (p, q) {
                     (Some(p), Some(q)) => proposals(p, q),
                     _ => p.is_some().cmp(&q.is_some()),
                 };
-                (a, x).cmp(&(b, y)).then_with(accepted)
+                a.cmp(b).then_with(accepted)
             }
             (Propose(a), Propose(b)) => proposals(a, b),
             (Accepted { ballot: a }, Accepted { ballot: b }) => a.cmp(b),
             (Chosen { ballot: a }, Chosen { ballot: b }) => a.cmp(b),
             (RaiseBarrier { position: a }, RaiseBarrier { position: b }) => a.cmp(b),
             (
-                BarrierRaised { position: a, replica_ts: x },
-                BarrierRaised { position: b, replica_ts: y },
-            ) => a.cmp(b).then_with(|| x.total_cmp(y)),
+                BarrierRaised { position: a, replica_ts: x, epoch: p },
+                BarrierRaised { position: b, replica_ts: y, epoch: q },
+            ) => (a, p).cmp(&(b, q)).then_with(|| x.total_cmp(y)),
+            (Command(a), Command(b)) => a.total_cmp(b),
             _ => self.rank().cmp(&other.rank()),
         }
     }
@@ -278,14 +312,19 @@ impl<S: Hashable> Sequencing<S> {
             Self::Chosen { .. } => 5,
             Self::RaiseBarrier { .. } => 6,
             Self::BarrierRaised { .. } => 7,
+            Self::Command(_) => 8,
         }
     }
 }
 
-/// `view 1 of rm0`.
+/// `view 1 of rm0`, or `view 2.1 of rm0` in epoch 2.
 impl fmt::Debug for View {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "view {} of {:?}", self.round, self.leader)
+        let round = self.round - Self::first_of(self.epoch()).round;
+        match self.epoch() {
+            0 => write!(f, "view {round} of {:?}", self.leader),
+            epoch => write!(f, "view {epoch}.{round} of {:?}", self.leader),
+        }
     }
 }
 
@@ -304,6 +343,9 @@ impl<S: Service> fmt::Debug for Proposal<S> {
             let Update { id, op, .. } = &record.update;
             write!(f, "{}{:?} {id:?} {op:?}", if i == 0 { "" } else { ", " }, record.key())?;
         }
+        if let Some(group) = &self.group {
+            write!(f, "{group}")?;
+        }
         f.write_str("]")
     }
 }
@@ -321,8 +363,11 @@ impl<S: Service> fmt::Debug for Sequencing<S> {
             Self::Accepted { ballot } => write!(f, "accepted {ballot:?}"),
             Self::Chosen { ballot } => write!(f, "chosen {ballot:?}"),
             Self::RaiseBarrier { position } => write!(f, "raise the barrier to {position}"),
-            Self::BarrierRaised { position, replica_ts } => {
+            Self::BarrierRaised { position, replica_ts, .. } => {
                 write!(f, "raised the barrier to {position} with {replica_ts:?}")
+            }
+            Self::Command(GroupCommand { changes, action }) => {
+                write!(f, "{action:?} as change {}", changes.saturating_add(1))
             }
         }
     }

@@ -2,8 +2,8 @@
 
 use crate::{
     config::{Config, ReplicaConfig, replica_options},
-    host::{BATCH_INPUTS_MAX, DropReason, Host, HostConfig, HostError, Input, Observer},
-    net::{Clock, ReplicaTransport, STOP_POLL, Transport, lookup},
+    host::{Applicant, BATCH_INPUTS_MAX, DropReason, Host, HostConfig, HostError, Input, Observer},
+    net::{AddressBook, Clock, ReplicaTransport, STOP_POLL, Transport, lookup},
     protocol::{ReplicaId, Service},
     storage::{Background, Storage, StorageError},
     telemetry::Warnings,
@@ -58,6 +58,17 @@ pub fn open<S: Service, D: Storage, O: Observer<S>>(
     observer: O,
     clock: &impl Clock,
 ) -> Result<Host<S, D, O>, HostError> {
+    open_with(config, None, storage, observer, clock)
+}
+
+/// Does [`open`], also for a reader that wants to join.
+pub(super) fn open_with<S: Service, D: Storage, O: Observer<S>>(
+    config: &Config,
+    applicant: Option<Applicant>,
+    storage: D,
+    observer: O,
+    clock: &impl Clock,
+) -> Result<Host<S, D, O>, HostError> {
     let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
     let mut random = [0; 26];
     getrandom::fill(&mut random).map_err(|error| StorageError::Io {
@@ -68,7 +79,7 @@ pub fn open<S: Service, D: Storage, O: Observer<S>>(
     let [low, high, secret @ ..] = random;
     let config = HostConfig::new(config, u16::from_le_bytes([low, high]), secret);
     Host::open(
-        HostConfig { background: Background::Threads, ..config },
+        HostConfig { background: Background::Threads, applicant, ..config },
         storage,
         observer,
         clock.now(),
@@ -78,6 +89,7 @@ pub fn open<S: Service, D: Storage, O: Observer<S>>(
 /// Serves until `stop` is set. All acknowledged updates are durable when this function returns.
 ///
 /// All inputs that arrived during a disk write are handled together, and share the next write.
+/// `addresses` are those of the founding members. The addresses of later ones are in the group records.
 pub fn serve<S: Service, D: Storage, O: Observer<S>>(
     host: &mut Host<S, D, O>,
     transport: &mut impl Transport,
@@ -87,6 +99,7 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
 ) -> Result<(), ServerError> {
     let mut wake_at = clock.now();
     let mut failures = 0;
+    let mut book = AddressBook::new(transport.is_ipv6());
     let mut warnings = Warnings::default();
     let mut measure_at = clock.now();
     while !stop.load(Ordering::Relaxed) {
@@ -121,7 +134,7 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
             wait = Duration::ZERO;
         }
         // Take new addresses before sending, because a lookup may have finished during the wait.
-        for (peer, address) in addresses.try_iter() {
+        for (peer, address) in book.update(host.group(), addresses) {
             host.set_peer(peer, address);
         }
         let now = clock.now();

@@ -6,8 +6,9 @@
 pub(crate) mod event_loop;
 #[cfg(feature = "http")]
 mod http;
+pub mod joining;
+pub mod migration;
 mod reader_directory;
-pub mod replacement;
 
 pub use event_loop::{RECEIVE_FAILURES_MAX, ServerError, listen, open, serve};
 
@@ -108,15 +109,31 @@ impl<S: Service> Server<S> {
     ///
     /// Errors of the kinds [`InvalidInput`](io::ErrorKind::InvalidInput) and
     /// [`InvalidData`](io::ErrorKind::InvalidData) mean that the operator must correct the configuration.
+    ///
+    /// With the setting `replica.join`, this returns only when the replica is a member, which takes as long as the
+    /// copy of the data. An error of the kind [`Interrupted`](io::ErrorKind::Interrupted) means that
+    /// [`ServerOptions::stop`] was set before.
     pub fn start(mut config: Config, mut start: ServerOptions) -> Result<Self, ServerError> {
         if config.service != S::name() {
             let why = format!("service: {:?}, and this is {:?}", config.service, S::name());
             return Err(invalid(why));
         }
+        if config.replica.as_ref().is_some_and(|replica| replica.join.is_some()) {
+            config = joining::join::<S>(config, &start)?;
+            start.init = false;
+        }
+        Self::start_as_configured(config, start)
+    }
+
+    fn start_as_configured(
+        mut config: Config,
+        mut start: ServerOptions,
+    ) -> Result<Self, ServerError> {
         let mut temporary = None;
         if config.replica.as_ref().is_some_and(|replica| replica.follow.is_some()) {
             temporary = reader_directory::provide(&mut config)?;
             start.init = !reader_directory::adapt::<S>(&config)?;
+            reader_directory::learn_members(&mut config, &start.stop)?;
         }
         let Some(replica) = &config.replica else {
             let why = "replica: missing; a replica needs `id` and `data_dir`, here or as --id and --data-dir";
@@ -131,15 +148,12 @@ impl<S: Service> Server<S> {
         let id = ReplicaId(replica.id);
         let clock = SystemClock::default();
         let mut transport = listen(&config, replica)?;
-        let recorded = replacement::record::<S>(&config)?;
-        if recorded.replaced > 0 {
-            info!("{id:?}: recorded the replacement permanently");
-        }
-        if let Some(version) = recorded.version {
+        if let Some(version) = migration::migrate::<S>(&config)? {
             info!("{id:?}: migrated its data from {} {version} to {}", S::name(), S::version());
         }
         let storage = FileStorage::open(&replica.data_dir, &config.identity::<S>(id), start.init);
         let storage = storage.map_err(HostError::Storage)?;
+        let applicant = joining::applicant(replica, storage.number())?;
         let metrics = Metrics::default();
         let health = Arc::<Health>::default();
         metrics.watch_transport(&mut transport);
@@ -153,7 +167,7 @@ impl<S: Service> Server<S> {
         #[cfg(not(feature = "http"))]
         drop(pages);
         let observer = (telemetry, recorder::<S>(&config, replica)?);
-        let host = open::<S, _, _>(&config, storage, observer, &clock)?;
+        let host = event_loop::open_with::<S, _, _>(&config, applicant, storage, observer, &clock)?;
         let subscriptions = host.subscriptions(transport.waker());
         #[cfg(feature = "http")]
         http.start_api(&config, &subscriptions, &start.reload)?;
@@ -223,7 +237,7 @@ impl<S: Service> Server<S> {
         Arc::clone(&self.reload)
     }
 
-    /// Serves until the replica is asked to stop.
+    /// Serves until the replica is asked to stop, or has left its cluster.
     pub fn run(self) -> Result<(), ServerError> {
         // The other fields live until this function returns, and so do the HTTP servers.
         let Self { config, mut host, mut transport, clock, stop, reload, .. } = self;
@@ -238,11 +252,14 @@ impl<S: Service> Server<S> {
         info!("{id:?}: serving {} {} at {at}, with timestamp {held:?}", S::name(), S::version());
         let served = serve(&mut host, &mut transport, &clock, &peers, &stop);
         has_ended.store(true, Ordering::Relaxed);
-        // A reader starts again with the same flag.
-        if !matches!(served, Err(ServerError::Host(HostError::MembersChanged))) {
+        // A new member starts again with the same flag.
+        if !matches!(served, Err(ServerError::Host(HostError::Joined(_)))) {
             stop.store(true, Ordering::Relaxed);
         }
-        served?;
+        match served {
+            Err(ServerError::Host(left @ HostError::Left)) => info!("{id:?}: {left}"),
+            served => served?,
+        }
         if let Some(Err(why)) = host.observer_mut().1.as_mut().map(Recorder::finish) {
             warn!("{id:?}: the recording is incomplete: {why}");
         }
@@ -264,8 +281,8 @@ fn recorder<S: Service>(config: &Config, replica: &ReplicaConfig) -> io::Result<
     let Some(directory) = &replica.record else { return Ok(None) };
     let problem =
         |kind, why: &str| io::Error::new(kind, format!("record: {}: {why}", directory.display()));
-    if !config.replaced.is_empty() {
-        let why = "not after a replacement, because `check conformance` cannot check such a run";
+    if replica.join.is_some() {
+        let why = "not for a replica that joins, because `check conformance` cannot check its copy";
         return Err(problem(io::ErrorKind::InvalidInput, why));
     }
     let node = replica_manager(config, replica);

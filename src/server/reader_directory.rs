@@ -6,9 +6,12 @@ use crate::{
     protocol::{Replica, ReplicaId, Service},
     storage::{Checkpoint, FileStorage, Storage},
 };
-use std::io;
+use std::{io, sync::atomic::AtomicBool, time::Duration};
 use tempfile::TempDir;
 use tracing::info;
+
+/// How long a reader waits for the present members before it starts with the founding ones.
+const FOUNDER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Gives a reader without a data directory a temporary one, which is deleted when the result is dropped.
 pub(super) fn provide(config: &mut Config) -> io::Result<Option<TempDir>> {
@@ -23,8 +26,22 @@ pub(super) fn provide(config: &mut Config) -> io::Result<Option<TempDir>> {
     Ok(Some(directory))
 }
 
-/// Empties the directory of a reader from before a replacement, because it can have updates that were lost
-/// with the replaced replica. Returns whether the directory holds any replica.
+/// Asks the followed member for the present members, unless the configuration has them. A reader with the
+/// address of a founding member also starts while that member is down.
+pub(super) fn learn_members(config: &mut Config, stop: &AtomicBool) -> io::Result<()> {
+    let follow = config.replica.as_ref().and_then(|replica| replica.follow.clone());
+    let Some(address) = follow.filter(|_| config.group.is_none()) else { return Ok(()) };
+    let keys = config.key_file.as_deref();
+    let fetched = match config.followed_member() {
+        Some(_) => Config::fetch(&address, keys, FOUNDER_TIMEOUT).ok(),
+        None => Config::fetch_until(&address, keys, stop)?,
+    };
+    config.group = fetched.and_then(|settings| settings.group);
+    Ok(())
+}
+
+/// Empties the directory of a reader from before a restore with other founding members. Returns whether the
+/// directory holds any replica.
 pub(super) fn adapt<S: Service>(config: &Config) -> Result<bool, HostError> {
     let directory = &config.replica.as_ref().expect("a reader has these settings").data_dir;
     let Some(found) = FileStorage::identity_in(directory)? else { return Ok(false) };
@@ -32,8 +49,8 @@ pub(super) fn adapt<S: Service>(config: &Config) -> Result<bool, HostError> {
     let is_own = found.replica == expected.replica
         && found.cluster == expected.cluster
         && found.service == expected.service;
-    if is_own && found.cluster_id != expected.cluster_id {
-        info!("reader: drops its data, because the cluster has other members now");
+    if is_own && found.membership != expected.membership {
+        info!("reader: drops its data, because the cluster has other founding members now");
         let mut storage = FileStorage::open(directory, &found, false)?;
         storage.load()?;
         let mut empty = Replica::<S>::empty(expected.membership.writable.into());

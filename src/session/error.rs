@@ -237,7 +237,7 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
         Refusal::DiskFull => "its disk is full",
         Refusal::LogFull => {
             "its log is full of updates that an absent replica lacks. `chinwag doctor` names that replica; \
-             start it, or replace it with `chinwag replace`"
+             start it, or remove it with `chinwag remove --lost`"
         }
         Refusal::UnknownSession => {
             "this cluster has not issued the session token or position: it was edited, or its cluster was \

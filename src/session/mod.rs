@@ -65,8 +65,6 @@ pub struct ClientSetup {
     pub incarnation: u32,
     /// The encoding of the cluster's messages.
     pub codec: Codec,
-    /// The encodings before each replacement, oldest first, so that older sessions can continue.
-    pub earlier: Vec<Codec>,
     /// The address of each replica, or `None` if it is unknown.
     pub replicas: Vec<Option<SocketAddr>>,
     /// How long to wait for a reply before asking another replica.
@@ -381,7 +379,7 @@ impl<S: Service> Session<S> {
         let types = ServiceTypes { version: S::version(), fingerprint: self.setup.codec.types };
         let mut poll = Poll { id, types, ts: self.seen().clone(), answer: None, proof: 0, query };
         if let Since::Position(position) = since {
-            let opened = position.open(self.setup.codec, &self.setup.earlier);
+            let opened = position.open(self.setup.codec);
             let (place, proof) = opened.map_err(SubscribeError::Token)?;
             // Without a certain secret, the replica decides.
             let secret = self.trust.certain_secret(self.seen());

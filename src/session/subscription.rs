@@ -163,7 +163,7 @@ impl<S: Service> Subscription<S> {
                 return Ok(None);
             }
         };
-        let Ok((place, proof)) = notification.position.open(cx.setup.codec, &[]) else {
+        let Ok((place, proof)) = notification.position.open(cx.setup.codec) else {
             return Ok(None);
         };
         merge_token(cx, notification.position.session())

@@ -14,7 +14,6 @@ pub(crate) fn setup(port: Option<u16>) -> ClientSetup {
         front_end: ClientId(1),
         incarnation: 0,
         codec: Codec::new(ClusterId(7), Membership::of(1)),
-        earlier: Vec::new(),
         replicas: vec![port.map(address)],
         retry_after: Duration::from_millis(200),
         give_up_after: TIMEOUT,

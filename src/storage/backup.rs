@@ -31,7 +31,7 @@ use std::{
 };
 
 /// The version of the file format. A file of another version is refused.
-pub const BACKUP_VERSION: u16 = 3;
+pub const BACKUP_VERSION: u16 = 4;
 
 const TITLE: &str = "chinwag backup\n";
 
@@ -341,14 +341,13 @@ impl Backup {
     /// Decodes the replica in the backup. Its tables read the backup. Fails if `S` cannot read its types. The
     /// name of the service is not compared: see [`Backup::check_service`].
     pub fn replica<S: Service>(&self) -> Result<Replica<S>, BackupError> {
-        let writable = self.header.writable;
         let replica = match &self.source {
             Source::Stream(schema, rows) => {
-                recover_rows(schema, counted(Arc::clone(rows), &self.progress), writable)?
+                recover_rows(schema, counted(Arc::clone(rows), &self.progress))?
             }
             Source::Directory(found) => found.replica(&self.progress)?,
         };
-        catch_panic(|| Ok(check_sound(&replica, writable)?))?;
+        catch_panic(|| Ok(check_sound(&replica)?))?;
         Ok(replica)
     }
 

@@ -234,6 +234,11 @@ impl<D: Disk> FileStorage<D> {
         Ok(self.into_disk())
     }
 
+    /// Returns the random number by which peers know this data directory. It is never zero, which means unknown.
+    pub fn number(&self) -> u32 {
+        ((self.numbers.own & 0xffff_ffff) as u32).max(1)
+    }
+
     /// Writes an empty file of the journal with room for a seal, and continues there.
     fn begin_file(&mut self, number: u64) -> Result<(), StorageError> {
         let room = FRAME_OVERHEAD;
@@ -345,8 +350,7 @@ impl<D: Disk> Storage for FileStorage<D> {
         let mut all = self.numbers.peers.clone();
         let me = self.identity.replica.index();
         all.resize(all.len().max(me + 1), 0);
-        // Zero means unknown.
-        all[me] = ((self.numbers.own & 0xffff_ffff) as u32).max(1);
+        all[me] = self.number();
         all
     }
 

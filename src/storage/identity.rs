@@ -20,9 +20,9 @@ pub struct Identity {
     pub cluster: String,
     /// The service's name.
     pub service: String,
-    /// The cluster's identity, which covers its size as well.
+    /// The cluster's identity.
     pub cluster_id: ClusterId,
-    /// The cluster's size.
+    /// The founding members.
     pub membership: Membership,
     /// The number of the replica.
     pub replica: ReplicaId,
@@ -45,8 +45,6 @@ struct IdentityFile {
     /// The lines of the schema, at the end of the file.
     #[serde(skip_serializing)]
     schema: Vec<String>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    replaced: Vec<u16>,
     directory: String,
     /// The low halves of the peers' directory numbers, by replica number; zero before the first contact.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -74,11 +72,6 @@ impl Identity {
             replica: replica.0,
             service_version: types.types().version,
             schema: types.to_string().lines().map(String::from).collect(),
-            replaced: membership
-                .places()
-                .filter(|place| !membership.is_member(*place))
-                .map(|p| p.0)
-                .collect(),
             directory: format!("{:016x}", numbers.own),
             peers: numbers.peers.clone(),
         };
@@ -109,9 +102,8 @@ impl Identity {
             service: written.service,
             cluster_id: ClusterId(cluster_id),
             membership: Membership {
-                writable: written.writable,
                 replicas: written.replicas,
-                ..Membership::replaced(&written.replaced)
+                ..Membership::of(written.writable)
             },
             replica: ReplicaId(written.replica),
             types: Schema::new(written.service_version, &schema),
@@ -127,10 +119,10 @@ impl Identity {
     /// Returns a short description for messages.
     pub fn describe(&self) -> String {
         let Self { cluster, service, cluster_id, membership, replica, types } = self;
-        let Membership { writable, replicas, .. } = *membership;
+        let founders = membership.replicas;
         format!(
-            "{replica:?} of cluster {cluster:?} ({cluster_id}), {replicas} replicas, \
-             {writable} writable, service {service} {}",
+            "{replica:?} of cluster {cluster:?} ({cluster_id}), founded by {founders} replicas, \
+             service {service} {}",
             types.types().version
         )
     }

@@ -2,7 +2,7 @@
 
 use crate::{
     protocol::{Change, Membership, Service, ServiceTypes},
-    wire::{DecodeError, EncodeError, Reader, StateError, Writer, sequencing},
+    wire::{DecodeError, EncodeError, Reader, StateError, Writer, changes, sequencing},
 };
 
 /// Maximum number of bytes by which journal changes exceed the message that caused them: the numbers of a
@@ -37,6 +37,9 @@ fn write<S: Service>(out: &mut Writer, change: &Change<S>, flags: u8) {
         }
         Change::Accept { proposal } => sequencing::write_proposal(out.put(&(3 | flags)), proposal),
         Change::RaiseBarrier { position } => drop(out.put(&(4 | flags)).put(position)),
+        Change::PassGap { gap } => drop(out.put(&(5 | flags)).put(gap)),
+        Change::Enter { group, is_member } => drop(out.put(&(6 | flags)).put(group).put(is_member)),
+        Change::Leave { command } => drop(out.put(&(7 | flags)).put(command)),
     }
 }
 
@@ -73,6 +76,9 @@ fn read<S: Service>(reader: &mut Reader<'_>) -> Result<Vec<Change<S>>, DecodeErr
             2 => Change::Join { view: sequencing::read_view(reader)? },
             3 => Change::Accept { proposal: sequencing::read_proposal(reader)? },
             4 => Change::RaiseBarrier { position: reader.count()? },
+            5 => Change::PassGap { gap: changes::read_gap(reader)? },
+            6 => Change::Enter { group: changes::read_group(reader)?, is_member: reader.take()? },
+            7 => Change::Leave { command: changes::read_command(reader)?.into() },
             _ => return Err(DecodeError::Kind),
         });
     }

@@ -40,14 +40,14 @@ fn recover_earlier(
     Ok(replica)
 }
 
-/// Recovers a replica from the rows of a backup or a copy, for a cluster with this number of writable
-/// replicas. The caller must use [`check_sound`] before it handles any input.
+/// Recovers a replica from the rows of a backup or a copy.
+/// The caller must use [`check_sound`] before it handles any input.
 pub(crate) fn recover_rows<S: Service>(
     stored: &Schema,
     rows: Arc<dyn Rows>,
-    writable: u16,
 ) -> Result<Replica<S>, StorageError> {
-    let node = ReplicaManager::new(ReplicaId(0), Membership::of(writable));
+    // The root has its own timestamps, so the size of the cluster does not matter.
+    let node = ReplicaManager::new(ReplicaId(0), Membership::of(1));
     let saved = Saved::of(rows)?;
     if saved.snapshot.is_none() {
         return Err(
@@ -58,12 +58,9 @@ pub(crate) fn recover_rows<S: Service>(
 }
 
 /// Checks a replica that another process has made. This reads its whole log.
-pub(crate) fn check_sound<S: Service>(
-    replica: &Replica<S>,
-    writable: u16,
-) -> Result<(), StateError> {
-    if !replica.is_sound(writable.into()) {
-        let why = "its log and timestamps do not fit the cluster".into();
+pub(crate) fn check_sound<S: Service>(replica: &Replica<S>) -> Result<(), StateError> {
+    if !replica.is_sound() {
+        let why = "its log and timestamps do not fit together".into();
         return Err(StateError::Unreadable { what: "checkpoint", why });
     }
     Ok(())

@@ -129,8 +129,8 @@ impl<C: Clock> Telemetry<C> {
                 let records = state.replica.log_len();
                 warn!(
                     records,
-                    "{me:?}: {readiness}: {records} are kept for {absent}. Start it, or replace it with \
-                     `chinwag replace`"
+                    "{me:?}: {readiness}: {records} are kept for {absent}. Start it, or remove it with \
+                     `chinwag remove --lost`"
                 );
             }
             Readiness::Full => warn!("{me:?}: {readiness}"),
@@ -246,7 +246,10 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
             Change::Discard { .. }
             | Change::Join { .. }
             | Change::Accept { .. }
-            | Change::RaiseBarrier { .. } => 0,
+            | Change::RaiseBarrier { .. }
+            | Change::PassGap { .. }
+            | Change::Enter { .. }
+            | Change::Leave { .. } => 0,
         });
         let records: usize = records.sum();
         self.metrics.updates.inc_by(recorded_by(self.me, changes));

@@ -211,6 +211,7 @@ impl TraceState {
             waiting,
             pending_acks,
             unsent,
+            epoch_by_peer: _,
             claimed: _,
             sequencer: _,
         } = state;

@@ -1,11 +1,11 @@
-//! The identifier of a cluster, derived from its name, service and size.
+//! The identifier of a cluster, derived from its name and service.
 
-use crate::protocol::Membership;
+use crate::protocol::MEMBERS_MAX;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// Maximum number of replicas that accept updates, because each has an entry in every timestamp.
-pub const WRITABLE_MAX: usize = 16;
+pub const WRITABLE_MAX: usize = MEMBERS_MAX as usize;
 
 /// Identifies a cluster on the wire and on disk.
 ///
@@ -15,18 +15,11 @@ pub const WRITABLE_MAX: usize = 16;
 pub struct ClusterId(pub u64);
 
 impl ClusterId {
-    /// The identity of the cluster of this name, service and size: FNV-1a of the three.
+    /// Returns the identity of the cluster with this name and service: FNV-1a of the two.
     ///
-    /// A replacement changes the identifier, so that the replaced replica and replicas without the new
-    /// configuration are ignored.
-    ///
-    /// Addresses are left out: they may change, and may look different from different hosts.
-    pub fn of(name: &str, service: &str, membership: Membership) -> Self {
-        let Membership { writable, replicas, .. } = membership;
-        let mut text = format!("{name}\0{service}\0{writable}\0{replicas}");
-        if membership.epoch > 0 {
-            text += &format!("\0{}\0{}", membership.absent, membership.epoch);
-        }
+    /// Members and addresses are left out, because they change.
+    pub fn of(name: &str, service: &str) -> Self {
+        let text = format!("{name}\0{service}");
         let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         Self(text.bytes().fold(0xcbf2_9ce4_8422_2325, mix))
     }

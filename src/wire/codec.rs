@@ -5,7 +5,7 @@
 //! service's version, from which a program of a near version infers the whole number.
 
 use crate::{
-    protocol::{ClusterSecret, Membership, Service, ServiceTypes},
+    protocol::{ClusterSecret, Membership, Service, ServiceTypes, Standing},
     wire::{ClusterId, InstanceId, VALUE_BYTES_DEFAULT},
 };
 
@@ -14,8 +14,13 @@ use crate::{
 pub struct Codec {
     /// The identifier of the cluster.
     pub cluster: ClusterId,
-    /// The size of the cluster.
+    /// The members as far as they are known. Decoded timestamps have at least their entries.
     pub membership: Membership,
+    /// The number of founding members. Replicas that disagree about it ignore each other, because they would
+    /// count different majorities.
+    pub(crate) founders: u16,
+    /// The epoch and the generation that a replica adds to its messages.
+    pub(crate) standing: Standing,
     /// The version of the service that answers are written for. `None`: that of the service itself.
     pub(crate) service_version: Option<u32>,
     /// The fingerprint of the sender's types. Zero: it is not known, or the sender does not use the types.
@@ -35,7 +40,7 @@ pub struct Codec {
 }
 
 /// The version of the wire format. Messages of other versions are dropped and counted.
-pub const WIRE_VERSION: u8 = 4;
+pub const WIRE_VERSION: u8 = 5;
 
 /// How many bits of the byte the wire version has.
 const WIRE_BITS: u8 = 4;
@@ -52,6 +57,8 @@ impl Codec {
         Self {
             cluster,
             membership,
+            founders: membership.replicas,
+            standing: Standing { epoch: 0, generation: 0 },
             value_bytes_max,
             service_version: None,
             types: 0,

@@ -9,7 +9,26 @@ use super::{
     encoding::FROM_CLIENT,
     payload::{KIND_DESCRIPTION, KIND_DESCRIPTION_REQUEST},
 };
-use crate::protocol::{ClientId, ReplicaId};
+use crate::protocol::{ClientId, Group, ReplicaId};
+use serde::{Deserialize, Serialize};
+
+/// A cluster as one of its replicas sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Description {
+    /// The replica that answers, or [`ReplicaId::READER`].
+    pub replica: ReplicaId,
+    /// The text of a configuration file with the settings that all processes share. Its `replicas` are the
+    /// founding members.
+    pub settings: String,
+    /// The start of the latest restore, or zero without one. Each restore begins with epoch 0 again.
+    pub timeline: u64,
+    /// The present members.
+    pub group: Group,
+    /// The members whose confirmation of this group the replica has not got.
+    pub unconfirmed: Vec<ReplicaId>,
+    /// Whether the replica has stopped recording updates, because it leaves or has left.
+    pub is_leaving: bool,
+}
 
 /// Encodes the request of a client.
 pub(crate) fn request(client: ClientId) -> Vec<u8> {
@@ -22,16 +41,17 @@ pub(crate) fn is_request(bytes: &[u8]) -> bool {
     bytes.starts_with(&finish(header(KIND_DESCRIPTION_REQUEST)))
 }
 
-/// Encodes the reply of a replica. `settings` is the text of a configuration file.
-pub(crate) fn reply(replica: ReplicaId, settings: &str) -> Vec<u8> {
+/// Encodes the reply of a replica.
+pub(crate) fn reply(description: &Description) -> Vec<u8> {
     let mut out = header(KIND_DESCRIPTION);
-    out.put(&replica).put(settings);
+    out.put(description);
     finish(out)
 }
 
-/// Returns the sender and the settings in a reply, or `None` for any other message.
-pub(crate) fn read_reply(bytes: &[u8]) -> Option<(ReplicaId, String)> {
-    postcard::from_bytes(bytes.strip_prefix(&finish(header(KIND_DESCRIPTION))[..])?).ok()
+/// Returns the content of a reply, or `None` for any other message.
+pub(crate) fn read_reply(bytes: &[u8]) -> Option<Description> {
+    let content = bytes.strip_prefix(&finish(header(KIND_DESCRIPTION))[..])?;
+    postcard::from_bytes(content).ok().filter(|found: &Description| found.group.is_sound())
 }
 
 fn header(kind: u8) -> Writer {

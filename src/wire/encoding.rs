@@ -9,8 +9,8 @@
 use crate::{
     encoding::{DataError, erased::Earlier},
     protocol::{
-        ClientId, Gossip, LogRecord, Message, Refusal, ReplicaId, RequestId, Sender, Service,
-        ServicePanic, ServiceTypes, Timestamp, reason_to_decline,
+        ClientId, Gossip, LogRecord, MEMBERS_MAX, Message, Refusal, ReplicaId, RequestId, Sender,
+        Service, ServicePanic, ServiceTypes, Timestamp, reason_to_decline,
     },
     wire::{
         Codec, DecodeError, Direction, EncodeError, Evidence, Flow, HEADER_BYTES,
@@ -94,14 +94,31 @@ impl Codec {
         digests: Vec<u64>,
     ) -> Result<Vec<u8>, EncodeError> {
         let flow = payload::has_flow(payload::kind(packet)).then(flow);
-        let evidence = Evidence { flow, digests, ..Evidence::default() };
+        let evidence = Evidence { flow, digests, ..self.evidence(payload::kind(packet)) };
         self.encode_with(Sender::Replica(sender), packet, &evidence)
     }
 
     fn evidence(&self, kind: u8) -> Evidence {
         let secret = self.secret.filter(|_| payload::has_secret(kind));
-        let timeline = secret.map_or(0, |_| self.timeline);
-        Evidence { identity: self.identity, secret, timeline, ..Evidence::default() }
+        // A peer that does not know this member yet must see that both have the same history.
+        let is_for_peer =
+            self.standing.epoch > 0 && direction(kind) == Some(Direction::BetweenReplicas);
+        let own = self.secret.filter(|_| is_for_peer).map(|secret| secret.identity);
+        let timeline = if secret.is_some() || is_for_peer { self.timeline } else { 0 };
+        let standing = self.standing;
+        Evidence {
+            identity: own.or(self.identity),
+            secret,
+            timeline,
+            standing,
+            ..Evidence::default()
+        }
+    }
+
+    /// Returns the identifier of the cluster in messages of this kind.
+    fn cluster_in(&self, kind: u8) -> u64 {
+        let is_between_replicas = direction(kind) == Some(Direction::BetweenReplicas);
+        self.cluster.0 ^ if is_between_replicas { self.founders.into() } else { 0 }
     }
 
     fn encode_with<S: Service>(
@@ -136,7 +153,7 @@ impl Codec {
         evidence: &Evidence,
     ) {
         let version = version_byte(service_version);
-        out.raw(&MAGIC).raw(&[version, kind]).raw(&self.cluster.0.to_le_bytes());
+        out.raw(&MAGIC).raw(&[version, kind]).raw(&self.cluster_in(kind).to_le_bytes());
         let flags = evidence.flags() | if ordered { HAS_ORDER } else { 0 };
         match sender {
             Sender::Replica(ReplicaId(id)) => out.put(&flags).put(&id),
@@ -231,7 +248,7 @@ impl Codec {
         }
         let [version, kind] = reader.array()?;
         let version = service_version::<S>(version).ok_or(DecodeError::Version)?;
-        if u64::from_le_bytes(reader.array()?) != self.cluster.0 {
+        if u64::from_le_bytes(reader.array()?) != self.cluster_in(kind) {
             return Err(DecodeError::Cluster);
         }
         let (sender, _) = self.sender(&mut reader)?;
@@ -264,7 +281,8 @@ impl Codec {
         let sender = match flags & !(HAS_ORDER | Evidence::FLAGS) {
             0 => {
                 let id: u16 = reader.take()?;
-                let known = id < self.membership.replicas || id == ReplicaId::READER.0;
+                let known =
+                    id < self.membership.replicas.max(MEMBERS_MAX) || id == ReplicaId::READER.0;
                 known.then_some(Sender::Replica(ReplicaId(id))).ok_or(DecodeError::Sender)
             }
             FROM_CLIENT => Ok(Sender::FrontEnd(ClientId(reader.take()?))),
@@ -288,6 +306,13 @@ impl Codec {
     pub(crate) fn names_other_cluster(&self, request: &[u8]) -> bool {
         let is_other = |identity| self.secret.is_none_or(|own| own.identity != identity);
         self.evidence_in(request).identity.is_some_and(is_other)
+    }
+
+    /// Returns whether a replica with a group record has sent this message in the cluster and the timeline of
+    /// this codec. A codec without a secret cannot tell clusters apart.
+    pub(crate) fn is_of_same_history(&self, message: &[u8]) -> bool {
+        let Evidence { identity, timeline, .. } = self.evidence_in(message);
+        timeline == self.timeline && self.secret.is_none_or(|own| Some(own.identity) == identity)
     }
 
     fn head(&self, bytes: &[u8]) -> Result<(Sender, Evidence), DecodeError> {

@@ -6,8 +6,9 @@ use super::{
     Flow,
     fields::{DecodeError, Reader, Writer},
 };
-use crate::protocol::ClusterSecret;
+use crate::protocol::{ClusterSecret, Standing};
 
+const HAS_STANDING: u8 = 0x04;
 const HAS_FLOW: u8 = 0x08;
 const HAS_TIMELINE: u8 = 0x10;
 const HAS_IDENTITY: u8 = 0x20;
@@ -17,12 +18,15 @@ const HAS_DIGESTS: u8 = 0x80;
 /// The evidence in one message.
 #[derive(Debug, Default)]
 pub(crate) struct Evidence {
-    /// In a request: the random identity of the cluster whose updates the session has seen.
+    /// In a request: the random identity of the cluster whose updates the session has seen. Between replicas
+    /// after a change of the members: that of the sender, together with its timeline.
     pub identity: Option<[u8; 8]>,
     /// In a reply: the secret of the replica's cluster.
     pub secret: Option<ClusterSecret>,
     /// In a reply: the timeline of the replica's cluster, which is zero unless the cluster was restored.
     pub timeline: u64,
+    /// From a replica: its epoch and its generation. A client sees by the epoch that the members have changed.
+    pub standing: Standing,
     /// In gossip: digests of the sender's records. `storage/digests.rs` selects the records.
     pub digests: Vec<u64>,
     /// Between replicas: the state of the flow of records.
@@ -31,7 +35,8 @@ pub(crate) struct Evidence {
 
 impl Evidence {
     /// The flags before the sender that announce these fields.
-    pub(super) const FLAGS: u8 = HAS_FLOW | HAS_TIMELINE | HAS_IDENTITY | HAS_SECRET | HAS_DIGESTS;
+    pub(super) const FLAGS: u8 =
+        HAS_STANDING | HAS_FLOW | HAS_TIMELINE | HAS_IDENTITY | HAS_SECRET | HAS_DIGESTS;
 
     pub(super) fn flags(&self) -> u8 {
         let digests = if self.digests.is_empty() { 0 } else { HAS_DIGESTS };
@@ -40,6 +45,7 @@ impl Evidence {
             | self.secret.map_or(0, |_| HAS_SECRET)
             | self.flow.as_ref().map_or(0, |_| HAS_FLOW)
             | timeline
+            | if self.standing.epoch == 0 { 0 } else { HAS_STANDING }
             | digests
     }
 
@@ -52,6 +58,9 @@ impl Evidence {
         }
         if self.timeline != 0 {
             out.put(&self.timeline);
+        }
+        if self.standing.epoch != 0 {
+            out.put(&self.standing.epoch).put(&self.standing.generation);
         }
         if !self.digests.is_empty() {
             out.put(&self.digests.len());
@@ -74,6 +83,9 @@ impl Evidence {
         }
         if flags & HAS_TIMELINE != 0 {
             evidence.timeline = reader.count()?;
+        }
+        if flags & HAS_STANDING != 0 {
+            evidence.standing = Standing { epoch: reader.count()?, generation: reader.take()? };
         }
         if flags & HAS_DIGESTS != 0 {
             for _ in 0..reader.count()? {

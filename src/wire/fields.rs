@@ -3,15 +3,15 @@
 //!
 //! `postcard` encodes each value, except for the data of the service: see [`encoding`].
 //!
-//! Redundant data is left out: the length of a timestamp follows from the
-//! group, and the timestamp of a record from its dependencies and number.
+//! Redundant data is left out: the zeros at the end of a timestamp, and the timestamp of a record, which
+//! follows from its dependencies and number.
 
 pub(crate) use crate::wire::{DecodeError, EncodeError};
 use crate::{
     encoding::{self, Append, DataError, Origin, erased::Earlier},
     protocol::{
-        ClientId, Datum, LogRecord, Membership, RecordKey, ReplicaId, RequestId, Serial, Service,
-        ServiceTypes, Timestamp, Update,
+        ClientId, Datum, LogRecord, MEMBERS_MAX, Membership, RecordKey, ReplicaId, RequestId,
+        Serial, Service, ServiceTypes, Timestamp, Update,
     },
     wire::Schema,
 };
@@ -48,11 +48,20 @@ fn number_bytes(number: impl Into<u128>) -> usize {
     (number.into() | 1).ilog2() as usize / 7 + 1
 }
 
+/// Returns the number of entries up to the last one that is not zero.
+fn written_entries(ts: &Timestamp) -> usize {
+    ts.counts()
+        .enumerate()
+        .fold(0, |length, (place, count)| if count > 0 { place + 1 } else { length })
+}
+
 /// Returns the size of an encoded update, in bytes.
 pub(crate) fn update_bytes<S: Service>(update: &Update<S>) -> Result<usize, EncodeError> {
     let Update { id, acknowledged, prev, op } = update;
     let serial = |of: &Serial| number_bytes(of.incarnation) + number_bytes(of.number);
-    let counts: usize = prev.entries().map(|(_, count)| number_bytes(count)).sum();
+    let ordered = Some(prev.ordered()).filter(|count| *count > 0);
+    let counts = prev.counts().take(written_entries(prev)).chain(ordered);
+    let counts = 1 + counts.map(number_bytes).sum::<usize>();
     let op = encoding::size::<S, _>(op).map_err(EncodeError::Service)?;
     Ok(serial(&id.serial) + serial(acknowledged) + counts + op)
 }
@@ -111,7 +120,9 @@ impl Writer {
 
     /// Writes a timestamp.
     pub fn timestamp(&mut self, ts: &Timestamp) -> &mut Self {
-        for count in ts.counts() {
+        let entries = written_entries(ts);
+        self.put(&entries);
+        for count in ts.counts().take(entries) {
             self.put(&count);
         }
         if self.ordered { self.put(&ts.ordered()) } else { self.needs_order(ts.ordered() > 0) }
@@ -206,11 +217,6 @@ impl<'a> Reader<'a> {
     /// Returns the cause of a [`DecodeError::Data`].
     pub fn into_problem(self) -> Option<DataError> {
         self.problem
-    }
-
-    /// The members of the cluster.
-    pub fn membership(&self) -> Membership {
-        self.membership
     }
 
     /// From here on, each timestamp has the number of ordered updates, or none has.
@@ -323,9 +329,17 @@ impl<'a> Reader<'a> {
     }
 
     pub fn timestamp(&mut self) -> Result<Timestamp, DecodeError> {
-        let mut ts = self.membership.zero();
-        for origin in 0..self.membership.writable {
+        let entries: u16 = self.take()?;
+        if entries > MEMBERS_MAX {
+            return Err(DecodeError::Count);
+        }
+        let mut ts = Timestamp::zero(entries.max(self.membership.writable).into());
+        for origin in 0..entries {
             ts.set(ReplicaId(origin), self.count()?);
+        }
+        // Otherwise one client could make all timestamps of the cluster longer.
+        if written_entries(&ts) != usize::from(entries) {
+            return Err(DecodeError::Malformed);
         }
         if self.ordered {
             ts.set(ReplicaId::SEQUENCER, self.count()?);
@@ -366,7 +380,7 @@ impl<'a> Reader<'a> {
         update: Update<S>,
     ) -> Result<LogRecord<S>, DecodeError> {
         // A record that depends on itself would be blocked forever.
-        let is_known = self.membership.is_writable(origin) || origin == ReplicaId::SEQUENCER;
+        let is_known = origin.0 < MEMBERS_MAX || origin == ReplicaId::SEQUENCER;
         if !is_known || seq <= update.prev.get(origin) {
             return Err(DecodeError::Record);
         }

@@ -3,6 +3,7 @@
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
+pub(crate) mod changes;
 pub(crate) mod chunks;
 mod cluster_id;
 pub(crate) mod codec;
@@ -34,6 +35,7 @@ mod tests;
 mod token;
 
 pub use crate::protocol::ServiceTypes;
+pub use changes::{GROUP_BYTES_MAX, GroupReply, GroupRequest};
 pub use chunks::{
     CHUNK_BYTES_MAX, Chunk, ChunkRequest, IncomingSnapshot, SNAPSHOT_IDLE_TIMEOUT,
     TRANSFER_ID_BYTES, TransferId,
@@ -42,6 +44,7 @@ pub use cluster_id::{ClusterId, WRITABLE_MAX};
 pub use codec::{Codec, SERVICE_VERSIONS_APART_MAX, WIRE_VERSION};
 pub use comparison::{NoDigest, ValueReport};
 pub use conflict::{Conflict, Rejection};
+pub use description::Description;
 pub use error::{DecodeError, EncodeError, StateError};
 pub use fields::COUNT_MAX;
 pub use flow::{Flow, Origins};

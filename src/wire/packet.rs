@@ -6,8 +6,8 @@ use crate::{
         ServiceTypes, Timestamp,
     },
     wire::{
-        Chunk, ChunkRequest, InstanceId, Poll, ReaderAnswer, ReaderPoll, Rejection, Status,
-        ValueReport,
+        Chunk, ChunkRequest, GroupReply, GroupRequest, InstanceId, Poll, ReaderAnswer, ReaderPoll,
+        Rejection, Status, ValueReport,
     },
 };
 use derive_where::derive_where;
@@ -102,7 +102,7 @@ pub enum Packet<S: Service> {
     ReaderPoll(ReaderPoll),
     /// The answer of a member to a reader.
     ReaderAnswer(ReaderAnswer<S>),
-    /// A replacement replica or a reader asks for a chunk of a snapshot.
+    /// A reader asks for a chunk of a snapshot.
     SnapshotRequest(ChunkRequest),
     /// A chunk of a snapshot.
     SnapshotChunk(Chunk),
@@ -123,8 +123,17 @@ pub enum Packet<S: Service> {
     RestoresRequest,
     /// The restores of the cluster, oldest first.
     Restores(Vec<Restore>),
-    /// The receiver was replaced and must stop.
-    Replaced,
+    /// An operator or a new replica asks a member for a change of the members.
+    GroupRequest(GroupRequest),
+    /// The reply of the member.
+    GroupReply(GroupReply),
+    /// The receiver is no member any more.
+    Removed {
+        /// The process that was heard. A later process at the same address ignores the notice.
+        to: InstanceId,
+        /// The number of members in the group of the sender.
+        members: u16,
+    },
     /// The receiver is not accepted as the replica that it claims to be.
     Rejected {
         /// The process that is not accepted. A later process at the same address ignores the rejection.

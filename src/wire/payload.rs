@@ -1,11 +1,14 @@
 //! The content of a message after its header, for each kind.
 
 use crate::{
-    protocol::{Gossip, LogRecord, Message, RequestId, Restore, Sender, Service},
+    protocol::{
+        Gossip, GroupReport, LogRecord, MEMBERS_MAX, Message, RequestId, Restore, Sender, Service,
+        Standing,
+    },
     wire::{
-        CHUNK_BYTES_MAX, Chunk, Codec, DecodeError, Direction, InstanceId, KIND_AT, Packet,
-        PeerReport, Poll, Reader, ReaderAnswer, ReaderPoll, RestoreOffer, Writer, compact,
-        comparison, sequencing,
+        CHUNK_BYTES_MAX, Chunk, Codec, DecodeError, Direction, GroupRequest, InstanceId, KIND_AT,
+        Packet, PeerReport, Poll, Reader, ReaderAnswer, ReaderPoll, RestoreOffer, Writer, changes,
+        compact, comparison, sequencing,
         status_payload::{read_status, write_status},
     },
 };
@@ -26,7 +29,7 @@ const KIND_HEARTBEAT: u8 = 12;
 const KIND_HEARTBEAT_REPLY: u8 = 13;
 const KIND_SNAPSHOT_REQUEST: u8 = 14;
 const KIND_SNAPSHOT_CHUNK: u8 = 15;
-const KIND_REPLACED: u8 = 16;
+const KIND_REMOVED: u8 = 16;
 const KIND_REJECTED: u8 = 17;
 const KIND_OFFER: u8 = 18;
 const KIND_BACKUP_REQUEST: u8 = 19;
@@ -43,6 +46,12 @@ const KIND_READER_POLL: u8 = 31;
 const KIND_READER_ANSWER: u8 = 32;
 pub(super) const KIND_DESCRIPTION_REQUEST: u8 = 33;
 pub(super) const KIND_DESCRIPTION: u8 = 34;
+const KIND_GROUP_REQUEST: u8 = 35;
+const KIND_GROUP_REPLY: u8 = 36;
+
+/// Flags of gossip: it asks for an acknowledgement, and its sender has a group record.
+const ASKS: u8 = 1;
+const HAS_GROUP: u8 = 2;
 
 pub(crate) fn direction(kind: u8) -> Option<Direction> {
     match kind {
@@ -51,11 +60,13 @@ pub(crate) fn direction(kind: u8) -> Option<Direction> {
         }
         KIND_SNAPSHOT_REQUEST
         | KIND_SNAPSHOT_CHUNK
-        | KIND_REPLACED
+        | KIND_REMOVED
         | KIND_REJECTED
         | KIND_OFFER_REQUEST
         | KIND_READER_POLL
         | KIND_READER_ANSWER
+        | KIND_GROUP_REQUEST
+        | KIND_GROUP_REPLY
         | KIND_OFFER => Some(Direction::BetweenReplicas),
         KIND_UPDATE | KIND_QUERY | KIND_TELL | KIND_STATUS_REQUEST | KIND_BACKUP_REQUEST => {
             Some(Direction::ToReplica)
@@ -123,7 +134,9 @@ pub(crate) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
         Packet::Offer { .. } => KIND_OFFER,
         Packet::RestoresRequest => KIND_RESTORES_REQUEST,
         Packet::Restores(_) => KIND_RESTORES,
-        Packet::Replaced => KIND_REPLACED,
+        Packet::GroupRequest(_) => KIND_GROUP_REQUEST,
+        Packet::GroupReply(_) => KIND_GROUP_REPLY,
+        Packet::Removed { .. } => KIND_REMOVED,
         Packet::Rejected { .. } => KIND_REJECTED,
     }
 }
@@ -153,7 +166,9 @@ pub(crate) fn name<S: Service>(packet: &Packet<S>) -> &'static str {
         Packet::Offer { .. } => "offer",
         Packet::RestoresRequest => "restores request",
         Packet::Restores(_) => "restores",
-        Packet::Replaced => "replaced",
+        Packet::GroupRequest(_) => "group request",
+        Packet::GroupReply(_) => "group reply",
+        Packet::Removed { .. } => "removed",
         Packet::Rejected { .. } => "rejected",
     }
 }
@@ -289,7 +304,14 @@ pub(crate) fn read<S: Service>(
             let restores = (0..reader.count()?).map(|_| read_restore(reader));
             return restores.collect::<Result<_, _>>().map(Packet::Restores);
         }
-        (KIND_REPLACED, Sender::Replica(_)) => return Ok(Packet::Replaced),
+        (KIND_GROUP_REQUEST, Sender::Replica(_)) => {
+            return GroupRequest::read(reader).map(Packet::GroupRequest);
+        }
+        (KIND_GROUP_REPLY, Sender::Replica(_)) => return reader.take().map(Packet::GroupReply),
+        (KIND_REMOVED, Sender::Replica(_)) => {
+            let to = InstanceId::from_bytes(reader.array()?);
+            return Ok(Packet::Removed { to, members: reader.take()? });
+        }
         (KIND_REJECTED, Sender::Replica(_)) => {
             let to = InstanceId::from_bytes(reader.array()?);
             let (why, other) = reader.take()?;
@@ -317,10 +339,19 @@ pub(super) fn read_gossip<S: Service>(
     reader: &mut Reader<'_>,
 ) -> Result<Gossip<S>, DecodeError> {
     let complete = reader.take()?;
-    let asks = reader.take()?;
+    let flags: u8 = reader.take()?;
+    let asks = flags & ASKS != 0;
+    let group = match flags & !ASKS {
+        0 => GroupReport::default(),
+        HAS_GROUP => {
+            let sender = Standing { epoch: reader.count()?, generation: reader.take()? };
+            GroupReport { sender, record: changes::read_optional_group(reader)? }
+        }
+        _ => return Err(DecodeError::Malformed),
+    };
     let ts = reader.timestamp()?;
     let rows: u16 = reader.take()?;
-    if rows != 0 && rows != codec.membership.replicas {
+    if rows > codec.membership.replicas.max(MEMBERS_MAX) {
         return Err(DecodeError::Table);
     }
     let table = (0..rows).map(|_| reader.timestamp()).collect::<Result<Vec<_>, _>>()?;
@@ -332,7 +363,7 @@ pub(super) fn read_gossip<S: Service>(
     if log.iter().any(|record: &Arc<LogRecord<S>>| record.key().seq > ts.get(record.origin)) {
         return Err(DecodeError::Record);
     }
-    Ok(Gossip { log, ts, complete, asks, table, epoch: codec.membership.epoch })
+    Ok(Gossip { log, ts, complete, asks, table, group })
 }
 
 /// Writes the payload.
@@ -375,7 +406,10 @@ pub(crate) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>) {
         }
         Packet::Restores(restores) => restores.iter().fold(out.put(&restores.len()), write_restore),
         Packet::SnapshotChunk(part) | Packet::BackupChunk(part) => write_chunk(out, part),
-        Packet::Replaced | Packet::OfferRequest | Packet::RestoresRequest => out,
+        Packet::GroupRequest(request) => out.put(request),
+        Packet::GroupReply(reply) => out.put(reply),
+        Packet::Removed { to, members } => out.raw(&to.bytes()).put(members),
+        Packet::OfferRequest | Packet::RestoresRequest => out,
         Packet::Rejected { to, why, other, timeline } => {
             out.raw(&to.bytes()).put(why).put(other).put(timeline)
         }
@@ -397,8 +431,13 @@ pub(super) fn write_gossip<'a, S: Service>(
     out: &'a mut Writer,
     gossip: &Gossip<S>,
 ) -> &'a mut Writer {
-    let Gossip { log, ts, complete, asks, table, .. } = gossip;
-    out.put(complete).put(asks).timestamp(ts).put(&table.len());
+    let Gossip { log, ts, complete, asks, table, group } = gossip;
+    let has_group = !group.is_founding();
+    out.put(complete).put(&(if *asks { ASKS } else { 0 } | if has_group { HAS_GROUP } else { 0 }));
+    if has_group {
+        out.put(&group.sender.epoch).put(&group.sender.generation).put(&group.record);
+    }
+    out.timestamp(ts).put(&table.len());
     for row in table {
         out.timestamp(row);
     }

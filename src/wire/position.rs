@@ -34,12 +34,8 @@ impl Position {
     }
 
     /// Returns the unverified place, and the proof for [`ResumePoint::is_issued_with`].
-    pub(crate) fn open(
-        &self,
-        codec: Codec,
-        earlier: &[Codec],
-    ) -> Result<(ResumePoint, u128), SessionError> {
-        let mut claims = self.seen.claims(codec, earlier)?;
+    pub(crate) fn open(&self, codec: Codec) -> Result<(ResumePoint, u128), SessionError> {
+        let mut claims = self.seen.claims(codec)?;
         let claim = claims.pop().unwrap_or_else(|| Claim::new(None, &codec.membership.zero()));
         if !claims.is_empty() {
             return Err(SessionError::NotAPosition);

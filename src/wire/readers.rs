@@ -86,9 +86,13 @@ impl<S: Service> ReaderAnswer<S> {
 }
 
 fn write_progress<'a>(out: &'a mut Writer, progress: &ReaderProgress) -> &'a mut Writer {
-    out.timestamp(&progress.held).timestamp(&progress.discarded)
+    out.timestamp(&progress.held).timestamp(&progress.discarded).put(&progress.epoch)
 }
 
 fn read_progress(reader: &mut Reader<'_>) -> Result<ReaderProgress, DecodeError> {
-    Ok(ReaderProgress { held: reader.timestamp()?, discarded: reader.timestamp()? })
+    Ok(ReaderProgress {
+        held: reader.timestamp()?,
+        discarded: reader.timestamp()?,
+        epoch: reader.count()?,
+    })
 }

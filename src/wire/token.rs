@@ -18,7 +18,7 @@ use std::{fmt, str::FromStr};
 pub struct SessionToken(Vec<u8>);
 
 /// The first byte of each claim in a token. The second kind also has the number of ordered updates.
-const TOKEN_KINDS: [u8; 2] = [3, 4];
+const TOKEN_KINDS: [u8; 2] = [5, 6];
 
 /// A flag in the first byte of a claim: a timeline follows the signature.
 const HAS_TIMELINE: u8 = 0x10;
@@ -103,37 +103,24 @@ impl SessionToken {
         Self(out.finish().expect("numbers can be encoded"))
     }
 
-    /// Returns the claims that must be verified, if the token names this cluster, or this cluster before a
-    /// replacement. The token of a session that never had a reply has none.
-    pub(crate) fn claims(
-        &self,
-        codec: Codec,
-        earlier: &[Codec],
-    ) -> Result<Vec<Claim>, SessionError> {
+    /// Returns the claims that must be verified, if the token names this cluster. The token of a session that
+    /// never had a reply has none.
+    pub(crate) fn claims(&self, codec: Codec) -> Result<Vec<Claim>, SessionError> {
         let mut claims = Vec::new();
-        let mut rest = &self.0[..];
-        while !rest.is_empty() {
-            let mut reader = Reader::new(rest, codec.membership);
+        let mut reader = Reader::new(&self.0, codec.membership);
+        while !reader.is_empty() {
             let [first, cluster @ ..] = reader.array::<9>().map_err(SessionError::Malformed)?;
             let kind = first & !HAS_TIMELINE;
-            let mut known = earlier.iter().chain([&codec]);
-            let issuer = known.find(|known| known.cluster.0.to_le_bytes() == cluster);
-            let issuer =
-                issuer.filter(|_| TOKEN_KINDS.contains(&kind)).ok_or(SessionError::Foreign)?;
-            let mut reader = Reader::new(reader.remainder(), issuer.membership);
+            if codec.cluster.0.to_le_bytes() != cluster || !TOKEN_KINDS.contains(&kind) {
+                return Err(SessionError::Foreign);
+            }
             reader.with_order(kind == TOKEN_KINDS[1]);
             let identity = reader.array().map_err(SessionError::Malformed)?;
             let signature = u128::from_le_bytes(reader.array().map_err(SessionError::Malformed)?);
             let timeline = if first == kind { Ok(0) } else { reader.count() };
             let timeline = timeline.map_err(SessionError::Malformed)?;
             let ts = reader.timestamp().map_err(SessionError::Malformed)?;
-            claims.push(Claim {
-                identity,
-                signature,
-                timeline,
-                ts: ts.widened(codec.membership.writable.into()),
-            });
-            rest = reader.remainder();
+            claims.push(Claim { identity, signature, timeline, ts });
         }
         claims.retain(|claim| claim.is_signed() || claim.ts.weight() > 0);
         Ok(claims)
@@ -203,10 +190,10 @@ pub enum SessionError {
          again without it"
     )]
     NotIssued,
-    /// The token or position contains updates that the cluster lost when it was restored from a backup.
+    /// The token or position contains updates that the cluster lost in a restore, or with a removed member.
     #[error(
         "the token or position has updates that are lost, because the cluster was restored from an older \
-         backup. Start again without it"
+         backup, or their only replica was removed. Start again without it"
     )]
     Lost,
     /// The token or position cannot be verified yet, because no replica that knows the secret has answered.

@@ -25,7 +25,7 @@ pub const STEPS: &str = "To restore a cluster that is lost:
   1  stop its remaining replicas, and move its data directories away
   2  restore each replica from the same backup, each with its own configuration
   3  start them all, without --init; they take requests once all have started
-To replace one replica of a cluster that still works, use `chinwag replace`.";
+To replace one replica of a cluster that still works, use `chinwag serve --join ADDRESS --replacing NAME`.";
 
 /// Options of `chinwag backup`.
 #[derive(Args)]

@@ -352,7 +352,7 @@ fn open_session(
 ) -> Result<(SessionFile, SessionToken), CliError> {
     let start = Instant::now();
     loop {
-        match SessionFile::open(path, config.codec(), &config.earlier_codecs()) {
+        match SessionFile::open(path, config.codec()) {
             Err(SessionFileError::InUse) if start.elapsed() < patience => {
                 thread::sleep(SESSION_POLL)
             }

@@ -269,9 +269,7 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
         let membership = found.membership();
         let there = [membership.writable, membership.replicas - membership.writable];
         for (wanted, there) in [args.replicas, args.read_only].into_iter().zip(there) {
-            if let Some(wanted) =
-                wanted.filter(|wanted| *wanted != there && found.replaced.is_empty())
-            {
+            if let Some(wanted) = wanted.filter(|wanted| *wanted != there) {
                 return Err(CliError::usage(format!(
                     "{}: has {there} such replicas, not {wanted}. Name another --dir, or leave out \
                      the number",
@@ -299,10 +297,9 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
         service: service.into(),
         replicas: addresses.iter().map(SocketAddr::to_string).collect(),
         readers: Vec::new(),
-        replaced: Vec::new(),
+        group: None,
         value_bytes_max: None,
         congestion_control: None,
-        writable_replicas: Some(args.replicas.unwrap_or(REPLICAS)),
         key_file: Some(KEYS.into()),
         replica: None,
         client: Default::default(),

@@ -2,7 +2,7 @@
 
 use crate::{
     CliError, backup, call, cluster, directory, error::EXIT_CODES, gateway, generate, health, keys,
-    output, replace, serve, status, top,
+    output, serve, status, top,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::process::{ExitCode, Termination};
@@ -71,9 +71,6 @@ commands! {
     Members(status::StatusArgs) => health::members;
     /// Find the problems of a cluster, and print their remedies.
     Doctor(health::DoctorArgs) => health::doctor;
-    /// Change the configurations so that a new replica takes the place of a lost one.
-    #[command(after_help = replace::STEPS)]
-    Replace(replace::ReplaceArgs) => replace::replace;
     /// Verify the models of the service, and more: see `check --help`.
     #[command(disable_help_flag = true)]
     Check(crate::check::RawArgs) => crate::check::check, if "check";

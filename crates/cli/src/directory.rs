@@ -88,6 +88,11 @@ fn describe(change: &Change<ErasedService>) -> Vec<String> {
         Change::Discard { upto } => (format!("discard up to {upto:?}"), &[][..]),
         Change::Join { view } => (format!("join {view:?}"), &[][..]),
         Change::RaiseBarrier { position } => (format!("barrier at {position}"), &[][..]),
+        Change::PassGap { gap } => {
+            (format!("{:?} skips from {} to {}", gap.origin, gap.last, gap.end), &[][..])
+        }
+        Change::Enter { group, .. } => (format!("enter {group}"), &[][..]),
+        Change::Leave { .. } => ("stop recording, in order to leave".into(), &[][..]),
         Change::Accept { proposal } => {
             (format!("accept under {:?}", proposal.ballot), &proposal.records[..])
         }

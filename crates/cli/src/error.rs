@@ -9,7 +9,7 @@ pub const EXIT_CODES: &str = "Exit codes:
   2  error in the command line, the configuration or the data directory
   3  no reply to an update: it may or may not take effect
   4  the replica stopped: error of the disk or the system, or a panic in the service
-  5  the replica stopped: it has lost data, or was replaced
+  5  the replica stopped: it has lost data, or was removed as lost
   6  no effect: some updates that the session has seen are not available";
 
 /// The reason why a command failed.

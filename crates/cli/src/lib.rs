@@ -37,7 +37,6 @@ mod log_writer;
 mod logs;
 mod output;
 mod progress;
-mod replace;
 mod serve;
 mod services;
 mod status;

@@ -97,7 +97,7 @@ fn cluster(main: &Path, clock: &SystemClock) -> Value {
         let asked: Vec<_> = members.iter().map(ask).collect();
         asked.into_iter().map(|thread| thread.join().unwrap_or_default()).collect()
     });
-    let replaced: Vec<_> = config.replaced.iter().map(|place| format!("rm{place}")).collect();
+    let replaced: Vec<String> = Vec::new();
     json!({
         "cluster": config.cluster, "service": config.service, "replicas": replicas, "replaced": replaced,
     })

@@ -17,29 +17,31 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, Instant},
 };
-use tracing::{info, warn};
-
-/// How long a reader waits for the settings of its cluster before it checks whether it should stop.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How many of these waits pass before the first warning, and between later ones.
-const WARN_AFTER_FETCHES: u32 = 2;
-const WARN_EVERY_FETCHES: u32 = 30;
 
 /// The replica to run. Each setting here takes precedence over the configuration file, so all replicas can
 /// share the file of the cluster.
 #[derive(Args, Clone)]
 pub struct ReplicaArgs {
-    /// The configuration file. A reader needs none.
-    #[arg(long, env = "CHINWAG_CONFIG", required_unless_present = "follow")]
+    /// The configuration file. --join and --follow need none.
+    #[arg(long, env = "CHINWAG_CONFIG", required_unless_present_any = ["follow", "join"])]
     config: Option<PathBuf>,
     /// Serve as a reader: copy the data of the member at this address, keep them up to date, and answer
     /// queries. No member waits for a reader. It needs --listen, and the key ring of the replicas.
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "id")]
     follow: Option<String>,
-    /// Create the data directory. Only for the first start of this replica.
+    /// Become a member of a running cluster: copy the data of the member at this address, and join. It needs
+    /// --listen, --data-dir, and the key ring of the replicas. Later starts can use the same command line.
+    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["id", "follow", "init"])]
+    join: Option<String>,
+    /// With --join: first remove this lost member, given by its name or its address. Updates that only that
+    /// member had are lost. The replica waits while the member answers.
+    #[arg(long, value_name = "MEMBER")]
+    replacing: Option<String>,
+    /// With --join: the address at which others reach this replica, if it differs from --listen.
+    #[arg(long, value_name = "HOST:PORT")]
+    advertise: Option<String>,
+    /// Create the data directory. Only for the first start of a founding member.
     #[arg(long)]
     init: bool,
     /// Record every step in this directory, for `check conformance`.
@@ -85,73 +87,58 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
     let on_status =
         Some((|state: &str| logs::notify_supervisor(&NotifyState::Status(state))) as fn(&str));
     let start = ServerOptions { init: args.init, stop, reload, on_status };
-    let Some(path) = &args.config else { return follow(args, &start) };
-    // A file that is not there yet can come later, for example with a mount: not exit code 2.
-    File::open(path).map_err(|error| CliError::new(1, format!("{}: {error}", path.display())))?;
-    let config = args.applied_to(read_config(path)?, path)?;
-    services::select_for(&config, path)?;
-    run_server(config, start).map_err(|error| to_cli_error(path, error))
-}
-
-/// Serves as a reader with the settings that a member sends, and starts again when they have changed.
-fn follow(args: &ReplicaArgs, start: &ServerOptions) -> Result<(), CliError> {
-    let address = args.follow.as_deref().expect("the option is required without a file");
-    if args.listen.is_none() {
-        return Err(CliError::usage(
-            "--listen: missing; a reader needs its own address, as HOST:PORT",
-        ));
-    }
-    let place = PathBuf::from(format!("--follow {address}"));
-    let mut members = vec![address.to_string()];
-    while let Some((member, config)) = fetch(&members, args.keys.as_deref(), &start.stop)
-        .map_err(|error| to_cli_error(&place, error.into()))?
-    {
-        // The named member can be the next one that is replaced.
-        let others = config.membership().members().map(|id| &config.replicas[id.index()]);
-        members = [&member]
-            .into_iter()
-            .chain(others.filter(|other| **other != member))
-            .cloned()
-            .collect();
-        let config =
-            ReplicaArgs { follow: Some(member), ..args.clone() }.applied_to(config, &place)?;
-        services::select_for(&config, &place)?;
-        match run_server(config, start.clone()) {
-            Err(ServerError::Host(HostError::MembersChanged)) => {
-                info!("reader: starts again, because a replica was replaced");
-            }
-            served => return served.map_err(|error| to_cli_error(&place, error)),
+    let (place, config) = match &args.config {
+        Some(path) => {
+            // A file that is not there yet can come later, for example with a mount: not exit code 2.
+            File::open(path)
+                .map_err(|error| CliError::new(1, format!("{}: {error}", path.display())))?;
+            (path.clone(), read_config(path)?)
         }
+        None => match args.settings_of_cluster(&start.stop)? {
+            Some(found) => found,
+            None => return Ok(()),
+        },
+    };
+    let config = args.applied_to(config, &place)?;
+    services::select_for(&config, &place)?;
+    match run_server(config, start) {
+        Err(ServerError::Io(error)) if error.kind() == ErrorKind::Interrupted => Ok(()),
+        served => served.map_err(|error| to_cli_error(&place, error)),
     }
-    Ok(())
-}
-
-/// Asks these members in turn for the settings of their cluster. Returns the first one that answers, or
-/// `None` if the process should stop.
-fn fetch(
-    members: &[String],
-    keys: Option<&Path>,
-    stop: &AtomicBool,
-) -> io::Result<Option<(String, Config)>> {
-    let attempts = (1..).take_while(|_| !stop.load(Ordering::Relaxed));
-    for (attempt, address) in attempts.zip(members.iter().cycle()) {
-        let began = Instant::now();
-        match Config::fetch(address, keys, FETCH_TIMEOUT * attempt.min(WARN_AFTER_FETCHES + 1)) {
-            Err(error)
-                if matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::HostUnreachable) =>
-            {
-                if attempt % WARN_EVERY_FETCHES == WARN_AFTER_FETCHES {
-                    warn!("reader: waits for {address}: {error}");
-                }
-                std::thread::sleep(FETCH_TIMEOUT.saturating_sub(began.elapsed()));
-            }
-            fetched => return fetched.map(|config| Some((address.clone(), config))),
-        }
-    }
-    Ok(None)
 }
 
 impl ReplicaArgs {
+    /// Returns the settings without a file, and the option that has led to them. Returns `None` if the process
+    /// should stop first.
+    fn settings_of_cluster(
+        &self,
+        stop: &AtomicBool,
+    ) -> Result<Option<(PathBuf, Config)>, CliError> {
+        let (option, address) = match (&self.join, &self.follow) {
+            (Some(address), _) => ("--join", address),
+            (None, address) => {
+                ("--follow", address.as_ref().expect("one is required without a file"))
+            }
+        };
+        if self.listen.is_none() {
+            return Err(CliError::usage(format!(
+                "--listen: missing; {option} needs an address of its own, as HOST:PORT"
+            )));
+        }
+        if self.join.is_some() && self.data_dir.is_none() {
+            return Err(CliError::usage("--data-dir: missing; a member needs a data directory"));
+        }
+        let place = PathBuf::from(format!("{option} {address}"));
+        let stored =
+            self.join.as_ref().and(self.data_dir.as_deref()).map_or(Ok(None), Config::stored_in);
+        let found = stored.and_then(|stored| match stored {
+            Some(config) => Ok(Some(config)),
+            None => Config::fetch_until(address, self.keys.as_deref(), stop),
+        });
+        let config = found.map_err(|error| to_cli_error(&place, error.into()))?;
+        Ok(config.map(|config| (place, config)))
+    }
+
     fn applied_to(&self, mut config: Config, path: &Path) -> Result<Config, CliError> {
         if let (None, Some(id), Some(data_dir)) = (&config.replica, self.id, &self.data_dir) {
             config.replica = Some(ReplicaConfig::new(id, data_dir.clone()));
@@ -159,12 +146,18 @@ impl ReplicaArgs {
         if let (None, Some(member)) = (&config.replica, &self.follow) {
             config.replica = Some(ReplicaConfig::reader(member.clone()));
         }
+        if let (None, Some(member)) = (&config.replica, &self.join) {
+            config.replica = Some(ReplicaConfig::joining(member.clone(), PathBuf::new()));
+        }
         config.key_file = self.keys.clone().or(config.key_file);
         if let Some(replica) = &mut config.replica {
             replica.id = self.id.unwrap_or(replica.id);
             let text =
                 |new: &Option<String>, old: &mut Option<String>| *old = new.clone().or(old.take());
             text(&self.follow, &mut replica.follow);
+            text(&self.join, &mut replica.join);
+            text(&self.replacing, &mut replica.replacing);
+            text(&self.advertise, &mut replica.advertise);
             text(&self.listen, &mut replica.listen);
             text(&self.http, &mut replica.http_listen);
             text(&self.api, &mut replica.api);
@@ -183,9 +176,7 @@ fn run_server(config: Config, start: ServerOptions) -> Result<(), ServerError> {
     // Report readiness before the replica accepts updates, because that may need peers which start later.
     logs::notify_supervisor(&NotifyState::Ready);
     let served = server.run();
-    if !matches!(served, Err(ServerError::Host(HostError::MembersChanged))) {
-        logs::notify_supervisor(&NotifyState::Stopping);
-    }
+    logs::notify_supervisor(&NotifyState::Stopping);
     served
 }
 
@@ -233,12 +224,15 @@ fn exit_code(error: &HostError) -> u8 {
             | StateError::Panicked { .. }
             | StateError::ServiceFailed(_) => 4,
         },
-        HostError::OpaqueType(_) | HostError::MembersChanged => 2,
+        HostError::OpaqueType(_) | HostError::AddressInUse { .. } | HostError::NoSuchMember(_) => 2,
+        // A name or a route can appear later.
+        HostError::Unreached { .. } | HostError::Joined(_) => 1,
+        HostError::Left => 0,
         // The other process may be about to end, so a supervisor should try again.
         HostError::SecondProcess { .. } => 1,
         HostError::OtherDirectory { accepted: true, .. } | HostError::RestoredApart { .. } => 2,
         HostError::OtherDirectory { accepted: false, .. }
-        | HostError::Replaced
+        | HostError::Removed { .. }
         | HostError::NumbersReused { .. }
         | HostError::Superseded { .. }
         | HostError::VotesLost { .. }

@@ -110,7 +110,7 @@ impl Admission {
         &mut self,
         candidate: &Candidate<'_, S>,
         machine: &StateMachine<S>,
-        lifecycle: &Lifecycle<S>,
+        lifecycle: &Lifecycle,
         journal: &mut Journal<S, impl Storage>,
         observer: &mut impl Observer<S>,
     ) -> Result<Decision, HostError> {
@@ -339,7 +339,7 @@ mod tests {
 
     struct Fixture {
         admission: Admission,
-        lifecycle: Lifecycle<Counter>,
+        lifecycle: Lifecycle,
         parts: Parts,
     }
 

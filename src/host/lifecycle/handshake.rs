@@ -70,6 +70,13 @@ impl TimedHandshake {
         self.answers.on_answer(peer);
     }
 
+    /// Forgets the peers for which `stays` returns false.
+    pub fn retain(&mut self, stays: impl Fn(ReplicaId) -> bool) {
+        for gone in self.peers.extract_if(.., |peer| !stays(*peer)) {
+            self.answers.on_answer(gone);
+        }
+    }
+
     /// Returns the number of peers that have not answered.
     pub fn unanswered(&self) -> usize {
         self.answers.unanswered().len()

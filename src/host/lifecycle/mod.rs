@@ -2,15 +2,13 @@
 //!
 //! ```text
 //! restored from a backup:  Restoring ─┐
-//! replaces a replica:      Copying ───┼─> Recovering ─> Serving
-//! reader without data:     NewReader ─┤
+//! reader without data:     NewReader ─┼─> Recovering ─> Serving
 //! any other start:         ───────────┘
 //! ```
 //!
 //! Two exchanges are independent of the phase: the handshake with each peer can outlast `Recovering`, and a
 //! replica in any earlier phase can lack the secret of its cluster.
 
-mod copy;
 mod handshake;
 mod restore;
 mod secret;
@@ -20,15 +18,14 @@ use super::{
 };
 use crate::{
     protocol::{
-        ClusterSecret, Handshake, Message, Replica, ReplicaId, ReplicaManager, Rules, Sender,
-        Service, Timer, Votes,
+        ClusterSecret, Handshake, Membership, Message, Replica, ReplicaId, ReplicaManager, Rules,
+        Sender, Service,
     },
     storage::Storage,
-    wire::{Chunk, RestoreOffer, StateError},
+    wire::RestoreOffer,
 };
 pub(super) use restore::offer_of;
 
-pub(super) use copy::Copying;
 use handshake::TimedHandshake;
 use restore::Restoring;
 use secret::SecretCandidates;
@@ -36,8 +33,8 @@ use std::{net::SocketAddr, time::Duration};
 
 /// The progress of a start.
 #[derive(Debug)]
-pub(super) struct Lifecycle<S: Service> {
-    phase: Phase<S>,
+pub(super) struct Lifecycle {
+    phase: Phase,
     /// The other members.
     peers: Vec<ReplicaId>,
     rules: &'static Rules,
@@ -47,11 +44,9 @@ pub(super) struct Lifecycle<S: Service> {
 }
 
 #[derive(Debug)]
-enum Phase<S: Service> {
+enum Phase {
     /// The replica does not know yet from which number on updates are counted.
     Restoring(Restoring),
-    /// The replica holds nothing that anyone may build on, and receives the snapshot of a peer.
-    Copying(Box<Copying<S>>),
     /// The replica is a reader, and `readers/following.rs` fetches its first copy.
     NewReader,
     /// Peers may still report that the replica has lost data.
@@ -60,30 +55,23 @@ enum Phase<S: Service> {
     Serving,
 }
 
-/// The effect of a chunk of a snapshot.
-pub(super) enum CopyProgress {
-    Pending,
-    /// The snapshot of this member is complete, but this program cannot read it.
-    Unreadable(ReplicaId, StateError),
-    /// The snapshot is durable and has replaced the state. These timers replace all others.
-    Installed(Vec<Timer>),
-}
-
-impl<S: Service> Lifecycle<S> {
+impl Lifecycle {
     /// Chooses the first phase for a recovered replica.
-    pub fn start(config: &HostConfig, now: Duration, machine: &StateMachine<S>) -> Self {
+    pub fn start<S: Service>(
+        config: &HostConfig,
+        now: Duration,
+        machine: &StateMachine<S>,
+    ) -> Self {
         let ReplicaManager { id: me, membership, .. } = config.node;
         let is_reader = config.node.is_reader();
         // No member depends on the state of a reader, so it has no questions.
         let peers: Vec<_> = membership.members().filter(|peer| *peer != me && !is_reader).collect();
-        let is_empty = machine.replica().replica_ts().entries().all(|(_, count)| count == 0);
+        let is_empty =
+            machine.replica().replica_ts().weight() == 0 && machine.replica().epoch() == 0;
         let phase = if is_reader && is_empty && machine.secret().is_none() {
             Phase::NewReader
         } else if !offer_of(machine.replica()).agreed {
             Phase::Restoring(Restoring::new(now, &peers))
-        } else if membership.is_newcomer(me) && is_empty && !config.grace.is_zero() {
-            // If this is not the first start of the replacement, its peers report the lost data.
-            Phase::Copying(Box::new(Copying::new(now, config.process_id.into())))
         } else {
             Phase::Recovering
         };
@@ -99,15 +87,6 @@ impl<S: Service> Lifecycle<S> {
         matches!(self.phase, Phase::Restoring(_))
     }
 
-    pub fn is_copying(&self) -> bool {
-        matches!(self.phase, Phase::Copying(_))
-    }
-
-    /// Returns whether the running checkpoint is that of a copy, which has not replaced the state yet.
-    pub fn is_installing(&self) -> bool {
-        matches!(&self.phase, Phase::Copying(copying) if copying.installing.is_some())
-    }
-
     /// Returns whether the replica accepted updates at its last commit.
     pub fn is_serving(&self) -> bool {
         matches!(self.phase, Phase::Serving)
@@ -115,7 +94,7 @@ impl<S: Service> Lifecycle<S> {
 
     /// Returns whether the replica has no valid state yet.
     pub fn awaits_data(&self) -> bool {
-        self.is_restoring() || self.is_copying() || matches!(self.phase, Phase::NewReader)
+        self.is_restoring() || matches!(self.phase, Phase::NewReader)
     }
 
     pub fn awaits_secret(&self) -> bool {
@@ -125,7 +104,7 @@ impl<S: Service> Lifecycle<S> {
     /// Returns whether the replica may accept updates and send gossip.
     pub fn accepts_updates(&self, now: Duration) -> bool {
         match self.phase {
-            Phase::Restoring(_) | Phase::Copying(_) | Phase::NewReader => false,
+            Phase::Restoring(_) | Phase::NewReader => false,
             Phase::Recovering => {
                 !self.awaits_secret() && self.handshake.has_waited_enough(self.rules, now)
             }
@@ -134,17 +113,17 @@ impl<S: Service> Lifecycle<S> {
     }
 
     /// Returns whether the replica has updates, but not yet the secret with which to sign their timestamps.
-    pub fn cannot_sign(&self, replica: &Replica<S>) -> bool {
+    pub fn cannot_sign<S: Service>(&self, replica: &Replica<S>) -> bool {
         self.awaits_secret() && replica.replica_ts().weight() > 0
     }
 
     /// Returns whether the replica can answer queries and polls.
-    pub fn may_answer(&self, replica: &Replica<S>) -> bool {
+    pub fn may_answer<S: Service>(&self, replica: &Replica<S>) -> bool {
         !self.awaits_data() && !self.cannot_sign(replica)
     }
 
     /// Returns whether the start has advanced far enough for a handler to get this message.
-    pub fn may_handle(
+    pub fn may_handle<S: Service>(
         &self,
         now: Duration,
         sender: Sender,
@@ -156,17 +135,11 @@ impl<S: Service> Lifecycle<S> {
         let replica = machine.replica();
         !lacks_secret
             && self.may_answer(replica)
-            && self.handshake.answers().may_handle(
-                self.rules,
-                accepts_updates,
-                sender,
-                message,
-                replica,
-            )
+            && self.handshake.answers().may_handle(accepts_updates, sender, message)
     }
 
     /// Returns whether the start has advanced far enough for this message to leave.
-    pub fn may_send(&self, now: Duration, message: &Message<S>) -> bool {
+    pub fn may_send<S: Service>(&self, now: Duration, message: &Message<S>) -> bool {
         Handshake::may_send(self.accepts_updates(now), message)
     }
 
@@ -181,7 +154,7 @@ impl<S: Service> Lifecycle<S> {
 
     /// Queues the requests of a restored replica for offers. In the other phases, returns the peers that must
     /// get a heartbeat now.
-    pub fn ask(&mut self, now: Duration, outbox: &mut Outbox<S>) -> Vec<ReplicaId> {
+    pub fn ask<S: Service>(&mut self, now: Duration, outbox: &mut Outbox<S>) -> Vec<ReplicaId> {
         if let Phase::Restoring(restoring) = &mut self.phase {
             restoring.ask(now, outbox);
             return Vec::new();
@@ -189,15 +162,12 @@ impl<S: Service> Lifecycle<S> {
         self.handshake.ask(now, self.secret.is_some())
     }
 
-    /// Returns when to call [`Lifecycle::ask`] and [`Lifecycle::request_snapshot`].
-    pub fn deadline(&self, node: &ReplicaManager) -> Option<Duration> {
+    /// Returns when to call [`Lifecycle::ask`].
+    pub fn deadline(&self) -> Option<Duration> {
         let handshake = self.handshake.deadline(self.awaits_secret());
         match &self.phase {
             Phase::Restoring(restoring) => Some(restoring.deadline()),
-            Phase::Copying(copying) if self.may_copy(node) => {
-                handshake.into_iter().chain(copying.deadline()).min()
-            }
-            Phase::Copying(_) | Phase::NewReader | Phase::Recovering | Phase::Serving => handshake,
+            Phase::NewReader | Phase::Recovering | Phase::Serving => handshake,
         }
     }
 
@@ -206,10 +176,12 @@ impl<S: Service> Lifecycle<S> {
         if let Some(candidates) = &mut self.secret {
             candidates.on_report(secret);
         }
-        // If the votes of the peer were lost, the peer is asked again.
-        if !matches!(&self.phase, Phase::Copying(copying) if !copying.has_votes_of(peer)) {
-            self.handshake.on_answer(peer);
-        }
+        self.handshake.on_answer(peer);
+    }
+
+    /// Stops waiting for the answers of peers that are no members any more.
+    pub fn on_group(&mut self, membership: Membership) {
+        self.handshake.retain(|peer| membership.is_member(peer));
     }
 
     /// Returns whether every peer has confirmed since the start that this replica has lost no state.
@@ -248,17 +220,13 @@ impl<S: Service> Lifecycle<S> {
     }
 
     /// Stores the secret of the cluster as soon as it is known. Returns whether it has just become durable.
-    pub fn store_secret(
+    pub fn store_secret<S: Service>(
         &mut self,
         now: Duration,
         machine: &mut StateMachine<S>,
         journal: &mut Journal<S, impl Storage>,
         observer: &mut impl Observer<S>,
     ) -> Result<bool, HostError> {
-        // Its checkpoint would replace that of the copy.
-        if self.is_installing() {
-            return Ok(false);
-        }
         let Some(candidates) = &mut self.secret else { return Ok(false) };
         let Some(secret) = candidates.due(now, self.handshake.unanswered()) else {
             return Ok(false);
@@ -271,78 +239,6 @@ impl<S: Service> Lifecycle<S> {
         Ok(true)
     }
 
-    // ---- copying ----
-
-    /// Keeps the promises that a member has made in the vote on ordered updates, for the snapshot.
-    pub fn on_votes(&mut self, member: ReplicaId, votes: Votes<S>) {
-        if let Phase::Copying(copying) = &mut self.phase {
-            copying.on_votes(member, votes);
-        }
-    }
-
-    /// Asks for chunks once all members have recorded the replacement. An answer in this epoch proves that a
-    /// member has.
-    pub fn request_snapshot(
-        &mut self,
-        now: Duration,
-        node: &ReplicaManager,
-        outbox: &mut Outbox<S>,
-    ) {
-        if self.is_copying()
-            && self.may_copy(node)
-            && let Phase::Copying(copying) = &mut self.phase
-        {
-            while let Some((peer, packet)) = copying.ask(now, &self.peers) {
-                outbox.queue_packet(peer, packet);
-            }
-        }
-    }
-
-    fn may_copy(&self, node: &ReplicaManager) -> bool {
-        node.rules().may_copy(self.peers.len() - self.handshake.unanswered(), self.peers.len())
-    }
-
-    /// Handles a chunk, and begins the checkpoint of a complete snapshot.
-    pub fn on_chunk(
-        &mut self,
-        now: Duration,
-        from: ReplicaId,
-        chunk: &Chunk,
-        machine: &StateMachine<S>,
-        journal: &mut Journal<S, impl Storage>,
-    ) -> Result<CopyProgress, HostError> {
-        let Phase::Copying(copying) = &mut self.phase else { return Ok(CopyProgress::Pending) };
-        let writable = machine.node().membership.writable;
-        let mut replica =
-            match copying.on_chunk(now, (from, &self.peers), chunk, writable, journal)? {
-                None => return Ok(CopyProgress::Pending),
-                Some(Err(why)) => return Ok(CopyProgress::Unreadable(from, why)),
-                Some(Ok(replica)) => replica,
-            };
-        replica.add_votes(copying.votes().chain([machine.replica().votes()]));
-        replica.lineage.secret = machine.secret();
-        match journal.begin_checkpoint_of_copy(&mut replica, writable)? {
-            None => copying.installing = Some(replica),
-            Some(end) => return Ok(copying.on_failed_checkpoint(now, from, end, journal)),
-        }
-        Ok(CopyProgress::Pending)
-    }
-
-    /// Continues with the copy as soon as it is durable.
-    pub fn finish_copy(
-        &mut self,
-        now: Duration,
-        machine: &mut StateMachine<S>,
-        journal: &mut Journal<S, impl Storage>,
-        observer: &mut impl Observer<S>,
-    ) -> Result<CopyProgress, HostError> {
-        let Phase::Copying(copying) = &mut self.phase else { return Ok(CopyProgress::Pending) };
-        if copying.installing.is_none() {
-            return Ok(CopyProgress::Pending);
-        }
-        copying.finish(now, copying.source(&self.peers), machine, journal, observer)
-    }
-
     /// Notes that a copy has replaced the state.
     pub fn on_data(&mut self) {
         if self.awaits_data() {
@@ -353,7 +249,7 @@ impl<S: Service> Lifecycle<S> {
     // ---- restoring ----
 
     /// Handles the offer of a peer. Errors: the peer was not restored together with this replica.
-    pub fn on_restore_offer(
+    pub fn on_restore_offer<S: Service>(
         &mut self,
         peer: ReplicaId,
         theirs: RestoreOffer,
@@ -366,7 +262,7 @@ impl<S: Service> Lifecycle<S> {
     }
 
     /// Ends a restore if all replicas have agreed. If the disk is full, a later call tries again.
-    pub fn conclude_restore(
+    pub fn conclude_restore<S: Service>(
         &mut self,
         machine: &mut StateMachine<S>,
         journal: &mut Journal<S, impl Storage>,
@@ -384,15 +280,12 @@ impl<S: Service> Lifecycle<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        host::{
-            START_GRACE,
-            fixtures::{MS, PEER, Parts, SECOND, config, update},
-        },
-        services::Counter,
+    use crate::host::{
+        START_GRACE,
+        fixtures::{MS, PEER, Parts, SECOND, config, update},
     };
 
-    fn start(parts: &Parts) -> Lifecycle<Counter> {
+    fn start(parts: &Parts) -> Lifecycle {
         let config = HostConfig { grace: START_GRACE, ..config() };
         Lifecycle::start(&config, Duration::ZERO, &parts.machine)
     }
@@ -439,6 +332,6 @@ mod tests {
         lifecycle.ask(SECOND, &mut parts.outbox);
 
         assert!(lifecycle.is_restoring());
-        assert_eq!(lifecycle.deadline(parts.machine.node()), Some(SECOND + 100 * MS));
+        assert_eq!(lifecycle.deadline(), Some(SECOND + 100 * MS));
     }
 }

@@ -73,6 +73,11 @@ impl PeerIdentity {
         Self { directory, ..Self::default() }
     }
 
+    /// Accepts only the data directory that a group record names.
+    pub fn expect(&mut self, directory: u32) {
+        self.directory = directory;
+    }
+
     /// The fast path: returns whether the sender is the accepted process and nothing must be recorded.
     pub fn is_current(&mut self, instance: InstanceId, from: SocketAddr, takes_part: bool) -> bool {
         let Self { current, directory, .. } = self;

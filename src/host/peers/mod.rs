@@ -23,8 +23,8 @@ use super::{
 use crate::{
     net::{Link, canonical},
     protocol::{
-        Destination, Gossip, GossipWindow, ManagerState, Message, ReplicaId, ReplicaManager,
-        Sequencing, Service, Timestamp, View, Votes,
+        Destination, Gossip, GossipWindow, Group, MEMBERS_MAX, ManagerState, Message, ReplicaId,
+        ReplicaManager, Sequencing, Service, Timestamp, View,
     },
     wire::{
         Conflict, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink, Rejection,
@@ -59,8 +59,11 @@ const PROPOSAL_BACKLOG_BYTES_MAX: u64 = 1 << 20;
 /// The peers of a replica.
 #[derive(Debug)]
 pub(super) struct Peers {
-    /// By replica number. The entries of this replica and of replaced ones are not active.
+    /// By replica number. Only the entries of other members are active.
     all: Vec<Peer>,
+    me: ReplicaId,
+    is_reader: bool,
+    gossip_interval: Duration,
     sources: Sources,
     /// False if this replica has no data directory. It then accepts every process as its peer.
     verifies_identities: bool,
@@ -74,8 +77,12 @@ pub(super) struct Peers {
 #[derive(Debug)]
 struct Peer {
     id: ReplicaId,
+    /// The number of earlier members with this entry.
+    generation: u32,
     /// Whether this replica and the peer are two members of the cluster.
     is_active: bool,
+    /// Whether the peer is a member only by its own word, in a group that this replica has not entered yet.
+    is_newer: bool,
     is_writable: bool,
     /// The configured address, once its name is resolved.
     address: Option<SocketAddr>,
@@ -143,34 +150,82 @@ impl Peers {
     pub fn new(config: &HostConfig, directories: &[u32], now: Duration) -> Self {
         let ReplicaManager { id: me, membership, .. } = config.node;
         let directory = |id: ReplicaId| directories.get(id.index()).copied().unwrap_or_default();
+        let is_reader = config.node.is_reader();
         let members = membership.members().map(|_| 1).sum();
-        let is_voter = membership.is_writable(me);
+        let is_voter = !is_reader && (membership.is_writable(me) || me.0 >= membership.replicas);
         let peer = |id| Peer {
-            id,
-            is_active: id != me && membership.is_member(id) && !config.node.is_reader(),
-            is_writable: membership.is_writable(id),
-            address: None,
-            heard: None,
-            link: Link::default(),
+            is_active: id != me && membership.is_member(id) && !is_reader,
+            is_writable: membership.is_writable(id) || id.0 >= membership.replicas,
             identity: PeerIdentity::new(directory(id)),
-            history: History::default(),
-            liveness: Liveness::new(now),
-            was_lost: false,
-            replication: Replication::new(me, &membership.zero(), members, config.gossip_interval),
-            pulls: Pulls::default(),
-            reported: membership.zero(),
-            reported_at: None,
-            early: None,
-            conflicts: BTreeMap::new(),
+            ..Peer::new(
+                id,
+                now,
+                Replication::new(me, &membership.zero(), members, config.gossip_interval),
+            )
         };
         Self {
-            all: membership.places().map(peer).collect(),
+            all: (0..membership.replicas.max(MEMBERS_MAX)).map(ReplicaId).map(peer).collect(),
+            me,
+            is_reader,
+            gossip_interval: config.gossip_interval,
             sources: Sources::new(me, is_voter, membership.zero(), config.gossip_interval),
             verifies_identities: directory(me) != 0,
             sweep_conflicts_at: now + CONFLICT_SWEEP_INTERVAL,
             report_lost_at: None,
             unreadable: None,
         }
+    }
+
+    /// Follows a group record. Each member gets it with the next gossip.
+    pub fn set_group(&mut self, group: &Group, now: Duration) {
+        let members = group.members().map(|_| 1).sum();
+        for (id, member) in group.places() {
+            if self.all[id.index()].is_newer && self.all[id.index()].generation > member.generation
+            {
+                continue;
+            }
+            let is_active = group.name_of(id).is_some() && id != self.me && !self.is_reader;
+            let peer = self.renewed(id, member.generation, is_active, now);
+            peer.is_newer = false;
+            peer.replication.on_group(members);
+            if member.directory != 0 {
+                peer.identity.expect(member.directory);
+            }
+        }
+    }
+
+    /// Begins to exchange messages with a member that this replica does not know yet.
+    pub fn add_newer(&mut self, id: ReplicaId, generation: u32, now: Duration) {
+        if self.all[id.index()].generation <= generation {
+            self.renewed(id, generation, true, now).is_newer = true;
+        }
+    }
+
+    /// Returns whether the state for this entry is that for this member, and not for a later one.
+    pub fn knows(&self, id: ReplicaId, generation: u32) -> bool {
+        self.all[id.index()].generation == generation
+    }
+
+    /// Returns the state for an entry, which is new unless the same member stays.
+    fn renewed(
+        &mut self,
+        id: ReplicaId,
+        generation: u32,
+        is_active: bool,
+        now: Duration,
+    ) -> &mut Peer {
+        let peer = &mut self.all[id.index()];
+        if peer.generation != generation || peer.is_active != is_active {
+            let replication =
+                Replication::new(self.me, &Timestamp::zero(1), 2, self.gossip_interval);
+            *peer = Peer { generation, is_active, ..Peer::new(id, now, replication) };
+        }
+        peer
+    }
+
+    /// Returns whether the peer has answered in the last seconds, or has had too little time for it.
+    pub fn answers(&self, peer: ReplicaId, now: Duration) -> bool {
+        !self.all[peer.index()].liveness.is_lost(now)
     }
 
     pub fn set_address(&mut self, peer: ReplicaId, address: SocketAddr) {
@@ -209,7 +264,7 @@ impl Peers {
         &mut self,
         arrival: &Arrival<'_, S>,
         state: &ManagerState<S>,
-        lifecycle: &mut Lifecycle<S>,
+        lifecycle: &mut Lifecycle,
         outbox: &mut Outbox<S>,
         observer: &mut impl Observer<S>,
     ) -> Result<Verdict, HostError> {
@@ -276,7 +331,7 @@ impl Peers {
         &mut self,
         arrival: &Arrival<'_, S>,
         flow: Option<Flow>,
-        lifecycle: &Lifecycle<S>,
+        lifecycle: &Lifecycle,
     ) {
         let (now, from) = arrival.time_and_address();
         let peer = &mut self.all[arrival.peer.index()];
@@ -298,7 +353,7 @@ impl Peers {
         arrival: &Arrival<'_, S>,
         why: Rejection,
         other: Option<SocketAddr>,
-        lifecycle: &mut Lifecycle<S>,
+        lifecycle: &mut Lifecycle,
         observer: &mut impl Observer<S>,
     ) -> Result<DropReason, HostError> {
         let (now, from) = arrival.time_and_address();
@@ -329,7 +384,7 @@ impl Peers {
         &mut self,
         arrival: &Arrival<'_, S>,
         conflict: Conflict,
-        lifecycle: &Lifecycle<S>,
+        lifecycle: &Lifecycle,
         observer: &mut impl Observer<S>,
     ) -> (DropReason, bool) {
         let (now, from) = arrival.time_and_address();
@@ -364,15 +419,6 @@ impl Peers {
         machine: &StateMachine<S>,
         outbox: &mut Outbox<S>,
     ) {
-        // A replacement replica needs the promises of this one in the vote on ordered updates. One that holds
-        // updates has its snapshot already, and the promises can contain a long proposal.
-        if machine.node().membership.is_newcomer(peer)
-            && held.entries().all(|(_, count)| count == 0)
-        {
-            let Votes { view, accepted, barrier } = machine.replica().votes().clone();
-            let joined = Message::Sequencing(Sequencing::Joined { view, accepted, barrier });
-            outbox.queue_packet(peer, Packet::Message(joined));
-        }
         self.all[peer.index()].send_report(held, machine, outbox);
         self.all[peer.index()].liveness.on_heartbeat(now);
     }
@@ -584,7 +630,7 @@ impl Peers {
             }
             _ => true,
         });
-        self.sources.set_leader((view != View::NONE).then_some(view.leader));
+        self.sources.set_leader(view.has_leader().then_some(view.leader));
         let changed = self.sources.update(now, held, &self.all);
         for peer in self.all.iter_mut().filter(|peer| peer.is_active) {
             let is_behind = !held.covers(&peer.reported) && {
@@ -651,6 +697,30 @@ impl Peers {
 }
 
 impl Peer {
+    /// Returns the state for an entry without a member.
+    fn new(id: ReplicaId, now: Duration, replication: Replication) -> Self {
+        Self {
+            id,
+            generation: 0,
+            is_active: false,
+            is_newer: false,
+            is_writable: true,
+            address: None,
+            heard: None,
+            link: Link::default(),
+            identity: PeerIdentity::new(0),
+            history: History::default(),
+            liveness: Liveness::new(now),
+            was_lost: false,
+            replication,
+            pulls: Pulls::default(),
+            reported: Timestamp::zero(1),
+            reported_at: None,
+            early: None,
+            conflicts: BTreeMap::new(),
+        }
+    }
+
     /// Returns where to send: to the address from which the peer was heard lately, because a NAT admits only
     /// replies, and otherwise to the configured one.
     fn route(&self, now: Duration) -> Option<SocketAddr> {
@@ -698,8 +768,9 @@ impl Peer {
             return Verdict::Accepted;
         }
         // Each member of a restored cluster holds the backup, also before it has reported anything.
-        let holds_nothing =
-            state.replica.restore().is_none() && state.expected_at(self.id).weight() == 0;
+        let holds_nothing = state.replica.restore().is_none()
+            && state.replica.epoch() == 0
+            && state.expected_at(self.id).weight() == 0;
         let claim =
             IdentityClaim { instance, from, configured: self.address, holds_nothing, takes_part };
         let (rejection, why) = match self.identity.check(now, claim, self.link.round_trip) {
@@ -760,10 +831,12 @@ impl Peer {
         machine: &StateMachine<S>,
         outbox: &mut Outbox<S>,
     ) {
-        outbox.queue_packet(
-            self.id,
-            Packet::HeartbeatReply(self.history.report(self.id, held, machine)),
-        );
+        let mut report = self.history.report(self.id, held, machine);
+        if self.is_newer {
+            // The row in the timestamp table belongs to an earlier member.
+            report.replica_ts = Timestamp::zero(1);
+        }
+        outbox.queue_packet(self.id, Packet::HeartbeatReply(report));
     }
 
     fn record_conflict<S: Service>(

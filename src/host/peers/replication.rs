@@ -95,13 +95,17 @@ struct InFlight {
     bytes: u64,
 }
 
+/// Each member would tell each other one, so the interval grows with their number.
+fn report_interval(gossip_interval: Duration, members: u32) -> Duration {
+    (gossip_interval * members.saturating_sub(2)).min(HEARTBEAT_INTERVAL)
+}
+
 impl Replication {
     /// `zero` is the empty timestamp, and `members` the size of the cluster.
     pub fn new(me: ReplicaId, zero: &Timestamp, members: u32, gossip_interval: Duration) -> Self {
         Self {
             gossip_interval,
-            // Each member would tell each other one, so the interval grows with their number.
-            report_interval: (gossip_interval * members.saturating_sub(2)).min(HEARTBEAT_INTERVAL),
+            report_interval: report_interval(gossip_interval, members),
             sent: zero.clone(),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
@@ -119,6 +123,12 @@ impl Replication {
             seen: 0,
             seen_by_peer: 0,
         }
+    }
+
+    /// Lets the next gossip leave at once, because this replica has entered a group of this size.
+    pub fn on_group(&mut self, members: u32) {
+        self.report_interval = report_interval(self.gossip_interval, members);
+        self.told = None;
     }
 
     // ---- sending ----

@@ -3,17 +3,20 @@
 //! The reader polls one member, its *source*. It also probes the others, so that they keep their latest
 //! records and can take over without a copy. During a copy, the reader serves its old state.
 
-use super::{READER_POLL_HELD_FOR, spool::Spool};
+use super::{
+    READER_POLL_HELD_FOR,
+    copy::{CopyProgress, Copying},
+    spool::Spool,
+};
 use crate::{
     host::{
-        Envelope, HostConfig, HostError, LOST_AFTER, Observer,
-        journal::Journal,
-        lifecycle::{CopyProgress, Copying},
-        outbox::Outbox,
+        Envelope, HostConfig, HostError, LOST_AFTER, Observer, journal::Journal, outbox::Outbox,
         state_machine::StateMachine,
     },
     net::{Address, Link, canonical},
-    protocol::{Gossip, ReaderProgress, ReaderReply, ReplicaId, Service, Timestamp},
+    protocol::{
+        Gossip, Group, MemberName, ReaderProgress, ReaderReply, ReplicaId, Service, Timestamp,
+    },
     storage::Storage,
     wire::{Chunk, LinkError, LostPeer, Pace, Packet, ReaderAnswer, ReaderPoll},
 };
@@ -64,6 +67,7 @@ pub(in crate::host) struct Following<S: Service> {
 #[derive(Debug)]
 struct Member {
     id: ReplicaId,
+    generation: u32,
     address: Option<SocketAddr>,
     link: Link,
     error: Option<LinkError>,
@@ -73,12 +77,9 @@ struct Member {
 
 impl<S: Service> Following<S> {
     /// Returns `None` if the host is no reader.
-    pub fn new(config: &HostConfig, now: Duration, has_data: bool) -> Option<Self> {
+    pub fn new(config: &HostConfig, group: &Group, now: Duration, has_data: bool) -> Option<Self> {
         let membership = config.node.membership;
-        let member =
-            |id| Member { id, address: None, link: Link::default(), error: None, probed: None };
-        let members: Vec<_> =
-            membership.members().filter(|id| membership.is_writable(*id)).map(member).collect();
+        let members: Vec<_> = group.members().map(|(name, _)| Member::new(name)).collect();
         let first_choice =
             members.iter().position(|member| member.id == config.first_source).unwrap_or(0);
         config.node.is_reader().then(|| Self {
@@ -101,7 +102,40 @@ impl<S: Service> Following<S> {
         })
     }
 
+    /// Continues with the members of another group. A copy ends only if its source is gone.
+    pub fn set_group(
+        &mut self,
+        group: &Group,
+        now: Duration,
+        journal: &mut Journal<S, impl Storage>,
+    ) {
+        let [first_choice, source] =
+            [self.first_choice, self.source].map(|place| self.members[place].name());
+        let mut known = std::mem::take(&mut self.members);
+        let mut member = |name| {
+            known.extract_if(.., |old| old.name() == name).next().unwrap_or(Member::new(name))
+        };
+        self.members = group.members().map(|(name, _)| member(name)).collect();
+        let place = |name| self.members.iter().position(|member| member.name() == name);
+        let source = place(source);
+        self.first_choice = place(first_choice).or(source).unwrap_or(0);
+        match source {
+            Some(source) => self.source = source,
+            None => self.turn_to(self.first_choice, now, journal),
+        }
+    }
+
     // ---- links ----
+
+    pub fn send_to_source(&self, packet: &Packet<S>, outbox: &mut Outbox<S>) {
+        self.members[self.source].send(packet, outbox);
+    }
+
+    pub fn send_to_all(&self, packet: &Packet<S>, outbox: &mut Outbox<S>) {
+        for member in &self.members {
+            member.send(packet, outbox);
+        }
+    }
 
     pub fn set_address(&mut self, id: ReplicaId, address: SocketAddr) {
         for member in self.members.iter_mut().filter(|member| member.id == id) {
@@ -237,6 +271,7 @@ impl<S: Service> Following<S> {
         match (&answer.reply, &mut self.spool) {
             (Some(ReaderReply::Records(gossip)), Some(spool)) => {
                 spool.reached.discarded = answer.member.discarded.clone();
+                spool.reached.epoch = answer.member.epoch;
                 for record in &gossip.log {
                     spool.reached.held.set(record.origin, record.key().seq);
                 }
@@ -381,10 +416,8 @@ impl<S: Service> Following<S> {
     ) -> Result<CopyProgress, HostError> {
         let Some(copy) = &mut self.copy else { return Ok(CopyProgress::Pending) };
         let source = &self.members[self.source];
-        let writable = machine.node().membership.writable;
         let end = Packet::SnapshotRequest(copy.end());
-        let Some(result) = copy.on_chunk(now, (from, &[source.id]), chunk, writable, journal)?
-        else {
+        let Some(result) = copy.on_chunk(now, (from, &[source.id]), chunk, journal)? else {
             return Ok(CopyProgress::Pending);
         };
         source.send(&end, outbox);
@@ -394,7 +427,7 @@ impl<S: Service> Following<S> {
         };
         machine.node().adopt_copy(&mut replica);
         journal.finish_checkpoint(machine.replica_mut(), true, observer)?;
-        match journal.begin_checkpoint_of_copy(&mut replica, writable)? {
+        match journal.begin_checkpoint_of_copy(&mut replica)? {
             None => copy.installing = Some(replica),
             Some(end) => return Ok(copy.on_failed_checkpoint(now, from, end, journal)),
         }
@@ -443,6 +476,14 @@ impl<S: Service> Following<S> {
 }
 
 impl Member {
+    fn new(MemberName { id, generation }: MemberName) -> Self {
+        Self { id, generation, address: None, link: Link::default(), error: None, probed: None }
+    }
+
+    fn name(&self) -> MemberName {
+        MemberName { id: self.id, generation: self.generation }
+    }
+
     fn send<S: Service>(&self, packet: &Packet<S>, outbox: &mut Outbox<S>) {
         if let Some(address) = self.address {
             outbox.queue_addressed(address.into(), packet);

@@ -158,7 +158,7 @@ fn answer_to<S: Service>(
 ) -> ReaderAnswer<S> {
     let replica = machine.replica();
     let asked = poll.progress.held.clone();
-    let reply = || machine.node().reply_to_reader(machine.state(), recent, &asked);
+    let reply = || machine.node().reply_to_reader(machine.state(), recent, &poll.progress);
     ReaderAnswer {
         reply: (poll.pace != Pace::Probe).then(reply),
         asked,

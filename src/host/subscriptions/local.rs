@@ -3,7 +3,7 @@
 
 use crate::{
     encoding::encode_checked,
-    protocol::{ClusterSecret, Replica, Restore, Service, Timestamp},
+    protocol::{ClusterSecret, Gap, Replica, Restore, Service, Timestamp},
     wire::{
         Claim, Codec, Cursor, Notification, SUBSCRIBERS_MAX, SessionError, Since, SubscribeError,
     },
@@ -72,7 +72,6 @@ pub struct Subscription<S: Service> {
 /// The queue in which new subscribers wait for the thread of the replica.
 pub(super) struct SubscriberQueue<S: Service> {
     codec: Codec,
-    earlier: Vec<Codec>,
     issuer: Mutex<Issuer>,
     /// `None` after the replica has stopped.
     arrived: Mutex<Option<Vec<PendingSubscriber<S>>>>,
@@ -97,11 +96,10 @@ pub(super) struct PendingSubscriber<S: Service> {
 }
 
 impl<S: Service> SubscriberQueue<S> {
-    pub fn new(codec: Codec, earlier: Vec<Codec>) -> Self {
+    pub fn new(codec: Codec) -> Self {
         let arrived = Mutex::new(Some(Vec::new()));
         Self {
             codec,
-            earlier,
             issuer: Mutex::default(),
             arrived,
             unread: Mutex::new(Unread { queue: VecDeque::new(), bytes: 0 }),
@@ -190,9 +188,8 @@ impl<S: Service> Subscriptions<S> {
     ) -> Result<Subscription<S>, SubscribeError> {
         // The replica groups its subscribers by their encoded queries.
         encode_checked::<S, _>(&query).map_err(SubscribeError::Encoding)?;
-        let SubscriberQueue { codec, earlier, issuer, .. } = &*self.queue;
-        let from =
-            issuer.lock().unwrap_or_else(PoisonError::into_inner).open(&since, *codec, earlier);
+        let SubscriberQueue { codec, issuer, .. } = &*self.queue;
+        let from = issuer.lock().unwrap_or_else(PoisonError::into_inner).open(&since, *codec);
         let from = from.map_err(SubscribeError::Token)?;
         if self.queue.count.fetch_add(1, Ordering::Relaxed) >= SUBSCRIBERS_MAX {
             self.queue.count.fetch_sub(1, Ordering::Relaxed);
@@ -354,19 +351,24 @@ impl<S: Service> Mailbox<S> {
 struct Issuer {
     secret: Option<ClusterSecret>,
     restores: Vec<Restore>,
+    gaps: Vec<Gap>,
 }
 
 impl Issuer {
     fn of<S: Service>(replica: &Replica<S>) -> Self {
-        Self { secret: replica.lineage.secret, restores: replica.restores().to_vec() }
+        Self {
+            secret: replica.lineage.secret,
+            restores: replica.restores().to_vec(),
+            gaps: replica.gaps().to_vec(),
+        }
     }
 
     /// Returns the start of a subscription, if this cluster has issued it and still has its updates.
-    fn open(&self, since: &Since, codec: Codec, earlier: &[Codec]) -> Result<Cursor, SessionError> {
+    fn open(&self, since: &Since, codec: Codec) -> Result<Cursor, SessionError> {
         match since {
             Since::Now => Ok(Cursor::Session(codec.membership.zero())),
             Since::Session(token) => {
-                let claims = token.claims(codec, earlier)?;
+                let claims = token.claims(codec)?;
                 for claim in &claims {
                     claim.verify(self.secret.ok_or(SessionError::Unverified)?)?;
                     self.check_kept(claim.ts())?;
@@ -374,7 +376,7 @@ impl Issuer {
                 Ok(Cursor::Session(Claim::merged(&claims, codec.membership.writable.into())))
             }
             Since::Position(position) => {
-                let (place, proof) = position.open(codec, earlier)?;
+                let (place, proof) = position.open(codec)?;
                 if !place.is_issued_with(self.secret, proof) {
                     return Err(self
                         .secret
@@ -387,7 +389,9 @@ impl Issuer {
     }
 
     fn check_kept(&self, ts: &Timestamp) -> Result<(), SessionError> {
-        if self.restores.iter().any(|restore| restore.lacks(ts)) {
+        if self.restores.iter().any(|restore| restore.lacks(ts))
+            || self.gaps.iter().any(|gap| gap.has_lost(ts))
+        {
             Err(SessionError::Lost)
         } else {
             Ok(())
@@ -412,7 +416,7 @@ mod tests {
         let claims = [6, 1_001].map(|count| Claim::new(secret, &Timestamp::from_iter([count])));
         let since = Since::Session(SessionToken::of(codec.cluster, &claims));
 
-        let opened = Issuer { secret, restores }.open(&since, codec, &[]);
+        let opened = Issuer { secret, restores, gaps: Vec::new() }.open(&since, codec);
 
         assert!(matches!(opened, Err(SessionError::Lost)));
     }

@@ -15,7 +15,7 @@ pub use polls::POLLS_MAX;
 
 use super::{DropReason, Envelope, Observer, lifecycle::Lifecycle, outbox::Outbox};
 use crate::{
-    protocol::{Event, Feed, ProcessedRecord, Replica, Rules, Service, ServicePanic},
+    protocol::{Event, Feed, ProcessedRecord, Replica, Rules, Service, ServicePanic, Timestamp},
     wire::{Codec, Cursor, PROGRESS_INTERVAL_MIN, Poll},
 };
 use builder::{Due, NotificationBuilder};
@@ -60,6 +60,8 @@ pub(super) struct Subscribers<S: Service> {
     panics: Vec<ServicePanic>,
     /// Whether the last call of [`Subscribers::publish`] has left notifications that are due.
     has_backlog: bool,
+    /// The value timestamp after a gap, until the feed has it.
+    after_gap: Option<Timestamp>,
 }
 
 type GroupId = u64;
@@ -86,14 +88,9 @@ impl<S: Service> std::fmt::Debug for Subscribers<S> {
 }
 
 impl<S: Service> Subscribers<S> {
-    /// No subscribers yet, at a replica with these recent updates. The codecs read tokens and positions.
-    pub fn new(
-        feed: Feed<S>,
-        replica: &Replica<S>,
-        codec: Codec,
-        earlier_codecs: Vec<Codec>,
-    ) -> Self {
-        let queue = SubscriberQueue::new(codec, earlier_codecs);
+    /// No subscribers yet, at a replica with these recent updates. The codec reads tokens and positions.
+    pub fn new(feed: Feed<S>, replica: &Replica<S>, codec: Codec) -> Self {
+        let queue = SubscriberQueue::new(codec);
         queue.set_issuer(replica);
         Self {
             feed,
@@ -109,6 +106,7 @@ impl<S: Service> Subscribers<S> {
             polls: Polls::new(),
             panics: Vec::new(),
             has_backlog: false,
+            after_gap: None,
         }
     }
 
@@ -128,6 +126,12 @@ impl<S: Service> Subscribers<S> {
         self.set_issuer(replica);
     }
 
+    /// Notes that the value timestamp has passed a gap, which no record shows.
+    pub fn on_gap(&mut self, replica: &Replica<S>) {
+        self.after_gap = Some(replica.value_ts().clone());
+        self.set_issuer(replica);
+    }
+
     /// Takes the records that a step has processed.
     pub fn on_processed(&mut self, processed: &mut Vec<ProcessedRecord<S>>) {
         self.unsynced.append(processed);
@@ -140,7 +144,7 @@ impl<S: Service> Subscribers<S> {
         poll: &Poll,
         codec: &Codec,
         replica: &Replica<S>,
-        lifecycle: &Lifecycle<S>,
+        lifecycle: &Lifecycle,
     ) -> Option<DropReason> {
         self.polls.on_poll(envelope, poll, codec, replica, lifecycle, &mut self.panics)
     }
@@ -158,6 +162,11 @@ impl<S: Service> Subscribers<S> {
     /// Adds the processed records to the feed, because they are durable now, and sends notifications.
     pub fn publish(&mut self, now: Duration, rules: &Rules, codec: Codec, value: &S) {
         self.extend_feed(rules);
+        if let Some(value_ts) = self.after_gap.take() {
+            self.groups.wake_all(self.feed.reached());
+            self.polls.wake_all(self.feed.reached());
+            self.feed.reach(&value_ts);
+        }
         let mut builder = NotificationBuilder::new(&self.feed, rules, codec, value);
         self.polls.reply(now, &mut builder);
         self.panics.append(&mut builder.panics);
@@ -185,6 +194,7 @@ impl<S: Service> Subscribers<S> {
         self.polls.wake_all(self.feed.reached());
         self.feed = feed;
         self.unsynced.clear();
+        self.after_gap = None;
     }
 
     /// Adds the processed records to the feed, and queues the subscribers that they can concern.

@@ -84,7 +84,7 @@ impl<S: Service> Polls<S> {
         poll: &Poll,
         codec: &Codec,
         replica: &Replica<S>,
-        lifecycle: &Lifecycle<S>,
+        lifecycle: &Lifecycle,
         panics: &mut Vec<ServicePanic>,
     ) -> Option<DropReason> {
         let is_unknown =

@@ -119,6 +119,10 @@ impl ReplicaTransport {
 }
 
 impl Transport for ReplicaTransport {
+    fn is_ipv6(&self) -> bool {
+        self.address().is_ipv6()
+    }
+
     fn send(&mut self, to: Address, bytes: Vec<u8>) -> io::Result<()> {
         let now = Instant::now();
         match split_channel(to.channel) {

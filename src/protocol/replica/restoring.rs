@@ -4,7 +4,7 @@
 //! client that has seen updates which are not in the backup. Such a client is refused.
 
 use super::Replica;
-use crate::protocol::{Limits, LogRecord, Pending, ReplicaId, Rules, Service, Timestamp};
+use crate::protocol::{Limits, LogRecord, Pending, ReplicaId, Rules, Service, Timestamp, View};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -36,15 +36,6 @@ impl Restore {
     /// Merges two successive restores: the result skips all numbers that either of them skips.
     fn and_later(&self, later: &Self) -> Self {
         Self { kept: self.kept.clone(), ..later.clone() }
-    }
-
-    /// Adds entries for new replicas. They joined after this restore, so it skipped none of their numbers.
-    pub(super) fn widen(&mut self, entries: usize) {
-        let joined = self.kept.len()..entries;
-        self.kept = self.kept.widened(entries);
-        for place in joined {
-            self.kept.set(ReplicaId(place as u16), self.start);
-        }
     }
 }
 
@@ -108,11 +99,17 @@ impl<S: Service> Replica<S> {
         if entries < kept.len() {
             new.retired.retire(&new.value_ts);
         }
-        new = new.widened(entries);
+        for ts in [&mut new.value_ts, &mut new.replica_ts, &mut new.discarded] {
+            *ts = ts.widened(entries);
+        }
         let all = [&new.value_ts, &new.replica_ts].into_iter().flat_map(Timestamp::entries);
         let highest = all.map(|(_, seq)| seq).max().unwrap_or(0);
         let restore = Restore { backup, kept, start: start.max(highest + 1), agreed: false };
-        if same_cluster && entries == held.len() {
+        let keeps_sessions = same_cluster && entries == held.len();
+        // The restored cluster has founding members again.
+        new.belonging = new.belonging.restored(keeps_sessions);
+        new.votes.view = if new.votes.view.epoch() > 0 { View::NONE } else { new.votes.view };
+        if keeps_sessions {
             new.restores.push(restore);
         } else {
             let kept = Timestamp::zero(entries);
@@ -152,9 +149,10 @@ impl<S: Service> Replica<S> {
         self.restore().map_or(0, |restore| restore.start)
     }
 
-    /// Returns whether a restore lost updates that this timestamp contains.
+    /// Returns whether this timestamp contains updates that were lost in a restore, or with a member.
     pub fn has_lost(&self, prev: &Timestamp) -> bool {
         self.restores.iter().any(|restore| restore.lacks(prev))
+            || self.gaps().iter().any(|gap| gap.has_lost(prev))
     }
 
     /// Sets the common `start` of a restored cluster, which is the highest `start` of all its replicas.

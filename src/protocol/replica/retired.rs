@@ -3,8 +3,8 @@
 //!
 //! For example, the value stores `[0,0,4]`, and the restored cluster has two entries. Stored timestamps are
 //! never rewritten, and no session of that cluster could cover this one. So the service gets timestamps with
-//! five entries: three retired ones, and then the two of the cluster. A replacement can still add an entry
-//! at the end.
+//! five entries: three retired ones, and then the two of the cluster. A join can still add an entry at the
+//! end.
 
 use crate::protocol::Timestamp;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! Gossip between replicas: when to send it, its content, and its effect on the receiver.
 
-use super::{ManagerState, ReplicaManager};
+use super::{ManagerState, Relation, ReplicaManager};
 use crate::protocol::{
     Change, Destination, Effects, Gossip, LogRecord, Message, RecordKey, Replica, ReplicaId,
     Service, Timer, Timestamp,
@@ -30,29 +30,56 @@ impl ReplicaManager {
         gossip: Gossip<S>,
         fx: &mut Effects<S>,
     ) {
-        if !self.rules.accepts_epoch(gossip.epoch, self.membership.epoch) {
+        let relation = |replica: &Replica<S>| self.relation(replica, from, gossip.group.sender);
+        if !self.rules.hears(relation(&state.replica)) || self.is_removed(&state.replica) {
             return;
         }
-        let own = state.replica.count_of(self.id);
-        if self.membership.is_writable(self.id) && gossip.ts.get(self.id) > own {
+        if gossip.ts.get(self.id) > state.replica.count_of(self.id) {
             return self.report_loss(state, gossip.ts.get(self.id), fx);
         }
-        let known = &state.known_by_peer[from.index()];
-        let overtaken = known.covers(&gossip.ts) && *known != gossip.ts;
-        state.pending_acks[from.index()] |= self.rules.owes(gossip.asks, overtaken);
 
         // First add the new records to the log and apply the updates that become ready. If the replica
         // timestamp were merged first, every record would look like a known one.
         self.merge(state, &gossip, fx);
+        if let Some(group) = &gossip.group.record {
+            while self.pass_gaps(state, group, fx) {
+                self.merge(state, &gossip, fx);
+            }
+            self.enter(state, group, fx);
+        }
 
-        // Then learn which records the peer has.
-        let covered = state.replica.replica_ts().covers(&gossip.ts);
+        // Then learn which records the peer has. The row of any other sender belongs to another member.
+        if relation(&state.replica) == Relation::Member {
+            self.learn(state, from, gossip);
+        }
+
+        self.collect(state, fx);
+        self.answer_waiting(state, fx);
+        self.drop_needless_receipts(state);
+        self.continue_ordering(state, fx);
+    }
+
+    /// Updates the timestamp table with the gossip of a member, whose records this replica has just taken.
+    fn learn<S: Service>(&self, state: &mut ManagerState<S>, from: ReplicaId, gossip: Gossip<S>) {
+        let known = &state.known_by_peer[from.index()];
+        let overtaken = known.covers(&gossip.ts) && *known != gossip.ts;
+        state.pending_acks[from.index()] |= self.rules.owes(gossip.asks, overtaken);
+
+        let epoch = gossip.group.sender.epoch;
+        let covered =
+            state.replica.replica_ts().covers(&gossip.ts) && epoch <= state.replica.epoch();
         let learn = |known: &mut Timestamp, ts: &Timestamp| {
             *known = self.rules.learn(known, ts, gossip.complete, covered);
         };
         learn(&mut state.known_by_peer[from.index()], &gossip.ts);
-        for (known, relayed) in state.known_by_peer.iter_mut().zip(&gossip.table) {
-            learn(known, relayed);
+        if self.rules.confirms_epoch(gossip.complete, covered) {
+            let confirmed = &mut state.epoch_by_peer[from.index()];
+            *confirmed = epoch.max(*confirmed);
+        }
+        if self.rules.takes_table(epoch, state.replica.epoch()) {
+            for (known, relayed) in state.known_by_peer.iter_mut().zip(&gossip.table) {
+                learn(known, relayed);
+            }
         }
 
         // A log that is too long for one message is sent from the first record on that the peer is not known
@@ -64,11 +91,6 @@ impl ReplicaManager {
         } else if covered {
             state.claimed.remove(&from);
         }
-
-        self.collect(state, fx);
-        self.answer_waiting(state, fx);
-        self.drop_needless_receipts(state);
-        self.continue_ordering(state, fx);
     }
 
     /// A separate acknowledgement is unnecessary if there is news for the peer anyway, because that gossip is
@@ -77,7 +99,7 @@ impl ReplicaManager {
         &self,
         state: &mut ManagerState<S>,
     ) {
-        for to in self.peers() {
+        for to in self.peers(&state.replica) {
             if state.pending_acks[to.index()] && self.has_own_reason(state, to) {
                 state.pending_acks[to.index()] = false;
             }
@@ -123,7 +145,8 @@ impl ReplicaManager {
         replica_ts: Timestamp,
         fx: &mut Effects<S>,
     ) {
-        if !replica_ts.covers(state.replica.replica_ts()) {
+        let is_member = self.members(&state.replica).is_member(from);
+        if is_member && !replica_ts.covers(state.replica.replica_ts()) {
             self.send_gossip(state, from, &replica_ts, self.limits.answer_records, fx);
         }
     }
@@ -135,6 +158,9 @@ impl ReplicaManager {
         to: ReplicaId,
         fx: &mut Effects<S>,
     ) {
+        if !self.members(&state.replica).is_member(to) {
+            return;
+        }
         fx.start_timers.push(Timer::Gossip { to });
         // No message need follow a step that has discarded only a part, or a recovery in which a corrected
         // service has applied failed records.
@@ -158,12 +184,23 @@ impl ReplicaManager {
     fn has_own_reason<S: Service>(&self, state: &ManagerState<S>, to: ReplicaId) -> bool {
         let known = self.known_through(state, to);
         let replica = &state.replica;
-        let drains = !self.membership.is_writable(self.id)
+        let membership = self.members(replica);
+        let drains = !membership.is_writable(self.id)
             && !self.is_reader()
-            && self.keeps_records_for(to)
+            && self.keeps_records_for(membership, to)
             && replica.log_len() > 0;
-        (drains || self.partners.contains(&to))
-            && self.rules.has_news(&known, replica.replica_ts(), replica.log_len())
+        let has_news = self.rules.has_news(&known, replica.replica_ts(), replica.log_len())
+            || state.epoch_by_peer[to.index()] < replica.epoch();
+        has_news && (drains || self.partners_of(replica).any(|partner| partner == to))
+    }
+
+    fn partners_of<S: Service>(
+        &self,
+        replica: &Replica<S>,
+    ) -> impl Iterator<Item = ReplicaId> + use<'_, S> {
+        let is_founding = replica.epoch() == 0;
+        let founding = self.partners.iter().copied().filter(move |_| is_founding);
+        founding.chain(self.peers(replica).filter(move |_| !is_founding && !self.is_reader()))
     }
 
     /// Returns the records that need no further gossip to this peer.
@@ -173,8 +210,10 @@ impl ReplicaManager {
     fn known_through<S: Service>(&self, state: &ManagerState<S>, to: ReplicaId) -> Timestamp {
         let mut known = state.known_by_peer[to.index()].clone();
         if self.relays {
-            for row in self.needed(state) {
-                known.meet(row);
+            let membership = self.members(&state.replica);
+            let peers = self.peers(&state.replica);
+            for peer in peers.filter(|peer| self.keeps_records_for(membership, *peer)) {
+                known.meet(&state.known_by_peer[peer.index()]);
             }
         }
         known
@@ -191,11 +230,9 @@ impl ReplicaManager {
     ) {
         if self.batch > 0 && state.unsent >= self.batch {
             state.unsent = 0;
-            for to in self.partners.iter().copied() {
-                let known = &state.known_by_peer[to.index()];
-                let lacking = |(origin, count): (_, u64)| count.saturating_sub(known.get(origin));
-                let lag = state.replica.replica_ts().entries().map(lacking);
-                if lag.fold(0, u64::saturating_add) <= self.limits.batch_lag {
+            for to in self.partners_of(&state.replica) {
+                let lag = state.replica.count_beyond(&state.known_by_peer[to.index()]);
+                if lag <= self.limits.batch_lag {
                     self.gossip(state, to, fx);
                 }
             }
@@ -229,9 +266,10 @@ impl ReplicaManager {
         let replica = &state.replica;
         let log = self.select(replica, known, records_max);
         let ts = replica.replica_ts().clone();
-        let asks = !self.known_through(state, to).covers(&ts);
+        let group = Self::group_report(replica, state.epoch_by_peer[to.index()]);
+        let asks = !self.known_through(state, to).covers(&ts) || group.record.is_some();
         let table = if self.relays { state.known_by_peer.clone() } else { Vec::new() };
-        let gossip = Gossip { log, ts, complete: true, asks, table, epoch: self.membership.epoch };
+        let gossip = Gossip { log, ts, complete: true, asks, table, group };
         fx.sends.push((Destination::Replica(to), Message::Gossip(gossip)));
     }
 

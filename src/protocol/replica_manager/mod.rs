@@ -4,17 +4,19 @@
 //! is one atomic step. It does not depend on time, randomness or hash order, and it cannot fail: invalid
 //! input was rejected before, or is answered with a refusal.
 
+mod changes;
 mod gossip;
 mod positions;
 mod sequencer;
 
+pub use changes::Relation;
 pub use gossip::GossipWindow;
 pub(super) use gossip::take_in_turns;
 
 use super::{
     Change, Destination, Effects, Event, Limits, LogRecord, Membership, Message, Order, Refusal,
     Replica, ReplicaId, RequestId, Rules, Sequencer, Service, ServicePanic, Timer, Timestamp,
-    Update, View,
+    Update,
     rules::{self, Repeat},
     validate,
 };
@@ -31,9 +33,11 @@ const RELEASED_BYTES_MAX: usize = 32 << 20;
 pub struct ReplicaManager {
     /// The number of this replica in the group.
     pub id: ReplicaId,
-    /// The members of the cluster.
+    /// The founding members. They count only until the first group record: see [`ReplicaManager::members`].
     pub membership: Membership,
-    /// Peers to which the replica sends gossip without being asked.
+    /// The addresses of the founding members, for the first group record. Empty in models.
+    pub addresses: Vec<String>,
+    /// Founding members to which the replica sends gossip without being asked. After a change, it sends to all.
     pub partners: Vec<ReplicaId>,
     /// Number of accepted updates after which gossip is sent at once. With zero, only the timer sends gossip.
     pub batch: u32,
@@ -60,6 +64,8 @@ pub struct ManagerState<S: Service> {
     /// Each row is a lower bound of the replica's timestamp, now and later, because the replica sent it
     /// itself and does not lose data.
     pub known_by_peer: Vec<Timestamp>,
+    /// The epoch that each replica has confirmed. This replica has all records that the peer had by then.
+    pub epoch_by_peer: Vec<u64>,
     /// Queries that are blocked on missing dependencies.
     pub waiting: BTreeMap<RequestId, WaitingQuery<S>>,
     /// Peers that have asked for an acknowledgement since the last gossip to them.
@@ -120,6 +126,7 @@ impl ReplicaManager {
         Self {
             id,
             membership,
+            addresses: Vec::new(),
             partners,
             batch: 0,
             pulls: true,
@@ -146,30 +153,32 @@ impl ReplicaManager {
     /// The knowledge about peers is lost in a crash. Every member has the discarded records, so this much is
     /// still known. A lower start value is safe and only costs repeated gossip.
     pub fn start<S: Service>(&self, saved: Replica<S>, fx: &mut Effects<S>) -> ManagerState<S> {
-        fx.start_timers.extend(self.peers().map(|to| Timer::Gossip { to }));
-        if saved.votes().are_unfinished(saved.replica_ts().ordered()) {
-            fx.start_timers.push(Timer::Order);
-        }
-        let members = usize::from(self.membership.replicas);
+        fx.start_timers.extend(self.peers(&saved).map(|to| Timer::Gossip { to }));
+        let membership = self.members(&saved);
+        let members = usize::from(membership.replicas);
         // This is true only for replicas for which records were kept. Another read-only replica can still
         // lack them, and the table can be forwarded to replicas that keep records for it.
         let known = |peer| {
-            if self.keeps_records_for(peer) && self.membership.is_member(peer) {
-                let newcomer = self.membership.is_newcomer(peer);
-                self.rules.knows_at_start(saved.discarded(), saved.replica_ts(), newcomer)
+            if self.keeps_records_for(membership, peer) && membership.is_member(peer) {
+                self.rules.knows_at_start(saved.discarded(), saved.replica_ts())
             } else {
-                self.membership.zero()
+                membership.zero()
             }
         };
-        ManagerState {
-            known_by_peer: self.membership.places().map(known).collect(),
+        let state = ManagerState {
+            known_by_peer: membership.places().map(known).collect(),
+            epoch_by_peer: vec![0; members],
             waiting: BTreeMap::new(),
             pending_acks: vec![false; members],
             unsent: 0,
             sequencer: Sequencer::default(),
             claimed: BTreeMap::new(),
             replica: saved,
+        };
+        if self.awaits_order(&state) {
+            fx.start_timers.push(Timer::Order);
         }
+        state
     }
 
     /// Handles an update from a client.
@@ -189,6 +198,9 @@ impl ReplicaManager {
                 return fx.refuse(id, Refusal::MissingDependency);
             }
         };
+        if self.depends_on_lost(&state.replica, &update.prev) {
+            return fx.refuse(id, Refusal::Restored);
+        }
         if validate::<S>(&update.op).is_err() {
             return fx.refuse(id, Refusal::Invalid);
         }
@@ -223,7 +235,10 @@ impl ReplicaManager {
         if self.rules.is_duplicate(replica.known(update.id)) && !self.is_reader() {
             return UpdateClass::Duplicate;
         }
-        let Some(origin) = self.rules.own_entry(self.id, self.membership.writable) else {
+        let may_record =
+            self.rules.may_record(replica.leave().is_some()) && !self.is_removed(replica);
+        let entry = self.rules.own_entry(self.id, self.members(replica).writable);
+        let Some(origin) = entry.filter(|_| may_record) else {
             return UpdateClass::ReadOnly;
         };
         if !self.rules.is_plausible(&update.prev, origin, replica.replica_ts()) {
@@ -325,6 +340,9 @@ impl ReplicaManager {
         fx: &mut Effects<S>,
     ) {
         let replica = &state.replica;
+        if self.depends_on_lost(replica, &query.prev) {
+            return fx.refuse(id, Refusal::Restored);
+        }
         if self.rules.may_answer(&query.prev, replica.value_ts(), replica.replica_ts()) {
             return answer(replica, id, &query.query, fx);
         }
@@ -342,6 +360,10 @@ impl ReplicaManager {
         }
     }
 
+    fn depends_on_lost<S: Service>(&self, replica: &Replica<S>, prev: &Timestamp) -> bool {
+        self.rules.refuses_lost() && replica.gaps().iter().any(|gap| gap.has_lost(prev))
+    }
+
     /// Requests the first missing record of a request from the replica that made it, or from the leader of
     /// ordered updates. If that replica is unreachable, gossip from others brings the record later. A reader
     /// polls instead.
@@ -354,11 +376,12 @@ impl ReplicaManager {
         let replica_ts = state.replica.replica_ts();
         let Some(missing) = rules::first_beyond(prev, replica_ts) else { return };
         let from = match (missing.origin, state.replica.votes().view) {
-            (ReplicaId::SEQUENCER, View::NONE) => return,
+            (ReplicaId::SEQUENCER, view) if !view.has_leader() => return,
             (ReplicaId::SEQUENCER, view) => view.leader,
             (origin, _) => origin,
         };
-        if self.pulls && from != self.id && self.membership.is_member(from) && !self.is_reader() {
+        let is_member = self.members(&state.replica).is_member(from);
+        if self.pulls && from != self.id && is_member && !self.is_reader() {
             let pull = Message::Pull { replica_ts: replica_ts.clone() };
             fx.sends.push((Destination::Replica(from), pull));
         }
@@ -391,14 +414,18 @@ impl ReplicaManager {
         &'a self,
         state: &'a ManagerState<S>,
     ) -> impl Iterator<Item = &'a Timestamp> {
-        let counts = |peer: &ReplicaId| self.rules.blocks_discard(*peer, self.membership);
-        let needy = self.peers().filter(|peer| self.keeps_records_for(*peer)).filter(counts);
+        let membership = self.members(&state.replica);
+        let needy = membership.places().filter(move |peer| {
+            *peer != self.id
+                && self.keeps_records_for(membership, *peer)
+                && self.rules.blocks_discard(*peer, membership)
+        });
         needy.map(|peer| &state.known_by_peer[peer.index()])
     }
 
     /// A read-only replica forwards nothing, so no other read-only replica depends on its log.
-    fn keeps_records_for(&self, peer: ReplicaId) -> bool {
-        self.membership.is_writable(self.id) || self.membership.is_writable(peer)
+    fn keeps_records_for(&self, membership: Membership, peer: ReplicaId) -> bool {
+        membership.is_writable(self.id) || membership.is_writable(peer)
     }
 
     pub(super) fn answer_waiting<S: Service>(
@@ -412,7 +439,9 @@ impl ReplicaManager {
         state.waiting.retain(|id, waiting| {
             let ready =
                 self.rules.may_answer(&waiting.prev, replica.value_ts(), replica.replica_ts());
-            if ready {
+            if ready && self.depends_on_lost(replica, &waiting.prev) {
+                fx.refuse(*id, Refusal::Restored);
+            } else if ready {
                 bytes +=
                     fx.sends[measured..].iter().map(|(_, sent)| answer_bytes(sent)).sum::<usize>();
                 measured = fx.sends.len();
@@ -440,9 +469,12 @@ impl ReplicaManager {
         fx.journal.push(change);
     }
 
-    pub(super) fn peers(&self) -> impl Iterator<Item = ReplicaId> + use<> {
+    pub(super) fn peers<S: Service>(
+        &self,
+        replica: &Replica<S>,
+    ) -> impl Iterator<Item = ReplicaId> + use<S> {
         let me = self.id;
-        self.membership.members().filter(move |peer| *peer != me)
+        self.members(replica).members().filter(move |peer| *peer != me)
     }
 }
 

@@ -17,12 +17,16 @@ use std::{collections::BTreeMap, iter, ops::Bound, sync::Arc};
 const DECIDED_BYTES_MAX: usize = 16 << 20;
 
 impl ReplicaManager {
-    /// Proposes the next updates, if this replica leads and the last proposal is chosen.
+    /// Proposes a group record or the next updates, if this replica leads and the last proposal is chosen.
     pub(super) fn propose_next<S: Service>(
         &self,
         state: &mut ManagerState<S>,
         fx: &mut Effects<S>,
     ) {
+        let is_idle = matches!(state.sequencer.phase, Phase::Leader { proposal: None, .. });
+        if is_idle && self.propose_group(state, fx) {
+            return;
+        }
         let replica = &state.replica;
         let Phase::Leader { proposal: None, barrier, .. } = &mut state.sequencer.phase else {
             return;
@@ -159,7 +163,7 @@ impl ReplicaManager {
         *count += 1;
         *barrier = None;
         let ballot = Ballot { view, count: *count };
-        self.propose(state, Arc::new(Proposal { ballot, records }), fx);
+        self.propose(state, Arc::new(Proposal { ballot, records, group: None }), fx);
     }
 
     /// Asks all replicas that take updates to raise their barriers.
@@ -173,7 +177,7 @@ impl ReplicaManager {
         self.raise_barrier(state, position, fx);
         let Phase::Leader { barrier, .. } = &mut state.sequencer.phase else { return };
         *barrier = Some(Barrier { id, position, raised_by: BTreeMap::new(), tries: 1 });
-        self.to_voters(Sequencing::RaiseBarrier { position }, fx);
+        self.to_voters(&state.replica, Sequencing::RaiseBarrier { position }, fx);
         fx.start_timers.push(Timer::Order);
         self.propose_prepared(state, fx);
     }
@@ -200,7 +204,8 @@ impl ReplicaManager {
         // If the leader fails now, another replica must take the position.
         fx.start_timers.push(Timer::Order);
         let replica_ts = state.replica.replica_ts().clone();
-        send(from, Sequencing::BarrierRaised { position, replica_ts }, fx);
+        let epoch = state.replica.epoch();
+        send(from, Sequencing::BarrierRaised { position, replica_ts, epoch }, fx);
     }
 
     pub(super) fn on_barrier_raised<S: Service>(
@@ -233,7 +238,10 @@ impl ReplicaManager {
         let held = state.replica.replica_ts();
         // Other replicas may have applied a failed record, so it would have no common place in the order.
         state.replica.failed_records().next().is_none()
-            && self.rules.is_barrier_complete(barrier.raised_by.len(), self.voters().count())
+            && !self.rules.barrier_awaits_lost(self.members(&state.replica))
+            && self
+                .rules
+                .is_barrier_complete(barrier.raised_by.len(), self.voters(&state.replica).count())
             && barrier.raised_by.values().all(|reported| self.rules.has_caught_up(reported, held))
     }
 
@@ -251,7 +259,7 @@ impl ReplicaManager {
         barrier.tries = barrier.tries.saturating_add(1).min(self.limits.barrier_tries);
         let position = barrier.position;
         let raised_by = barrier.raised_by.clone();
-        self.to_voters(Sequencing::RaiseBarrier { position }, fx);
+        self.to_voters(&state.replica, Sequencing::RaiseBarrier { position }, fx);
         for (peer, reported) in raised_by {
             if !state.replica.replica_ts().covers(&reported) {
                 self.pull_from(state, peer, fx);
@@ -274,7 +282,9 @@ impl ReplicaManager {
         S::order(&update.op) != Order::Immediate
             || replica.is_void(update.id)
             || S::declined(&update.op).is_some_and(|op| replica.decided(update.id) == Some(op))
-            || self.voters().all(|peer| self.rules.is_everywhere(&known_by_peer[peer.index()], ts))
+            || self
+                .voters(replica)
+                .all(|peer| self.rules.is_everywhere(&known_by_peer[peer.index()], ts))
     }
 
     /// Keeps a repeated update whose reply must wait.

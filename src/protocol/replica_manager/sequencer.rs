@@ -3,24 +3,37 @@
 use super::{ManagerState, ReplicaManager};
 use crate::protocol::{
     Ballot, Change, Destination, Effects, Message, OrderedRequest, Phase, Proposal, Refusal,
-    Replica, ReplicaId, RequestId, Sequencer, Sequencing, Service, Timer, Update, View, Votes,
+    Replica, ReplicaId, RequestId, Sequencer, Sequencing, Service, Timer, Update, View,
 };
 use std::{collections::BTreeSet, sync::Arc};
 
 impl ReplicaManager {
     /// The other replicas that vote: all members that take updates.
-    pub(super) fn voters(&self) -> impl Iterator<Item = ReplicaId> + use<> {
-        let membership = self.membership;
-        self.peers().filter(move |peer| membership.is_writable(*peer))
+    pub(super) fn voters<S: Service>(
+        &self,
+        replica: &Replica<S>,
+    ) -> impl Iterator<Item = ReplicaId> + use<S> {
+        let membership = self.members(replica);
+        self.peers(replica).filter(move |peer| membership.is_writable(*peer))
+    }
+
+    /// Whether this replica takes part in the vote.
+    pub(super) fn is_voter<S: Service>(&self, replica: &Replica<S>) -> bool {
+        self.members(replica).is_writable(self.id) && !self.is_removed(replica)
     }
 
     /// Whether this many votes of other replicas, and that of this one, are a majority.
-    fn is_majority(&self, others: usize) -> bool {
-        self.rules.is_majority(others + 1, self.voters().count() + 1)
+    fn is_majority<S: Service>(&self, replica: &Replica<S>, others: usize) -> bool {
+        self.rules.is_majority(others + 1, self.voters(replica).count() + 1)
     }
 
-    pub(super) fn to_voters<S: Service>(&self, message: Sequencing<S>, fx: &mut Effects<S>) {
-        for peer in self.voters() {
+    pub(super) fn to_voters<S: Service>(
+        &self,
+        replica: &Replica<S>,
+        message: Sequencing<S>,
+        fx: &mut Effects<S>,
+    ) {
+        for peer in self.voters(replica) {
             send(peer, message.clone(), fx);
         }
     }
@@ -56,7 +69,7 @@ impl ReplicaManager {
             Phase::Leader { .. } => self.propose_next(state, fx),
             Phase::Candidate { .. } => {}
             // A leader that restarts has forgotten its proposals, so it must not continue in its old view.
-            Phase::Follower if view.round == 0 || view.leader == self.id => {
+            Phase::Follower if !view.has_leader() || view.leader == self.id => {
                 self.start_view(state, fx);
             }
             Phase::Follower if replies => send(view.leader, Sequencing::Forward(update), fx),
@@ -93,17 +106,19 @@ impl ReplicaManager {
         message: Sequencing<S>,
         fx: &mut Effects<S>,
     ) {
-        if !self.membership.is_writable(self.id) {
+        let is_current = |epoch| self.rules.counts_in_epoch(epoch, state.replica.epoch());
+        if !self.is_voter(&state.replica) || !message.epoch().is_none_or(is_current) {
             return;
         }
         match message {
+            Sequencing::Command(command) => self.on_command(state, from, command, fx),
             Sequencing::Forward(update) => {
                 if !self.rules.has_position(state.replica.known(update.id)) {
                     self.on_ordered_update(state, update, false, fx);
                 }
             }
             Sequencing::NewView { view } => self.on_new_view(state, from, view, fx),
-            Sequencing::Joined { view, accepted, .. } => {
+            Sequencing::Joined { view, accepted } => {
                 if view != state.replica.votes().view {
                     return;
                 }
@@ -133,21 +148,21 @@ impl ReplicaManager {
             Sequencing::RaiseBarrier { position } => {
                 self.on_raise_barrier(state, from, position, fx);
             }
-            Sequencing::BarrierRaised { position, replica_ts } => {
+            Sequencing::BarrierRaised { position, replica_ts, .. } => {
                 self.on_barrier_raised(state, from, position, replica_ts, fx);
             }
         }
     }
 
     /// Tries to become the leader.
-    fn start_view<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
+    pub(super) fn start_view<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
         let round = self.rules.next_round(state.replica.votes().view, self.id);
         let view = View { round, leader: self.id };
         self.commit(state, Change::Join { view }, fx);
         let accepted = state.replica.votes().accepted.clone();
         state.sequencer.phase = Phase::Candidate { joined: [(self.id, accepted)].into() };
         fx.start_timers.push(Timer::Order);
-        self.to_voters(Sequencing::NewView { view }, fx);
+        self.to_voters(&state.replica, Sequencing::NewView { view }, fx);
         self.lead_if_joined(state, fx);
     }
 
@@ -175,8 +190,8 @@ impl ReplicaManager {
             self.commit(state, Change::Join { view }, fx);
             self.follow(state, view.leader, fx);
         }
-        let Votes { accepted, barrier, .. } = state.replica.votes().clone();
-        send(view.leader, Sequencing::Joined { view, accepted, barrier }, fx);
+        let accepted = state.replica.votes().accepted.clone();
+        send(view.leader, Sequencing::Joined { view, accepted }, fx);
     }
 
     /// Another replica leads. Each replica forwards the requests of its own clients to it.
@@ -187,7 +202,9 @@ impl ReplicaManager {
         fx: &mut Effects<S>,
     ) {
         let was_at_work = state.sequencer.phase != Phase::Follower && self.awaits_order(state);
-        let Sequencer { phase, offered, requests } = &mut state.sequencer;
+        self.forward_command(state, leader, fx);
+        let wants_record = self.wants_group_record(state);
+        let Sequencer { phase, offered, requests, .. } = &mut state.sequencer;
         *phase = Phase::Follower;
         *offered = None;
         requests.retain(|_, request| request.replies);
@@ -197,7 +214,7 @@ impl ReplicaManager {
         // Restart the timeout for the new leader. Otherwise, replicas could replace each other without end.
         let is_blocked =
             state.replica.votes().is_barrier_open(state.replica.replica_ts().ordered());
-        if was_at_work || is_blocked || !requests.is_empty() {
+        if was_at_work || is_blocked || wants_record || !requests.is_empty() {
             fx.start_timers.push(Timer::Order);
         }
     }
@@ -207,7 +224,7 @@ impl ReplicaManager {
     /// An earlier leader may have told a client that this proposal is chosen.
     fn lead_if_joined<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
         let Phase::Candidate { joined } = &state.sequencer.phase else { return };
-        if !self.is_majority(joined.len() - 1) {
+        if !self.is_majority(&state.replica, joined.len() - 1) {
             return;
         }
         let accepted = joined.iter().filter_map(|(peer, last)| Some((*peer, last.as_ref()?)));
@@ -216,7 +233,9 @@ impl ReplicaManager {
             if is_newer { other } else { one }
         });
         let held = state.replica.replica_ts();
-        let open = newest.filter(|(_, last)| self.rules.is_open(last.last(), held.ordered()));
+        let open = newest.filter(|(_, last)| {
+            last.group.is_some() || self.rules.is_open(last.last(), held.ordered())
+        });
         let mut proposal = None;
         if let Some((peer, open)) = open {
             let missing = open.prev().is_some_and(|prev| !held.covers(prev));
@@ -224,7 +243,7 @@ impl ReplicaManager {
                 return self.pull_from(state, peer, fx);
             }
             let ballot = Ballot { view: state.replica.votes().view, count: 1 };
-            proposal = Some(Arc::new(Proposal { ballot, records: open.records.clone() }));
+            proposal = Some(Arc::new(Proposal { ballot, ..Proposal::clone(open) }));
         }
         let count = u64::from(proposal.is_some());
         state.sequencer.phase =
@@ -259,7 +278,7 @@ impl ReplicaManager {
         *proposal = Some(Arc::clone(&next));
         accepted_by.clear();
         fx.start_timers.push(Timer::Order);
-        self.to_voters(Sequencing::Propose(next), fx);
+        self.to_voters(&state.replica, Sequencing::Propose(next), fx);
         self.choose_if_accepted(state, fx);
     }
 
@@ -302,19 +321,27 @@ impl ReplicaManager {
         let Phase::Leader { proposal, accepted_by, .. } = &mut state.sequencer.phase else {
             return;
         };
-        if !self.rules.is_chosen(self.is_majority(accepted_by.len())) {
+        if !self.rules.is_chosen(self.is_majority(&state.replica, accepted_by.len())) {
             return;
         }
         let Some(proposal) = proposal.take() else { return };
         let ballot = proposal.ballot;
         // This is the leader's own vote. It is durable before anyone hears that the proposal is chosen.
         self.commit(state, Change::Accept { proposal }, fx);
-        self.to_voters(Sequencing::Chosen { ballot }, fx);
+        self.to_voters(&state.replica, Sequencing::Chosen { ballot }, fx);
         self.record_chosen(state, fx);
     }
 
     /// Adds the accepted proposal to the log, because it is chosen.
     fn record_chosen<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
+        let accepted = state.replica.votes().accepted.as_ref();
+        if let Some(group) = accepted.and_then(|proposal| proposal.group.clone()) {
+            self.pass_gaps(state, &group, fx);
+            self.enter(state, &group, fx);
+            self.collect(state, fx);
+            self.answer_waiting(state, fx);
+            return self.continue_ordering(state, fx);
+        }
         let replica_ts = state.replica.replica_ts();
         let accepted = state.replica.votes().accepted.iter().flat_map(|last| &last.records);
         let new = accepted.filter(|record| {
@@ -370,10 +397,12 @@ impl ReplicaManager {
     /// Returns whether [`Timer::Order`] runs: a request waits, or a vote is open.
     pub fn awaits_order<S: Service>(&self, state: &ManagerState<S>) -> bool {
         match &state.sequencer.phase {
+            _ if self.is_removed(&state.replica) => false,
             Phase::Follower => {
                 let ordered = state.replica.replica_ts().ordered();
                 state.replica.votes().are_unfinished(ordered)
                     || !state.sequencer.requests.is_empty()
+                    || self.wants_group_record(state)
             }
             Phase::Candidate { .. } => true,
             Phase::Leader { proposal, barrier, .. } => proposal.is_some() || barrier.is_some(),
@@ -382,6 +411,9 @@ impl ReplicaManager {
 
     /// Repeats messages that may be lost, or starts a view because the leader does not answer.
     pub fn on_order_timer<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
+        if self.is_removed(&state.replica) {
+            return;
+        }
         self.drop_unusable_answers(state);
         let replica = &state.replica;
         let view = state.replica.votes().view;
@@ -391,7 +423,8 @@ impl ReplicaManager {
                 let can_have_position =
                     |request: &OrderedRequest<S>| self.can_have_position(replica, &request.update);
                 let is_open = replica.votes().are_unfinished(replica.replica_ts().ordered());
-                if is_open || state.sequencer.requests.values().any(can_have_position) {
+                let has_request = state.sequencer.requests.values().any(can_have_position);
+                if is_open || has_request || self.wants_group_record(state) {
                     return self.start_view(state, fx);
                 }
                 if state.sequencer.requests.is_empty() {
@@ -399,14 +432,14 @@ impl ReplicaManager {
                 }
             }
             Phase::Candidate { joined } => {
-                let silent = self.voters().filter(|peer| !joined.contains_key(peer));
+                let silent = self.voters(replica).filter(|peer| !joined.contains_key(peer));
                 for peer in silent {
                     send(peer, Sequencing::NewView { view }, fx);
                 }
                 self.lead_if_joined(state, fx);
             }
             Phase::Leader { proposal: Some(proposal), accepted_by, .. } => {
-                let silent = self.voters().filter(|peer| !accepted_by.contains(peer));
+                let silent = self.voters(replica).filter(|peer| !accepted_by.contains(peer));
                 let again = || Sequencing::Propose(Arc::clone(proposal));
                 for peer in silent {
                     send(peer, again(), fx);
@@ -422,7 +455,7 @@ impl ReplicaManager {
     /// hold them may have failed since, so they must answer again. Any other majority is just as safe.
     fn drop_unusable_answers<S: Service>(&self, state: &mut ManagerState<S>) {
         let Phase::Candidate { joined } = &mut state.sequencer.phase else { return };
-        if !self.is_majority(joined.len() - 1) {
+        if !self.is_majority(&state.replica, joined.len() - 1) {
             return;
         }
         let held = state.replica.replica_ts();

@@ -145,7 +145,7 @@ impl<S: Service> Requests<S> {
         trust: &mut Trust,
         token: &SessionToken,
     ) -> Result<(), SessionError> {
-        let claims = token.claims(setup.codec, &setup.earlier)?;
+        let claims = token.claims(setup.codec)?;
         trust.admit(&claims, self.seen())?;
         self.dispatcher.observe(&Claim::merged(&claims, self.seen().len()));
         Ok(())

@@ -66,7 +66,7 @@ impl Cluster {
     pub fn start(gossip: GossipSettings, directory: &Path) -> Result<Self, Box<dyn Error>> {
         let membership = Membership::of(gossip.replicas);
         // All replicas run in this program, so their types are equal.
-        let codec = Codec::new(ClusterId::of("bench", "kv", membership), membership);
+        let codec = Codec::new(ClusterId::of("bench", "kv"), membership);
         let bind = |id| {
             let request_bytes_max = codec.request_bytes_max();
             let options = ReplicaOptions {
@@ -145,7 +145,6 @@ impl Cluster {
             front_end: client::random_client_id()?,
             incarnation: 0,
             codec: self.codec,
-            earlier: Vec::new(),
             replicas: self.addresses.iter().copied().map(Some).collect(),
             retry_after: Duration::from_millis(200),
             give_up_after: TIMEOUT,

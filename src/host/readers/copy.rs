@@ -1,29 +1,35 @@
-//! How a replacement replica or a reader receives the snapshot of a peer. `host/snapshots.rs` sends it.
+//! How a reader receives the snapshot of a member. `host/snapshots.rs` sends it.
 
-use super::CopyProgress;
 use crate::{
     host::{
         HostError, Observer,
         journal::{CheckpointEnd, Journal},
         state_machine::StateMachine,
     },
-    protocol::{Replica, ReplicaId, Service, Votes},
+    protocol::{Replica, ReplicaId, Service, Timer},
     storage::{
         Disk, ReadAt, Storage, StorageError, StreamReader, disk::io_error, file_storage::COPY,
         migration::recover_rows,
     },
     wire::{Chunk, ChunkRequest, IncomingSnapshot, Packet, StateError},
 };
-use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 /// How long to wait after an invalid snapshot before the next member is asked.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
 
+/// The effect of a chunk of a snapshot.
+pub(in crate::host) enum CopyProgress {
+    Pending,
+    /// The snapshot of this member is complete, but this program cannot read it.
+    Unreadable(ReplicaId, StateError),
+    /// The snapshot is durable and has replaced the state. These timers replace all others.
+    Installed(Vec<Timer>),
+}
+
 /// The state of the transfer.
 #[derive(Debug)]
 pub(in crate::host) struct Copying<S: Service> {
-    /// The promises of each member in the vote on ordered updates.
-    votes: BTreeMap<ReplicaId, Votes<S>>,
     /// Selects the member to ask.
     turn: usize,
     /// The earliest time to ask the next member after an invalid snapshot.
@@ -42,7 +48,6 @@ pub(in crate::host) struct Copying<S: Service> {
 impl<S: Service> Copying<S> {
     pub fn new(now: Duration, process: u64) -> Self {
         Self {
-            votes: BTreeMap::new(),
             turn: 0,
             from: now,
             process,
@@ -52,18 +57,6 @@ impl<S: Service> Copying<S> {
             in_memory: Vec::new(),
             installing: None,
         }
-    }
-
-    pub fn on_votes(&mut self, member: ReplicaId, votes: Votes<S>) {
-        self.votes.insert(member, votes);
-    }
-
-    pub fn has_votes_of(&self, member: ReplicaId) -> bool {
-        self.votes.contains_key(&member)
-    }
-
-    pub fn votes(&self) -> impl Iterator<Item = &Votes<S>> {
-        self.votes.values()
     }
 
     pub fn deadline(&self) -> Option<Duration> {
@@ -144,7 +137,6 @@ impl<S: Service> Copying<S> {
         now: Duration,
         (from, members): (ReplicaId, &[ReplicaId]),
         chunk: &Chunk,
-        entries: u16,
         journal: &mut Journal<S, impl Storage>,
     ) -> Result<Option<Result<Replica<S>, StateError>>, HostError> {
         let is_asked = !members.is_empty() && from == self.source(members);
@@ -158,7 +150,7 @@ impl<S: Service> Copying<S> {
         let copy = self.store(chunk, journal.storage_mut().scratch()).and_then(|file| {
             let Some(file) = file else { return Ok(None) };
             let (types, rows) = mem::take(&mut self.reader).into_rows(file, 0, COPY.into());
-            recover_rows(&types, rows, entries).map(Some)
+            recover_rows(&types, rows).map(Some)
         });
         journal.set_disk_full(matches!(copy, Err(StorageError::NoSpace { .. })));
         if copy.is_err() {
@@ -257,7 +249,7 @@ mod tests {
                 let bytes = rest.take(request.length as usize).copied().collect();
                 let chunk = Chunk { bytes, ..Chunk::gone(request) };
                 if let Some(copy) =
-                    copying.on_chunk(now, (from, &MEMBERS), &chunk, 3, &mut journal).unwrap()
+                    copying.on_chunk(now, (from, &MEMBERS), &chunk, &mut journal).unwrap()
                 {
                     return copy;
                 }
@@ -306,9 +298,9 @@ mod tests {
             altered[place] = byte;
             let Ok(replica) = snapshot::decode::<Counter>(&altered) else { continue };
             let foreign = replica.log().any(|record| record.origin.0 >= GROUP.writable);
-            assert!(!(foreign && replica.is_sound(3)), "byte {place} as {byte}");
+            assert!(!(foreign && replica.is_sound()), "byte {place} as {byte}");
             read += 1;
-            sound += usize::from(replica.is_sound(3));
+            sound += usize::from(replica.is_sound());
             strangers += usize::from(foreign);
         }
         assert!(read > sound && sound > 0 && strangers > 0, "{read} {sound} {strangers}");

@@ -1,0 +1,161 @@
+//! Asks for the place of a member, as soon as this reader has the data. `following.rs` keeps it up to date.
+//!
+//! The reader first has the lost member removed that it replaces, if there is one. It then lets the members
+//! send a probe to its address, and asks for the join only when a majority has reached it. Each step follows
+//! from the newest group record, so a reader that restarts continues by itself.
+
+use super::Following;
+use crate::{
+    host::{HostError, outbox::Outbox, state_machine::StateMachine},
+    protocol::{
+        Gossip, Group, GroupAction, GroupCommand, MemberName, Objection, ReplicaId, Service,
+    },
+    wire::{GroupReply, GroupRequest, Packet},
+};
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+use tracing::{info, warn};
+
+/// How often a request is repeated.
+const ASK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a majority may take to reach the address, while the reader itself hears the members.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often a warning about the same obstacle is repeated.
+const WARN_INTERVAL: Duration = Duration::from_secs(30);
+
+/// A reader that wants to become a member.
+#[derive(Clone, Debug)]
+pub struct Applicant {
+    /// The address at which members and clients will reach it: `host:port`.
+    pub address: String,
+    /// The same address, after the lookup of its name.
+    pub socket: SocketAddr,
+    /// The random number of its data directory.
+    pub directory: u32,
+    /// The name or the address of a lost member, which is removed first.
+    pub replacing: Option<String>,
+}
+
+/// The progress of a join.
+#[derive(Debug)]
+pub(in crate::host) struct Joining {
+    applicant: Applicant,
+    /// Whether the last answer of a member had no records that this reader lacks.
+    is_current: bool,
+    ask_at: Duration,
+    /// The members that have reached the address, and the time of the first probe.
+    reached_by: BTreeSet<ReplicaId>,
+    probed_at: Option<Duration>,
+    warned: Option<(Objection, Duration)>,
+    /// The member that this reader becomes when its journal is durable.
+    joined: Option<MemberName>,
+}
+
+impl Joining {
+    pub fn new(applicant: Applicant, now: Duration) -> Self {
+        Self {
+            applicant,
+            is_current: false,
+            ask_at: now,
+            reached_by: BTreeSet::new(),
+            probed_at: None,
+            warned: None,
+            joined: None,
+        }
+    }
+
+    pub fn joined(&self) -> Option<MemberName> {
+        self.joined
+    }
+
+    pub fn deadline(&self) -> Option<Duration> {
+        self.is_current.then_some(self.ask_at)
+    }
+
+    /// Notes that the protocol has handled the reply of a member.
+    pub fn on_reply<S: Service>(&mut self, reply: &Gossip<S>, machine: &StateMachine<S>) {
+        let replica = machine.replica();
+        self.is_current =
+            replica.replica_ts().covers(&reply.ts) && reply.group.sender.epoch <= replica.epoch();
+        self.joined =
+            self.joined.or(machine.node().joins_as(replica, reply, self.applicant.directory));
+    }
+
+    /// Queues the requests that are due. Errors: the join cannot succeed.
+    pub fn ask<S: Service>(
+        &mut self,
+        now: Duration,
+        machine: &StateMachine<S>,
+        following: &Following<S>,
+        outbox: &mut Outbox<S>,
+    ) -> Result<(), HostError> {
+        if !self.is_current || now < self.ask_at {
+            return Ok(());
+        }
+        self.ask_at = now + ASK_INTERVAL;
+        let group = machine.node().group(machine.replica());
+        let Applicant { address, socket, directory, .. } = self.applicant.clone();
+        if group.owner_of(directory).is_some() {
+            return Ok(());
+        }
+        let mut submit = |action| {
+            let request = GroupRequest::Submit(GroupCommand { changes: group.changes, action });
+            following.send_to_source(&Packet::GroupRequest(request), outbox);
+        };
+        if let Some(lost) = self.replaced_member(&group)? {
+            submit(GroupAction::RemoveLost { id: lost.id });
+        } else if let Some((name, _)) =
+            group.members().find(|(_, member)| member.address == address)
+        {
+            return Err(HostError::AddressInUse { address, member: name });
+        } else if self.is_reached(&group) {
+            submit(GroupAction::Join { address, directory });
+        } else if now >= *self.probed_at.get_or_insert(now) + PROBE_TIMEOUT {
+            let silent = group.members().filter(|(name, _)| !self.reached_by.contains(&name.id));
+            return Err(HostError::Unreached {
+                address,
+                by: silent.map(|(name, _)| name).collect(),
+            });
+        } else {
+            let probe = GroupRequest::Probe { at: socket, directory };
+            following.send_to_all(&Packet::GroupRequest(probe), outbox);
+        }
+        Ok(())
+    }
+
+    /// Handles the reply of a member to a request.
+    pub fn on_group_reply(&mut self, now: Duration, from: ReplicaId, reply: GroupReply) {
+        let objection = match reply {
+            GroupReply::Reached { directory } => {
+                if directory == self.applicant.directory && self.reached_by.insert(from) {
+                    info!("new replica: {from:?} reaches {}", self.applicant.address);
+                }
+                return;
+            }
+            // The next group record shows what to do.
+            GroupReply::Submitted | GroupReply::Refused(Objection::Changed) => return,
+            GroupReply::Refused(objection) => objection,
+        };
+        if self.warned.is_none_or(|(last, at)| last != objection || now >= at + WARN_INTERVAL) {
+            self.warned = Some((objection, now));
+            warn!("new replica: waits, because {objection}");
+        }
+    }
+
+    fn is_reached(&self, group: &Group) -> bool {
+        let reached = group.members().filter(|(name, _)| self.reached_by.contains(&name.id));
+        2 * reached.count() > group.members().count()
+    }
+
+    /// Returns the member to remove first. Errors: the cluster never had a member of that name.
+    fn replaced_member(&self, group: &Group) -> Result<Option<MemberName>, HostError> {
+        let Some(text) = &self.applicant.replacing else { return Ok(None) };
+        if let Ok(name) = text.parse::<MemberName>()
+            && !group.has_had(name)
+        {
+            return Err(HostError::NoSuchMember(name));
+        }
+        Ok(group.find(text))
+    }
+}

@@ -1,0 +1,439 @@
+//! Group records: the members of a cluster after a change. `replica_manager/changes.rs` has the handlers.
+//!
+//! The members choose the next group record with the vote on ordered updates, as a proposal of its own. The
+//! record begins a new *epoch*, which has a vote of its own. A group record is complete, so a replica that
+//! was absent needs only the newest one, and gossip carries it until the peer has confirmed it.
+//!
+//! A cluster whose members have never changed has no group record. Its epoch is 0.
+
+use super::{MEMBERS_MAX, Membership, ReplicaId, Rules, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::{fmt, str::FromStr, sync::Arc};
+
+/// How many numbers an entry skips when it is closed. No member can record so many updates in isolation.
+pub const GAP_NUMBERS: u64 = 1 << 32;
+
+/// Maximum length of the address of a member, in bytes: the longest name in the DNS, and a port.
+pub const ADDRESS_BYTES_MAX: usize = 260;
+
+/// The members of a cluster in one epoch.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Group {
+    /// The number of group records so far, including this one.
+    pub epoch: u64,
+    /// The number of commands so far. A record that only closes entries has no command.
+    pub changes: u64,
+    /// The replica timestamp of the leader that proposed the record. A replica enters the epoch only when it
+    /// holds these records.
+    pub cut: Timestamp,
+    /// The present or last member of each entry in timestamps.
+    pub entries: Vec<Member>,
+    /// The gaps of the latest record that closed entries. Every member has the earlier ones.
+    pub gaps: Vec<Gap>,
+}
+
+/// The present or last member with one entry in timestamps.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Member {
+    /// The number of earlier members with this entry.
+    pub generation: u32,
+    /// Whether the replica is still a member.
+    pub state: MemberState,
+    /// The address at which the replica is reached: `host:port`.
+    pub address: String,
+    /// The random number of its data directory. Zero for a founding member.
+    pub directory: u32,
+}
+
+/// The state of one entry in timestamps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum MemberState {
+    /// The replica is a member.
+    Active,
+    /// The replica was removed without its help. Members can still have records of it that others lack.
+    Lost,
+    /// The replica is gone, and all of its records are known. The next new member can take the entry.
+    Free,
+}
+
+/// The name of a member, which no other member of its cluster ever has: `rm1`, or `rm1.2` after two earlier
+/// members with this entry.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct MemberName {
+    /// The entry in timestamps.
+    pub id: ReplicaId,
+    /// The number of earlier members with this entry.
+    pub generation: u32,
+}
+
+/// Numbers of one origin that no record has. The lost member of this entry may have used some of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Gap {
+    /// The entry.
+    pub origin: ReplicaId,
+    /// The number of the last record before the gap.
+    pub last: u64,
+    /// The next record has the number after this one.
+    pub end: u64,
+}
+
+/// The request for a change of the members.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct GroupCommand {
+    /// [`Group::changes`] as the sender saw it. After any other change, the command has no effect.
+    pub changes: u64,
+    /// The change.
+    pub action: GroupAction,
+}
+
+/// A change of the members.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum GroupAction {
+    /// A reader becomes a member.
+    Join {
+        /// The address at which it is reached: `host:port`.
+        address: String,
+        /// The random number of its data directory.
+        directory: u32,
+    },
+    /// A member leaves, and loses nothing. Only this member can request that.
+    Leave {
+        /// The member.
+        id: ReplicaId,
+        /// Its replica timestamp when it stopped recording updates. The member fills this in.
+        held: Timestamp,
+    },
+    /// A member is removed without its help. Records that no other member has are lost.
+    RemoveLost {
+        /// The member.
+        id: ReplicaId,
+    },
+}
+
+/// The reason why a member refuses a [`GroupCommand`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Objection {
+    /// The members have changed since the sender saw them, or this replica does not know the change yet.
+    Changed,
+    /// The replica to remove is no member.
+    NoMember,
+    /// The replica to remove is the only member.
+    LastMember,
+    /// Every entry in timestamps has a member, or is not closed yet.
+    NoFreeEntry,
+    /// A member has the address or the data directory of the new replica.
+    InUse(ReplicaId),
+    /// Too few members answer for a vote, before or after the change.
+    NoMajority,
+    /// The member to remove as lost answers.
+    NotLost,
+    /// Fewer members would remain than must acknowledge an update, which is this number.
+    TooFew(u16),
+}
+
+/// The epoch of a replica, and the member that it is in this epoch.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct Standing {
+    /// The epoch of its newest group record, or 0 without one.
+    pub epoch: u64,
+    /// The number of earlier members with its entry.
+    pub generation: u32,
+}
+
+/// The part of gossip that is about the group. The default is that of a cluster without changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct GroupReport {
+    /// The standing of the sender.
+    pub sender: Standing,
+    /// The newest group record of the sender, unless the receiver is known to have it.
+    pub record: Option<Arc<Group>>,
+}
+
+impl Group {
+    /// Returns the group of epoch 0. `addresses` are those of the members, as far as they are known.
+    pub fn founding(membership: Membership, addresses: &[String]) -> Self {
+        let member = |id: ReplicaId| Member {
+            generation: 0,
+            state: MemberState::Active,
+            address: addresses.get(id.index()).cloned().unwrap_or_default(),
+            directory: 0,
+        };
+        let entries = membership.places().map(member).collect();
+        Self { epoch: 0, changes: 0, cut: membership.zero(), entries, gaps: Vec::new() }
+    }
+
+    /// Returns the entries that have members.
+    pub fn membership(&self) -> Membership {
+        let mut membership = Membership::of(0);
+        for (id, member) in self.places() {
+            membership.writable += 1;
+            membership.replicas += 1;
+            membership.absent |= u16::from(member.state != MemberState::Active) << id.0;
+            membership.lost |= u16::from(member.state == MemberState::Lost) << id.0;
+        }
+        membership
+    }
+
+    /// Returns each entry with its present or last member.
+    pub fn places(&self) -> impl Iterator<Item = (ReplicaId, &Member)> {
+        (0..).map(ReplicaId).zip(&self.entries)
+    }
+
+    /// Returns the present members.
+    pub fn members(&self) -> impl Iterator<Item = (MemberName, &Member)> {
+        let active = self.places().filter(|(_, member)| member.state == MemberState::Active);
+        active.map(|(id, member)| (MemberName { id, generation: member.generation }, member))
+    }
+
+    /// Returns the present member with this entry.
+    pub fn name_of(&self, id: ReplicaId) -> Option<MemberName> {
+        self.members().map(|(name, _)| name).find(|name| name.id == id)
+    }
+
+    /// Returns the present member with this data directory.
+    pub fn owner_of(&self, directory: u32) -> Option<MemberName> {
+        self.members().find(|(_, member)| member.directory == directory).map(|(name, _)| name)
+    }
+
+    /// Returns the present member with this name or address.
+    pub fn find(&self, name_or_address: &str) -> Option<MemberName> {
+        let named = name_or_address.parse().ok();
+        let mut members = self.members();
+        members
+            .find(|(name, member)| Some(*name) == named || member.address == name_or_address)
+            .map(|(name, _)| name)
+    }
+
+    /// Returns whether a replica with this name is or was a member.
+    pub fn has_had(&self, name: MemberName) -> bool {
+        self.entries.get(name.id.index()).is_some_and(|last| name.generation <= last.generation)
+    }
+
+    /// Returns the reason why this group cannot carry out a command.
+    pub fn objection(&self, rules: &Rules, command: &GroupCommand) -> Option<Objection> {
+        if !rules.is_command_current(command.changes, self.changes) {
+            return Some(Objection::Changed);
+        }
+        match &command.action {
+            GroupAction::Join { address, directory } => {
+                let is_rival =
+                    |member: &Member| member.address == *address || member.directory == *directory;
+                match self.members().find(|(_, member)| is_rival(member)) {
+                    Some((rival, _)) => Some(Objection::InUse(rival.id)),
+                    None => {
+                        (self.free_entry() >= MEMBERS_MAX.into()).then_some(Objection::NoFreeEntry)
+                    }
+                }
+            }
+            GroupAction::Leave { id, .. } | GroupAction::RemoveLost { id } => {
+                match self.name_of(*id) {
+                    None => Some(Objection::NoMember),
+                    Some(_) => (self.members().count() == 1).then_some(Objection::LastMember),
+                }
+            }
+        }
+    }
+
+    /// Returns the reason why a possible action is unwise now. `answers` tells whether a member is reachable.
+    ///
+    /// Safety does not depend on this, because any member can fail a moment later.
+    pub fn risk(
+        &self,
+        action: &GroupAction,
+        ack_replicas: u16,
+        answers: impl Fn(ReplicaId) -> bool,
+    ) -> Option<Objection> {
+        let lacks_majority = |without: Option<ReplicaId>| {
+            let voters = || self.members().filter(|(name, _)| Some(name.id) != without);
+            2 * voters().filter(|(name, _)| answers(name.id)).count() <= voters().count()
+        };
+        let removed = match *action {
+            GroupAction::Join { .. } => None,
+            GroupAction::RemoveLost { id } if answers(id) => return Some(Objection::NotLost),
+            GroupAction::RemoveLost { id } | GroupAction::Leave { id, .. } => Some(id),
+        };
+        if lacks_majority(None) || lacks_majority(removed) {
+            return Some(Objection::NoMajority);
+        }
+        // A lost member acknowledges nothing anyway, and its successor may need its address.
+        let is_leave = matches!(action, GroupAction::Leave { .. });
+        (is_leave && self.members().count() <= ack_replicas.into())
+            .then_some(Objection::TooFew(ack_replicas))
+    }
+
+    /// Returns the next group, in which an action without an [`Objection`] is carried out.
+    pub(super) fn after(&self, action: &GroupAction, cut: Timestamp) -> Self {
+        let mut next =
+            Self { epoch: self.epoch + 1, changes: self.changes + 1, cut, ..self.clone() };
+        match action {
+            GroupAction::Join { address, directory } => {
+                let place = self.free_entry();
+                let generation = self.entries.get(place).map_or(0, |last| last.generation + 1);
+                let address = address.clone();
+                let member = Member {
+                    generation,
+                    state: MemberState::Active,
+                    address,
+                    directory: *directory,
+                };
+                match next.entries.get_mut(place) {
+                    Some(entry) => *entry = member,
+                    None => next.entries.push(member),
+                }
+            }
+            GroupAction::Leave { id, .. } => next.entries[id.index()].state = MemberState::Free,
+            GroupAction::RemoveLost { id } => next.entries[id.index()].state = MemberState::Lost,
+        }
+        next
+    }
+
+    /// Returns the next group, in which the entries of all lost members end with their numbers in `cut`.
+    pub(super) fn closed(&self, rules: &Rules, cut: Timestamp) -> Self {
+        let mut next = Self { epoch: self.epoch + 1, cut, gaps: Vec::new(), ..self.clone() };
+        for (origin, _) in self.places().filter(|(_, member)| member.state == MemberState::Lost) {
+            let last = next.cut.get(origin);
+            next.gaps.push(Gap { origin, last, end: rules.end_of_gap(last) });
+            next.entries[origin.index()].state = MemberState::Free;
+        }
+        next
+    }
+
+    /// Returns whether a record from outside breaks no assumption of the handlers.
+    pub fn is_sound(&self) -> bool {
+        let fits = |gap: &Gap| gap.origin.index() < self.entries.len() && gap.last <= gap.end;
+        self.entries.len() <= MEMBERS_MAX.into()
+            && self.gaps.len() <= self.entries.len()
+            && self.cut.len() <= MEMBERS_MAX.into()
+            && self.changes <= self.epoch
+            && self.epoch < 1 << 30
+            && self.members().next().is_some()
+            && self.gaps.iter().all(fits)
+            && self.entries.iter().all(|member| {
+                member.address.len() <= ADDRESS_BYTES_MAX
+                    && u64::from(member.generation) <= self.epoch
+            })
+    }
+
+    fn free_entry(&self) -> usize {
+        let free = self.entries.iter().position(|member| member.state == MemberState::Free);
+        free.unwrap_or(self.entries.len())
+    }
+
+    /// Compares in an arbitrary total order, for sorting only.
+    pub(super) fn total_cmp(&self, other: &Self) -> std::cmp::Ordering {
+        (self.epoch, self.changes, &self.entries, &self.gaps)
+            .cmp(&(other.epoch, other.changes, &other.entries, &other.gaps))
+            .then_with(|| self.cut.total_cmp(&other.cut))
+    }
+}
+
+/// Compares optional records in an arbitrary total order, for sorting only.
+pub(super) fn groups_cmp(a: &Option<Arc<Group>>, b: &Option<Arc<Group>>) -> std::cmp::Ordering {
+    match (a, b) {
+        (Some(a), Some(b)) => a.total_cmp(b),
+        _ => a.is_some().cmp(&b.is_some()),
+    }
+}
+
+impl GroupCommand {
+    /// Compares in an arbitrary total order, for sorting only.
+    pub(super) fn total_cmp(&self, other: &Self) -> std::cmp::Ordering {
+        let key = |command: &Self| match command.action.clone() {
+            GroupAction::Join { address, directory } => (0, address, directory, Timestamp::zero(0)),
+            GroupAction::Leave { id, held } => (1, String::new(), id.0.into(), held),
+            GroupAction::RemoveLost { id } => (2, String::new(), id.0.into(), Timestamp::zero(0)),
+        };
+        let (a, b) = (key(self), key(other));
+        (self.changes, a.0, a.1, a.2)
+            .cmp(&(other.changes, b.0, b.1, b.2))
+            .then_with(|| a.3.total_cmp(&b.3))
+    }
+}
+
+impl GroupReport {
+    /// Returns whether the members of the sender have never changed.
+    pub fn is_founding(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl Gap {
+    /// Returns whether a timestamp counts an update that is lost in this gap.
+    pub fn has_lost(&self, ts: &Timestamp) -> bool {
+        self.last < ts.get(self.origin) && ts.get(self.origin) < self.end
+    }
+}
+
+/// `epoch 3 {rm0, rm1.1, rm2 lost} after [2,0,1]`.
+impl fmt::Display for Group {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let present = self.places().filter(|(_, member)| member.state != MemberState::Free);
+        let names = present.map(|(id, Member { generation, state, .. })| {
+            let lost = if *state == MemberState::Lost { " lost" } else { "" };
+            format!("{}{lost}", MemberName { id, generation: *generation })
+        });
+        write!(
+            f,
+            "epoch {} {{{}}} after {:?}",
+            self.epoch,
+            names.collect::<Vec<_>>().join(", "),
+            self.cut
+        )
+    }
+}
+
+/// A clause that can follow "because".
+impl fmt::Display for Objection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Changed => f.write_str("the members have changed meanwhile"),
+            Self::NoMember => f.write_str("this replica is no member"),
+            Self::LastMember => f.write_str("a cluster needs one member at least"),
+            Self::NoFreeEntry => write!(
+                f,
+                "a cluster has at most {MEMBERS_MAX} members, including lost ones whose entries are not closed yet"
+            ),
+            Self::InUse(id) => write!(f, "{id:?} has this address or this data directory"),
+            Self::NoMajority => f.write_str(
+                "a change needs a majority of the members that answers, before and afterwards",
+            ),
+            Self::NotLost => {
+                f.write_str("the member to remove is not lost: it has answered in the last seconds")
+            }
+            Self::TooFew(count) => write!(f, "`durability.ack_replicas` needs {count} members"),
+        }
+    }
+}
+
+impl fmt::Display for MemberName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.generation {
+            0 => write!(f, "{:?}", self.id),
+            generation => write!(f, "{:?}.{generation}", self.id),
+        }
+    }
+}
+
+impl fmt::Debug for MemberName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// A text is not the name of a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a member has a name such as rm1 or rm1.2, which `chinwag members` shows")]
+pub struct NoMemberName;
+
+impl FromStr for MemberName {
+    type Err = NoMemberName;
+
+    fn from_str(text: &str) -> Result<Self, NoMemberName> {
+        let numbers = text.strip_prefix("rm").ok_or(NoMemberName)?;
+        let (id, generation) = numbers.split_once('.').unwrap_or((numbers, "0"));
+        let name = id.parse().ok().zip(generation.parse().ok());
+        name.map(|(id, generation)| Self { id: ReplicaId(id), generation }).ok_or(NoMemberName)
+    }
+}

@@ -1,0 +1,299 @@
+//! Changes of the members: commands, the leader's proposal, and the step into a new epoch.
+//! `protocol/group.rs` explains group records, and `sequencer.rs` has the vote on them.
+//!
+//! | Change | Steps |
+//! |---|---|
+//! | join | a reader catches up; a group record; the reader catches up again, and becomes the member |
+//! | leave | the member stops recording; a group record whose cut has all of its records |
+//! | remove as lost | a group record; all members confirm it; a second record closes the entry |
+
+use super::{ManagerState, ReplicaManager, sequencer::send};
+use crate::protocol::{
+    Ballot, Change, Effects, Gossip, Group, GroupAction, GroupCommand, GroupReport, MemberName,
+    Membership, Phase, Proposal, Replica, ReplicaId, Sequencing, Service, Standing, Timer,
+};
+use std::{borrow::Cow, sync::Arc};
+
+/// How the sender of a message relates to the group of the receiver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Relation {
+    /// The sender is a member.
+    Member,
+    /// The sender is no member, but has a newer group. It may be the only source of that group.
+    Newer,
+    /// The sender was removed.
+    Removed,
+}
+
+impl ReplicaManager {
+    /// Returns the members according to the newest group record of a replica.
+    pub fn members<S: Service>(&self, replica: &Replica<S>) -> Membership {
+        replica.group().map_or(self.membership, |group| group.membership())
+    }
+
+    /// Returns the newest group record of a replica, or else the founding group.
+    pub fn group<'a, S: Service>(&self, replica: &'a Replica<S>) -> Cow<'a, Group> {
+        match replica.group() {
+            Some(group) => Cow::Borrowed(group),
+            None => Cow::Owned(Group::founding(self.membership, &self.addresses)),
+        }
+    }
+
+    /// Returns how the sender of a message relates to the group of this replica.
+    pub fn relation<S: Service>(
+        &self,
+        replica: &Replica<S>,
+        from: ReplicaId,
+        standing: Standing,
+    ) -> Relation {
+        let name = MemberName { id: from, generation: standing.generation };
+        let is_member = match replica.group() {
+            Some(group) => group.name_of(from) == Some(name),
+            None => self.membership.is_member(from) && name.generation == 0,
+        };
+        match () {
+            () if is_member => Relation::Member,
+            () if standing.epoch > replica.epoch() => Relation::Newer,
+            () => Relation::Removed,
+        }
+    }
+
+    /// Returns whether this replica knows that it was removed. It then only hands over its group record.
+    pub fn is_removed<S: Service>(&self, replica: &Replica<S>) -> bool {
+        !self.is_reader() && self.relation(replica, self.id, replica.standing()) != Relation::Member
+    }
+
+    /// Returns whether a removed replica can end, after `told` of the `members` of a newer group have said so.
+    pub fn may_end<S: Service>(&self, replica: &Replica<S>, told: usize, members: usize) -> bool {
+        replica.leave().is_none() || self.rules.has_handed_over(told, members)
+    }
+
+    /// Returns the member that this reader must become now, after it has handled `reply` of a member.
+    /// `directory` is the number in its request to join.
+    pub fn joins_as<S: Service>(
+        &self,
+        replica: &Replica<S>,
+        reply: &Gossip<S>,
+        directory: u32,
+    ) -> Option<MemberName> {
+        let name = replica.group()?.owner_of(directory)?;
+        let has_all = replica.replica_ts().covers(&reply.ts);
+        self.rules
+            .may_become_member(has_all, reply.group.sender.epoch, replica.epoch())
+            .then_some(name)
+    }
+
+    /// Turns the state of a reader into that of the member which [`ReplicaManager::joins_as`] has named.
+    pub fn promote<S: Service>(&self, replica: &mut Replica<S>, name: MemberName) {
+        replica.become_member(self.rules, name.generation);
+    }
+
+    // ---- commands ----
+
+    /// Handles a command: one that this replica submits itself, or one that `from` has forwarded.
+    pub(super) fn on_command<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        from: ReplicaId,
+        mut command: GroupCommand,
+        fx: &mut Effects<S>,
+    ) {
+        if self.group(&state.replica).objection(self.rules, &command).is_some() {
+            return;
+        }
+        match &mut command.action {
+            GroupAction::Leave { id, .. } if *id != from => return,
+            GroupAction::Leave { held, .. } if from == self.id => {
+                *held = self.rules.handed_over(state.replica.replica_ts(), self.id);
+                if state.replica.leave().is_none() {
+                    self.commit(state, Change::Leave { command: Arc::new(command) }, fx);
+                }
+            }
+            GroupAction::Leave { held, .. } => {
+                if !state.replica.replica_ts().covers(held) {
+                    self.pull_from(state, from, fx);
+                }
+                state.sequencer.command = Some(Arc::new(command));
+            }
+            GroupAction::Join { .. } | GroupAction::RemoveLost { .. } => {
+                state.sequencer.command = Some(Arc::new(command));
+            }
+        }
+        let view = state.replica.votes().view;
+        match state.sequencer.phase {
+            Phase::Leader { .. } => self.propose_next(state, fx),
+            Phase::Candidate { .. } => {}
+            Phase::Follower if !view.has_leader() || view.leader == self.id => {
+                self.start_view(state, fx);
+            }
+            Phase::Follower if from == self.id => self.forward_command(state, view.leader, fx),
+            Phase::Follower => {}
+        }
+    }
+
+    pub(super) fn forward_command<S: Service>(
+        &self,
+        state: &ManagerState<S>,
+        leader: ReplicaId,
+        fx: &mut Effects<S>,
+    ) {
+        if let Some(command) = self.ready_command(state) {
+            send(leader, Sequencing::Command(command.clone()), fx);
+        }
+    }
+
+    /// Returns a command that this replica could propose as the leader.
+    fn ready_command<'a, S: Service>(
+        &self,
+        state: &'a ManagerState<S>,
+    ) -> Option<&'a GroupCommand> {
+        let replica = &state.replica;
+        let is_ready = |command: &&GroupCommand| {
+            let has_records = match &command.action {
+                GroupAction::Leave { held, .. } => replica.replica_ts().covers(held),
+                GroupAction::Join { .. } | GroupAction::RemoveLost { .. } => true,
+            };
+            has_records && self.group(replica).objection(self.rules, command).is_none()
+        };
+        replica.leave().into_iter().chain(state.sequencer.command.as_deref()).find(is_ready)
+    }
+
+    /// Returns the members whose confirmation of the newest group record this replica has not got.
+    pub fn unconfirmed<'a, S: Service>(
+        &self,
+        state: &'a ManagerState<S>,
+    ) -> impl Iterator<Item = ReplicaId> + use<'a, S> {
+        let is_behind =
+            |peer: &ReplicaId| state.epoch_by_peer[peer.index()] < state.replica.epoch();
+        self.peers(&state.replica).filter(is_behind)
+    }
+
+    /// Returns whether this replica has all records of lost members that any member will ever have.
+    fn may_close<S: Service>(&self, state: &ManagerState<S>) -> bool {
+        self.members(&state.replica).lost != 0
+            && self
+                .rules
+                .may_close(self.unconfirmed(state).count(), self.peers(&state.replica).count())
+    }
+
+    /// Returns whether this replica has a reason for a group record.
+    pub(super) fn wants_group_record<S: Service>(&self, state: &ManagerState<S>) -> bool {
+        self.is_voter(&state.replica)
+            && (self.may_close(state) || self.ready_command(state).is_some())
+    }
+
+    /// Proposes a group record if there is a reason. Returns whether it has.
+    ///
+    /// Closing comes first, so that a new member can take the entry.
+    pub(super) fn propose_group<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        fx: &mut Effects<S>,
+    ) -> bool {
+        let replica = &state.replica;
+        let cut = || replica.replica_ts().clone();
+        let next = match self.ready_command(state) {
+            _ if self.may_close(state) => self.group(replica).closed(self.rules, cut()),
+            Some(command) => self.group(replica).after(&command.action, cut()),
+            None => return false,
+        };
+        let view = replica.votes().view;
+        let Phase::Leader { count, barrier, .. } = &mut state.sequencer.phase else { return false };
+        *count += 1;
+        *barrier = None;
+        let ballot = Ballot { view, count: *count };
+        let proposal = Proposal { ballot, records: Vec::new(), group: Some(Arc::new(next)) };
+        self.propose(state, Arc::new(proposal), fx);
+        true
+    }
+
+    // ---- a new epoch ----
+
+    /// Returns the part of gossip about the group, for a receiver that is known to have this epoch.
+    pub(in crate::protocol) fn group_report<S: Service>(
+        replica: &Replica<S>,
+        known: u64,
+    ) -> GroupReport {
+        let record = replica.group().filter(|group| known < group.epoch).cloned();
+        GroupReport { sender: replica.standing(), record }
+    }
+
+    /// Passes the gaps of a chosen group that the log has reached. Returns whether there were any.
+    pub(super) fn pass_gaps<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        group: &Group,
+        fx: &mut Effects<S>,
+    ) -> bool {
+        let before = fx.journal.len();
+        for gap in state.replica.gaps_of(group) {
+            if gap.last < gap.end && state.replica.replica_ts().get(gap.origin) == gap.last {
+                self.commit(state, Change::PassGap { gap }, fx);
+            }
+        }
+        fx.journal.len() > before
+    }
+
+    /// Enters the epoch of a chosen group, if it is new and this replica holds its cut.
+    pub(super) fn enter<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        group: &Arc<Group>,
+        fx: &mut Effects<S>,
+    ) {
+        let replica = &state.replica;
+        let held = replica.replica_ts();
+        // A reader can hold a record that is lost. It needs a copy.
+        let is_passed = group.gaps.iter().all(|gap| held.get(gap.origin) >= gap.end);
+        if group.epoch <= replica.epoch() || !is_passed || !self.rules.may_enter(&group.cut, held) {
+            return;
+        }
+        let before = self.group(replica).into_owned();
+        let leader = replica.votes().view.leader;
+        let me = MemberName { id: self.id, generation: replica.standing().generation };
+        let is_member = group.name_of(self.id) == Some(me);
+        self.commit(state, Change::Enter { group: Arc::clone(group), is_member }, fx);
+        self.adapt_table(state, &before, fx);
+
+        let has_led = matches!(state.sequencer.phase, Phase::Leader { .. });
+        state.sequencer.command.take_if(|command| group.objection(self.rules, command).is_some());
+        state.sequencer.offered = None;
+        if self.rules.votes_anew() {
+            state.sequencer.phase = Phase::Follower;
+        }
+        if !is_member {
+            state.sequencer.requests.clear();
+            return;
+        }
+        // Requests would otherwise wait for the timeout of a leader that does not exist.
+        let first = group.members().next().map(|(name, _)| name.id);
+        let succeeds = group.name_of(leader).is_none() && first == Some(self.id);
+        if self.rules.votes_anew() && (has_led || succeeds) {
+            self.start_view(state, fx);
+        }
+    }
+
+    /// Forgets the knowledge about each entry whose member has changed, and begins gossip to new members.
+    fn adapt_table<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        before: &Group,
+        fx: &mut Effects<S>,
+    ) {
+        let group = self.group(&state.replica);
+        let membership = group.membership();
+        let places = group.entries.len();
+        state.known_by_peer.resize(places, membership.zero());
+        state.epoch_by_peer.resize(places, 0);
+        state.pending_acks.resize(places, false);
+        for id in membership.places().filter(|id| group.name_of(*id) != before.name_of(*id)) {
+            state.known_by_peer[id.index()] = membership.zero();
+            state.epoch_by_peer[id.index()] = 0;
+            state.pending_acks[id.index()] = false;
+            state.claimed.remove(&id);
+            if membership.is_member(id) && id != self.id {
+                fx.start_timers.push(Timer::Gossip { to: id });
+            }
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The messages with which an operator or a new replica asks for a change of the members, and the encoding of
+//! group records. `host/changes.rs` handles them.
+
+use super::{COUNT_MAX, DecodeError, Reader};
+use crate::protocol::{
+    ADDRESS_BYTES_MAX, GAP_NUMBERS, Gap, Group, GroupAction, GroupCommand, MEMBERS_MAX, Objection,
+    Timestamp,
+};
+use serde::{Deserialize, Serialize};
+use std::{net::SocketAddr, sync::Arc};
+
+/// Maximum size of an encoded group record, in bytes.
+pub const GROUP_BYTES_MAX: usize = MEMBERS_MAX as usize * (ADDRESS_BYTES_MAX + 64);
+
+/// A request to a member. Its sender has the key of the replicas, and the number of a reader.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum GroupRequest {
+    /// Asks for [`GroupReply::Reached`] at the address that a new replica wants to have.
+    Probe {
+        /// The address.
+        at: SocketAddr,
+        /// The random number of the data directory of the new replica.
+        directory: u32,
+    },
+    /// Asks the member to submit a command. It can be repeated.
+    Submit(GroupCommand),
+}
+
+/// The reply to a [`GroupRequest`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum GroupReply {
+    /// The member has reached the address in a probe.
+    Reached {
+        /// The number in the probe.
+        directory: u32,
+    },
+    /// The member has submitted the command. A later group record shows whether it has taken effect.
+    Submitted,
+    /// The member has not submitted the command.
+    Refused(Objection),
+}
+
+impl GroupRequest {
+    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        match reader.take()? {
+            Self::Submit(command) => checked(command).map(Self::Submit),
+            probe @ Self::Probe { .. } => Ok(probe),
+        }
+    }
+}
+
+/// Reads a group record that breaks no assumption of the handlers.
+pub(crate) fn read_group(reader: &mut Reader<'_>) -> Result<Arc<Group>, DecodeError> {
+    let group: Group = reader.take()?;
+    let is_sound = group.is_sound() && fits(&group.cut) && group.gaps.iter().all(gap_fits);
+    is_sound.then(|| Arc::new(group)).ok_or(DecodeError::Record)
+}
+
+/// Reads a flag, and a group record if the flag is set.
+pub(crate) fn read_optional_group(
+    reader: &mut Reader<'_>,
+) -> Result<Option<Arc<Group>>, DecodeError> {
+    if reader.take()? { read_group(reader).map(Some) } else { Ok(None) }
+}
+
+pub(crate) fn read_command(reader: &mut Reader<'_>) -> Result<GroupCommand, DecodeError> {
+    checked(reader.take()?)
+}
+
+pub(crate) fn read_gap(reader: &mut Reader<'_>) -> Result<Gap, DecodeError> {
+    Some(reader.take()?).filter(gap_fits).ok_or(DecodeError::Record)
+}
+
+fn checked(command: GroupCommand) -> Result<GroupCommand, DecodeError> {
+    let is_sound = match &command.action {
+        GroupAction::Join { address, directory } => {
+            address.len() <= ADDRESS_BYTES_MAX && *directory != 0
+        }
+        GroupAction::Leave { held, .. } => fits(held),
+        GroupAction::RemoveLost { .. } => true,
+    };
+    is_sound.then_some(command).ok_or(DecodeError::Record)
+}
+
+fn fits(ts: &Timestamp) -> bool {
+    ts.len() <= MEMBERS_MAX.into()
+        && ts.entries().all(|(_, count)| count <= COUNT_MAX - GAP_NUMBERS)
+}
+
+fn gap_fits(gap: &Gap) -> bool {
+    gap.origin.0 < MEMBERS_MAX && gap.last <= gap.end && gap.end <= COUNT_MAX
+}
