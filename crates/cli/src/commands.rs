@@ -2,7 +2,7 @@
 
 use crate::{
     CliError, backup, call, cluster, directory, error::EXIT_CODES, gateway, generate, health, keys,
-    output, serve, status, top,
+    members, output, serve, status, top,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::process::{ExitCode, Termination};
@@ -68,7 +68,10 @@ commands! {
     /// Show the state of all replicas continuously.
     Top(top::TopArgs) => top::run;
     /// List the members of a cluster.
-    Members(status::StatusArgs) => health::members;
+    Members(status::StatusArgs) => members::members;
+    /// Remove a member from a cluster.
+    #[command(after_help = members::ABOUT)]
+    Remove(members::RemoveArgs) => members::remove;
     /// Find the problems of a cluster, and print their remedies.
     Doctor(health::DoctorArgs) => health::doctor;
     /// Verify the models of the service, and more: see `check --help`.

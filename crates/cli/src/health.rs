@@ -1,4 +1,4 @@
-//! `chinwag members` and `chinwag doctor`.
+//! `chinwag doctor`: finds the problems of a cluster, and prints their remedies.
 
 use crate::{
     CliError,
@@ -41,32 +41,6 @@ pub struct DoctorArgs {
     /// A comparison pauses the replicas for a time that grows with their data. 0 compares nothing.
     #[arg(long, default_value_t = 2_000)]
     compare_ms: u32,
-}
-
-/// Prints the members of a cluster, without asking them.
-pub fn members(args: &StatusArgs) -> Result<(), CliError> {
-    let config = config_with(&args.config, args.keys.as_ref())?;
-    let membership = config.membership_with_readers();
-    let addresses = config.addresses();
-    let places = membership.places().zip(&addresses);
-    for (replica, name) in places.filter(|(replica, _)| membership.is_member(*replica)) {
-        let address = net::lookup(name).map(|address| address.to_string());
-        let takes = if membership.is_writable(replica) { "updates" } else { "queries only" };
-        let at = address.as_deref().unwrap_or("no address");
-        if args.json {
-            println!(
-                "{}",
-                json!({
-                    "replica": replica.0, "name": name, "address": address, "takes": takes,
-                })
-            );
-        } else if at == name {
-            println!("{replica:?} {name} takes {takes}");
-        } else {
-            println!("{replica:?} {name} ({at}) takes {takes}");
-        }
-    }
-    Ok(())
 }
 
 /// Finds the problems of a cluster, and prints their remedies.

@@ -35,11 +35,13 @@ mod keys;
 mod live;
 mod log_writer;
 mod logs;
+mod members;
 mod output;
 mod progress;
 mod serve;
 mod services;
 mod status;
+mod survey;
 mod syntax;
 mod top;
 
