@@ -40,6 +40,7 @@ mod timers;
 mod value_digests;
 
 pub use admission::{Penalties, WAITING_UPDATES_MAX};
+pub use changes::COMMAND_KEPT_FOR;
 pub use clients::QUERY_TIMEOUT;
 pub use config::{HostConfig, START_GRACE, replica_manager};
 pub use error::HostError;
@@ -114,6 +115,8 @@ pub struct Host<S: Service, D, O = ()> {
     /// `Some` if this reader wants to become a member.
     joining: Option<Joining>,
     departure: Departure,
+    /// When to drop the command to change the members that the protocol keeps.
+    drop_command_at: Duration,
     /// The newest group that this replica knows. A reader can know it before its data do.
     group: Group,
     clients: Clients,
@@ -203,6 +206,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             following: Following::new(&config, &group, now, !lifecycle.awaits_data()),
             joining: config.applicant.clone().map(|applicant| Joining::new(applicant, now)),
             departure: Departure::default(),
+            drop_command_at: now,
             group,
             settings: config.description.clone(),
             clients: Clients::new(config.node.id, config.ack_replicas, now),
@@ -274,7 +278,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if let Some(following) = &mut self.following {
             following.ask(now, &self.machine, &mut self.journal, &mut self.outbox);
             following.report_lost(now, &mut self.observer);
-            if let Some(joining) = self.joining.as_mut().filter(|_| !following.is_copying()) {
+            if let Some(joining) = &mut self.joining {
                 joining.ask(now, &self.machine, following, &mut self.outbox)?;
             }
         }
@@ -997,6 +1001,12 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Runs a handler of the protocol, and queues its effects.
     fn step(&mut self, now: Duration, input: NodeInput<S>) -> Result<(), HostError> {
         let mut fx = mem::take(&mut self.spare_effects);
+        if now >= self.drop_command_at {
+            self.machine.drop_command();
+        }
+        if matches!(input, NodeInput::Message(_, Message::Sequencing(Sequencing::Command(_)))) {
+            self.drop_command_at = now + COMMAND_KEPT_FOR;
+        }
         self.machine.set_window(self.window_for(now, &input));
         if let Some(interrupted) = self.machine.step(input, &mut fx, &mut self.observer)? {
             return self.roll_back(now, interrupted);
@@ -1324,10 +1334,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             self.readers.deadline(now),
             self.following.as_ref().map(|following| following.deadline(now, &self.journal)),
             self.lifecycle.deadline(),
-            self.joining
-                .as_ref()
-                .and_then(Joining::deadline)
-                .filter(|_| !self.following.as_ref().is_some_and(Following::is_copying)),
+            self.joining.as_ref().map(Joining::deadline),
             self.subscribers.deadline(now).filter(|_| self.may_publish()),
             self.value_digests.deadline(),
         ];

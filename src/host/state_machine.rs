@@ -153,6 +153,11 @@ impl<S: Service> StateMachine<S> {
         self.trace(StepInput::GaveUp(requests), &Effects::default(), observer);
     }
 
+    /// Drops the kept command to change the members, as if it had been lost.
+    pub fn drop_command(&mut self) {
+        self.state.sequencer.command = None;
+    }
+
     /// Forgets the digests of discarded records.
     pub fn discard_digests(&mut self) {
         Digests::discard(&mut self.state.replica);

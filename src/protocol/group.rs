@@ -13,13 +13,16 @@ use std::{fmt, str::FromStr, sync::Arc};
 /// How many numbers an entry skips when it is closed. No member can record so many updates in isolation.
 pub const GAP_NUMBERS: u64 = 1 << 32;
 
+/// How many epochs a recovery skips, so that its group is newer than any that the lost members have chosen.
+pub const RECOVERY_EPOCHS: u64 = 1 << 16;
+
 /// Maximum length of the address of a member, in bytes: the longest name in the DNS, and a port.
 pub const ADDRESS_BYTES_MAX: usize = 260;
 
 /// The members of a cluster in one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Group {
-    /// The number of group records so far, including this one.
+    /// The number of group records so far, including this one, plus the epochs that recoveries have skipped.
     pub epoch: u64,
     /// The number of commands so far. A record that only closes entries has no command.
     pub changes: u64,
@@ -28,8 +31,10 @@ pub struct Group {
     pub cut: Timestamp,
     /// The present or last member of each entry in timestamps.
     pub entries: Vec<Member>,
-    /// The gaps of the latest record that closed entries. Every member has the earlier ones.
+    /// The gaps of the latest record that made any. Every member has the earlier ones.
     pub gaps: Vec<Gap>,
+    /// After a recovery: a number above all that the lost members can have used, in any entry. Otherwise zero.
+    pub floor: u64,
 }
 
 /// The present or last member with one entry in timestamps.
@@ -43,6 +48,9 @@ pub struct Member {
     pub address: String,
     /// The random number of its data directory. Zero for a founding member.
     pub directory: u32,
+    /// The first record of this entry has the number after this one. It is zero unless the entry was added after
+    /// a restore or a recovery, whose lost sessions can have lower numbers.
+    pub start: u64,
 }
 
 /// The state of one entry in timestamps.
@@ -69,7 +77,7 @@ pub struct MemberName {
 /// Numbers of one origin that no record has. The lost member of this entry may have used some of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Gap {
-    /// The entry.
+    /// The entry. A recovery also makes a gap in the positions of ordered updates.
     pub origin: ReplicaId,
     /// The number of the last record before the gap.
     pub last: u64,
@@ -108,6 +116,14 @@ pub enum GroupAction {
         /// The member.
         id: ReplicaId,
     },
+    /// All members but a minority are removed as lost. The survivors choose this record unanimously, because
+    /// they are no majority. Ordered updates that none of them has are lost too.
+    Recover {
+        /// The members that stay, including the one that submits the command.
+        survivors: Vec<ReplicaId>,
+        /// The lowest [`Group::floor`]. The time in microseconds is above all earlier ones.
+        floor: u64,
+    },
 }
 
 /// The reason why a member refuses a [`GroupCommand`].
@@ -127,6 +143,10 @@ pub enum Objection {
     NoMajority,
     /// The member to remove as lost answers.
     NotLost,
+    /// A majority answers, so the cluster needs no recovery.
+    HasMajority,
+    /// The members that answer are not the survivors in the command.
+    OtherSurvivors,
     /// Fewer members would remain than must acknowledge an update, which is this number.
     TooFew(u16),
 }
@@ -159,9 +179,10 @@ impl Group {
             state: MemberState::Active,
             address: addresses.get(id.index()).cloned().unwrap_or_default(),
             directory: 0,
+            start: 0,
         };
         let entries = membership.places().map(member).collect();
-        Self { epoch: 0, changes: 0, cut: membership.zero(), entries, gaps: Vec::new() }
+        Self { epoch: 0, changes: 0, cut: membership.zero(), entries, gaps: Vec::new(), floor: 0 }
     }
 
     /// Returns the entries that have members.
@@ -227,6 +248,10 @@ impl Group {
                     }
                 }
             }
+            GroupAction::Recover { survivors, .. } => {
+                let are_members = survivors.iter().all(|id| self.name_of(*id).is_some());
+                (survivors.is_empty() || !are_members).then_some(Objection::NoMember)
+            }
             GroupAction::Leave { id, .. } | GroupAction::RemoveLost { id } => {
                 match self.name_of(*id) {
                     None => Some(Objection::NoMember),
@@ -250,6 +275,14 @@ impl Group {
             2 * voters().filter(|(name, _)| answers(name.id)).count() <= voters().count()
         };
         let removed = match *action {
+            GroupAction::Recover { .. } if !lacks_majority(None) => {
+                return Some(Objection::HasMajority);
+            }
+            GroupAction::Recover { ref survivors, .. } => {
+                let is_listed = |name: MemberName| answers(name.id) == survivors.contains(&name.id);
+                return (!self.members().all(|(name, _)| is_listed(name)))
+                    .then_some(Objection::OtherSurvivors);
+            }
             GroupAction::Join { .. } => None,
             GroupAction::RemoveLost { id } if answers(id) => return Some(Objection::NotLost),
             GroupAction::RemoveLost { id } | GroupAction::Leave { id, .. } => Some(id),
@@ -263,20 +296,30 @@ impl Group {
             .then_some(Objection::TooFew(ack_replicas))
     }
 
-    /// Returns the next group, in which an action without an [`Objection`] is carried out.
-    pub(super) fn after(&self, action: &GroupAction, cut: Timestamp) -> Self {
+    /// Returns the next group, in which an action without an [`Objection`] is carried out. `timeline` is
+    /// the start of the latest restore.
+    pub(super) fn after(
+        &self,
+        rules: &Rules,
+        action: &GroupAction,
+        cut: Timestamp,
+        timeline: u64,
+    ) -> Self {
         let mut next =
             Self { epoch: self.epoch + 1, changes: self.changes + 1, cut, ..self.clone() };
         match action {
             GroupAction::Join { address, directory } => {
                 let place = self.free_entry();
                 let generation = self.entries.get(place).map_or(0, |last| last.generation + 1);
+                let start =
+                    self.entries.get(place).map_or(timeline.max(self.floor), |last| last.start);
                 let address = address.clone();
                 let member = Member {
                     generation,
                     state: MemberState::Active,
                     address,
                     directory: *directory,
+                    start,
                 };
                 match next.entries.get_mut(place) {
                     Some(entry) => *entry = member,
@@ -285,6 +328,15 @@ impl Group {
             }
             GroupAction::Leave { id, .. } => next.entries[id.index()].state = MemberState::Free,
             GroupAction::RemoveLost { id } => next.entries[id.index()].state = MemberState::Lost,
+            GroupAction::Recover { survivors, floor } => {
+                next.epoch = self.epoch + rules.epochs_of_recovery();
+                next.floor = self.floor.max(*floor);
+                next.gaps = vec![next.gap_of(rules, ReplicaId::SEQUENCER)];
+                // The lost members can have given a free entry to a further one.
+                for (id, _) in self.places().filter(|(id, _)| !survivors.contains(id)) {
+                    next.entries[id.index()].state = MemberState::Lost;
+                }
+            }
         }
         next
     }
@@ -293,23 +345,38 @@ impl Group {
     pub(super) fn closed(&self, rules: &Rules, cut: Timestamp) -> Self {
         let mut next = Self { epoch: self.epoch + 1, cut, gaps: Vec::new(), ..self.clone() };
         for (origin, _) in self.places().filter(|(_, member)| member.state == MemberState::Lost) {
-            let last = next.cut.get(origin);
-            next.gaps.push(Gap { origin, last, end: rules.end_of_gap(last) });
+            next.gaps.push(next.gap_of(rules, origin));
             next.entries[origin.index()].state = MemberState::Free;
         }
         next
     }
 
+    /// Returns the gap that begins at the cut.
+    fn gap_of(&self, rules: &Rules, origin: ReplicaId) -> Gap {
+        let last = self.cut.get(origin);
+        Gap { origin, last, end: rules.end_of_gap(last.max(self.floor)) }
+    }
+
+    /// Returns the gaps that a replica must pass before it can enter this group.
+    pub(super) fn all_gaps(&self) -> Vec<Gap> {
+        let new = self.places().map(|(origin, member)| Gap { origin, last: 0, end: member.start });
+        new.filter(|gap| gap.end > 0).chain(self.gaps.iter().copied()).collect()
+    }
+
+    /// Returns whether a replica with these records has one that this group counts as lost.
+    pub(super) fn excludes(&self, held: &Timestamp) -> bool {
+        self.gaps.iter().any(|gap| gap.has_lost(held))
+    }
+
     /// Returns whether a record from outside breaks no assumption of the handlers.
     pub fn is_sound(&self) -> bool {
-        let fits = |gap: &Gap| gap.origin.index() < self.entries.len() && gap.last <= gap.end;
         self.entries.len() <= MEMBERS_MAX.into()
             && self.gaps.len() <= self.entries.len()
             && self.cut.len() <= MEMBERS_MAX.into()
             && self.changes <= self.epoch
             && self.epoch < 1 << 30
             && self.members().next().is_some()
-            && self.gaps.iter().all(fits)
+            && self.gaps.iter().all(Gap::is_sound)
             && self.entries.iter().all(|member| {
                 member.address.len() <= ADDRESS_BYTES_MAX
                     && u64::from(member.generation) <= self.epoch
@@ -323,8 +390,8 @@ impl Group {
 
     /// Compares in an arbitrary total order, for sorting only.
     pub(super) fn total_cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.epoch, self.changes, &self.entries, &self.gaps)
-            .cmp(&(other.epoch, other.changes, &other.entries, &other.gaps))
+        (self.epoch, self.changes, self.floor, &self.entries, &self.gaps)
+            .cmp(&(other.epoch, other.changes, other.floor, &other.entries, &other.gaps))
             .then_with(|| self.cut.total_cmp(&other.cut))
     }
 }
@@ -340,15 +407,8 @@ pub(super) fn groups_cmp(a: &Option<Arc<Group>>, b: &Option<Arc<Group>>) -> std:
 impl GroupCommand {
     /// Compares in an arbitrary total order, for sorting only.
     pub(super) fn total_cmp(&self, other: &Self) -> std::cmp::Ordering {
-        let key = |command: &Self| match command.action.clone() {
-            GroupAction::Join { address, directory } => (0, address, directory, Timestamp::zero(0)),
-            GroupAction::Leave { id, held } => (1, String::new(), id.0.into(), held),
-            GroupAction::RemoveLost { id } => (2, String::new(), id.0.into(), Timestamp::zero(0)),
-        };
-        let (a, b) = (key(self), key(other));
-        (self.changes, a.0, a.1, a.2)
-            .cmp(&(other.changes, b.0, b.1, b.2))
-            .then_with(|| a.3.total_cmp(&b.3))
+        // The text shows all fields, and only models sort commands.
+        format!("{self:?}").cmp(&format!("{other:?}"))
     }
 }
 
@@ -360,6 +420,12 @@ impl GroupReport {
 }
 
 impl Gap {
+    /// Returns whether a gap from outside breaks no assumption of the handlers.
+    pub fn is_sound(&self) -> bool {
+        (self.origin.0 < MEMBERS_MAX || self.origin == ReplicaId::SEQUENCER)
+            && self.last <= self.end
+    }
+
     /// Returns whether a timestamp counts an update that is lost in this gap.
     pub fn has_lost(&self, ts: &Timestamp) -> bool {
         self.last < ts.get(self.origin) && ts.get(self.origin) < self.end
@@ -402,6 +468,10 @@ impl fmt::Display for Objection {
             Self::NotLost => {
                 f.write_str("the member to remove is not lost: it has answered in the last seconds")
             }
+            Self::HasMajority => f.write_str(
+                "a majority of the members answers, or has answered in the last seconds",
+            ),
+            Self::OtherSurvivors => f.write_str("the members that answer have changed"),
             Self::TooFew(count) => write!(f, "`durability.ack_replicas` needs {count} members"),
         }
     }

@@ -36,7 +36,7 @@ pub use feed::{Feed, Unseen};
 pub use front_end::{Cancel, FrontEnd, FrontEndState, InFlight, Routing};
 pub use group::{
     ADDRESS_BYTES_MAX, GAP_NUMBERS, Gap, Group, GroupAction, GroupCommand, GroupReport, Member,
-    MemberName, MemberState, NoMemberName, Objection, Standing,
+    MemberName, MemberState, NoMemberName, Objection, RECOVERY_EPOCHS, Standing,
 };
 pub use handshake::{Finding, Handshake, Loss, PeerEvidence, Promises};
 pub use held_replies::HeldReplies;

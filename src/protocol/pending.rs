@@ -108,6 +108,11 @@ impl Pending {
         self.keys.iter().copied()
     }
 
+    /// Returns whether an ordered update is blocked. Their keys are the highest ones.
+    pub fn has_ordered(&self) -> bool {
+        self.keys.last().is_some_and(|key| key.origin == ReplicaId::SEQUENCER)
+    }
+
     pub fn len(&self) -> usize {
         self.keys.len()
     }

@@ -7,8 +7,8 @@
 //! describes the situations for which they exist.
 
 use super::{
-    Ballot, GAP_NUMBERS, Membership, Promises, ReaderProgress, RecordKey, Relation, ReplicaId,
-    Serial, Timestamp, View,
+    Ballot, GAP_NUMBERS, Membership, Promises, RECOVERY_EPOCHS, ReaderProgress, RecordKey,
+    Relation, ReplicaId, Serial, Timestamp, View,
 };
 
 /// Knowledge of a replica about the identifier of an arriving update.
@@ -396,6 +396,16 @@ rules! {
 
     /// A request that depends on a lost update is refused.
     fn refuses_lost() -> bool { true }
+
+    /// In a recovery, all survivors together take the place of a majority. So two recoveries with a survivor in
+    /// common cannot both succeed, and the leader learns every proposal that a survivor has accepted.
+    fn is_unanimous(silent_survivors: usize) -> bool { silent_survivors == 0 }
+
+    /// A survivor votes only for a recovery that keeps all of its ordered updates.
+    fn may_vote_for_gaps(holds_lost: bool) -> bool { !holds_lost }
+
+    /// A recovery skips many epochs. Otherwise the survivors would follow a newer group of the lost members.
+    fn epochs_of_recovery() -> u64 { RECOVERY_EPOCHS }
 
     /// A lost member can have recorded updates without a barrier, so no immediate update is placed until its
     /// entry is closed.

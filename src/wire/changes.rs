@@ -10,7 +10,10 @@ use serde::{Deserialize, Serialize};
 use std::{net::SocketAddr, sync::Arc};
 
 /// Maximum size of an encoded group record, in bytes.
-pub const GROUP_BYTES_MAX: usize = MEMBERS_MAX as usize * (ADDRESS_BYTES_MAX + 64);
+pub const GROUP_BYTES_MAX: usize = MEMBERS_MAX as usize * (ADDRESS_BYTES_MAX + 80);
+
+/// The highest number from which entries may continue, so that they stay far below [`COUNT_MAX`].
+const FLOOR_MAX: u64 = COUNT_MAX / 2;
 
 /// A request to a member. Its sender has the key of the replicas, and the number of a reader.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -52,7 +55,11 @@ impl GroupRequest {
 /// Reads a group record that breaks no assumption of the handlers.
 pub(crate) fn read_group(reader: &mut Reader<'_>) -> Result<Arc<Group>, DecodeError> {
     let group: Group = reader.take()?;
-    let is_sound = group.is_sound() && fits(&group.cut) && group.gaps.iter().all(gap_fits);
+    let mut floors = group.entries.iter().map(|member| member.start).chain([group.floor]);
+    let is_sound = group.is_sound()
+        && floors.all(|floor| floor <= FLOOR_MAX)
+        && fits(&group.cut)
+        && group.gaps.iter().all(gap_fits);
     is_sound.then(|| Arc::new(group)).ok_or(DecodeError::Record)
 }
 
@@ -78,6 +85,9 @@ fn checked(command: GroupCommand) -> Result<GroupCommand, DecodeError> {
         }
         GroupAction::Leave { held, .. } => fits(held),
         GroupAction::RemoveLost { .. } => true,
+        GroupAction::Recover { survivors, floor } => {
+            survivors.len() <= MEMBERS_MAX.into() && *floor <= FLOOR_MAX
+        }
     };
     is_sound.then_some(command).ok_or(DecodeError::Record)
 }
@@ -88,5 +98,5 @@ fn fits(ts: &Timestamp) -> bool {
 }
 
 fn gap_fits(gap: &Gap) -> bool {
-    gap.origin.0 < MEMBERS_MAX && gap.last <= gap.end && gap.end <= COUNT_MAX
+    gap.is_sound() && gap.end <= COUNT_MAX
 }

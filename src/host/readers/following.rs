@@ -50,6 +50,7 @@ pub(in crate::host) struct Following<S: Service> {
     /// The records of the source according to its last answer, and the time of that answer.
     target: Timestamp,
     answered_at: Duration,
+    has_answer: bool,
     /// The time of the last answer of any member that was not from an earlier timeline.
     timeline_heard_at: Duration,
     /// Whether the last answer had records that the reader should hold by now.
@@ -91,6 +92,7 @@ impl<S: Service> Following<S> {
             probe_at: now,
             target: membership.zero(),
             answered_at: now,
+            has_answer: false,
             timeline_heard_at: now,
             expects_progress: false,
             changes_since_too_old: None,
@@ -183,6 +185,15 @@ impl<S: Service> Following<S> {
 
     // ---- polls ----
 
+    /// Returns whether a member has answered lately, and had no records then that are not in `held`.
+    pub fn is_current(&self, now: Duration, held: &Timestamp) -> bool {
+        let is_settled = self.has_data && self.copy.is_none() && self.spool.is_none();
+        is_settled
+            && self.has_answer
+            && now < self.answered_at + LOST_AFTER
+            && held.covers(&self.target)
+    }
+
     /// Queues the polls, probes and requests for chunks that are due.
     pub fn ask(
         &mut self,
@@ -267,6 +278,7 @@ impl<S: Service> Following<S> {
             return None;
         }
         self.answered_at = now;
+        self.has_answer = true;
         self.target = answer.member.held.clone();
         match (&answer.reply, &mut self.spool) {
             (Some(ReaderReply::Records(gossip)), Some(spool)) => {

@@ -41,8 +41,6 @@ pub struct Applicant {
 #[derive(Debug)]
 pub(in crate::host) struct Joining {
     applicant: Applicant,
-    /// Whether the last answer of a member had no records that this reader lacks.
-    is_current: bool,
     ask_at: Duration,
     /// The members that have reached the address, and the time of the first probe.
     reached_by: BTreeSet<ReplicaId>,
@@ -56,7 +54,6 @@ impl Joining {
     pub fn new(applicant: Applicant, now: Duration) -> Self {
         Self {
             applicant,
-            is_current: false,
             ask_at: now,
             reached_by: BTreeSet::new(),
             probed_at: None,
@@ -69,15 +66,13 @@ impl Joining {
         self.joined
     }
 
-    pub fn deadline(&self) -> Option<Duration> {
-        self.is_current.then_some(self.ask_at)
+    pub fn deadline(&self) -> Duration {
+        self.ask_at
     }
 
     /// Notes that the protocol has handled the reply of a member.
     pub fn on_reply<S: Service>(&mut self, reply: &Gossip<S>, machine: &StateMachine<S>) {
         let replica = machine.replica();
-        self.is_current =
-            replica.replica_ts().covers(&reply.ts) && reply.group.sender.epoch <= replica.epoch();
         self.joined =
             self.joined.or(machine.node().joins_as(replica, reply, self.applicant.directory));
     }
@@ -90,10 +85,14 @@ impl Joining {
         following: &Following<S>,
         outbox: &mut Outbox<S>,
     ) -> Result<(), HostError> {
-        if !self.is_current || now < self.ask_at {
+        if now < self.ask_at {
             return Ok(());
         }
         self.ask_at = now + ASK_INTERVAL;
+        if !following.is_current(now, machine.replica().replica_ts()) {
+            self.probed_at = None;
+            return Ok(());
+        }
         let group = machine.node().group(machine.replica());
         let Applicant { address, socket, directory, .. } = self.applicant.clone();
         if group.owner_of(directory).is_some() {

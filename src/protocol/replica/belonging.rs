@@ -3,8 +3,8 @@
 
 use super::Replica;
 use crate::protocol::{
-    Gap, Group, GroupCommand, MEMBERS_MAX, ProcessedRecord, ReplicaId, Rules, Service, Standing,
-    Timestamp, View, Votes,
+    Gap, Group, GroupCommand, ProcessedRecord, ReplicaId, Rules, Service, Standing, Timestamp,
+    View, Votes,
 };
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -32,9 +32,7 @@ impl Belonging {
     }
 
     pub fn is_sound(&self, held: &Timestamp) -> bool {
-        let is_passed = |gap: &Gap| {
-            gap.origin.0 < MEMBERS_MAX && gap.last <= gap.end && gap.end <= held.get(gap.origin)
-        };
+        let is_passed = |gap: &Gap| gap.is_sound() && gap.end <= held.get(gap.origin);
         self.group.as_ref().is_none_or(|group| group.is_sound() && held.covers(&group.cut))
             && self.gaps.iter().all(is_passed)
     }
@@ -64,17 +62,6 @@ impl<S: Service> Replica<S> {
     /// Returns the gaps that the replica timestamp has passed, oldest first.
     pub fn gaps(&self) -> &[Gap] {
         &self.belonging.gaps
-    }
-
-    /// Returns the gaps that a replica must pass before it can enter this group.
-    ///
-    /// After a restore, a new entry begins at the number from which all others continue. Sessions of the old
-    /// cluster can have lower ones.
-    pub(in crate::protocol) fn gaps_of(&self, group: &Group) -> Vec<Gap> {
-        let end = self.timeline();
-        let new =
-            group.places().filter(|_| end > 0).map(|(origin, _)| Gap { origin, last: 0, end });
-        new.chain(group.gaps.iter().copied()).collect()
     }
 
     /// Returns the number after which the next record of this origin follows the number `seq`.

@@ -6,6 +6,7 @@
 //! | join | a reader catches up; a group record; the reader catches up again, and becomes the member |
 //! | leave | the member stops recording; a group record whose cut has all of its records |
 //! | remove as lost | a group record; all members confirm it; a second record closes the entry |
+//! | recover | the same, but the first record removes a majority, and all survivors vote for it |
 
 use super::{ManagerState, ReplicaManager, sequencer::send};
 use crate::protocol::{
@@ -98,11 +99,17 @@ impl ReplicaManager {
         mut command: GroupCommand,
         fx: &mut Effects<S>,
     ) {
-        if self.group(&state.replica).objection(self.rules, &command).is_some() {
+        let is_foreign = from != self.id && Self::survivors(state).is_some();
+        if is_foreign || self.group(&state.replica).objection(self.rules, &command).is_some() {
             return;
         }
         match &mut command.action {
             GroupAction::Leave { id, .. } if *id != from => return,
+            GroupAction::Recover { survivors, .. }
+                if from != self.id || !survivors.contains(&from) =>
+            {
+                return;
+            }
             GroupAction::Leave { held, .. } if from == self.id => {
                 *held = self.rules.handed_over(state.replica.replica_ts(), self.id);
                 if state.replica.leave().is_none() {
@@ -115,15 +122,23 @@ impl ReplicaManager {
                 }
                 state.sequencer.command = Some(Arc::new(command));
             }
-            GroupAction::Join { .. } | GroupAction::RemoveLost { .. } => {
+            GroupAction::Join { .. }
+            | GroupAction::RemoveLost { .. }
+            | GroupAction::Recover { .. } => {
                 state.sequencer.command = Some(Arc::new(command));
             }
         }
         let view = state.replica.votes().view;
+        let recovers = Self::survivors(state).is_some();
         match state.sequencer.phase {
+            // The votes that this replica has can suffice now.
+            Phase::Leader { .. } | Phase::Candidate { .. } if recovers => {
+                self.choose_if_accepted(state, fx);
+                self.continue_ordering(state, fx);
+            }
             Phase::Leader { .. } => self.propose_next(state, fx),
             Phase::Candidate { .. } => {}
-            Phase::Follower if !view.has_leader() || view.leader == self.id => {
+            Phase::Follower if recovers || !view.has_leader() || view.leader == self.id => {
                 self.start_view(state, fx);
             }
             Phase::Follower if from == self.id => self.forward_command(state, view.leader, fx),
@@ -142,6 +157,16 @@ impl ReplicaManager {
         }
     }
 
+    /// Returns the survivors, while this replica carries out a recovery.
+    pub(super) fn survivors<S: Service>(state: &ManagerState<S>) -> Option<&[ReplicaId]> {
+        match &state.sequencer.command.as_ref()?.action {
+            GroupAction::Recover { survivors, .. } => Some(survivors),
+            GroupAction::Join { .. }
+            | GroupAction::Leave { .. }
+            | GroupAction::RemoveLost { .. } => None,
+        }
+    }
+
     /// Returns a command that this replica could propose as the leader.
     fn ready_command<'a, S: Service>(
         &self,
@@ -151,11 +176,15 @@ impl ReplicaManager {
         let is_ready = |command: &&GroupCommand| {
             let has_records = match &command.action {
                 GroupAction::Leave { held, .. } => replica.replica_ts().covers(held),
-                GroupAction::Join { .. } | GroupAction::RemoveLost { .. } => true,
+                GroupAction::Join { .. }
+                | GroupAction::RemoveLost { .. }
+                | GroupAction::Recover { .. } => true,
             };
             has_records && self.group(replica).objection(self.rules, command).is_none()
         };
-        replica.leave().into_iter().chain(state.sequencer.command.as_deref()).find(is_ready)
+        // The survivors may choose no other group than that of their recovery.
+        let leave = replica.leave().filter(|_| Self::survivors(state).is_none());
+        leave.into_iter().chain(state.sequencer.command.as_deref()).find(is_ready)
     }
 
     /// Returns the members whose confirmation of the newest group record this replica has not got.
@@ -193,8 +222,12 @@ impl ReplicaManager {
         let replica = &state.replica;
         let cut = || replica.replica_ts().clone();
         let next = match self.ready_command(state) {
-            _ if self.may_close(state) => self.group(replica).closed(self.rules, cut()),
-            Some(command) => self.group(replica).after(&command.action, cut()),
+            _ if self.may_close(state) && Self::survivors(state).is_none() => {
+                self.group(replica).closed(self.rules, cut())
+            }
+            Some(command) => {
+                self.group(replica).after(self.rules, &command.action, cut(), replica.timeline())
+            }
             None => return false,
         };
         let view = replica.votes().view;
@@ -226,7 +259,7 @@ impl ReplicaManager {
         fx: &mut Effects<S>,
     ) -> bool {
         let before = fx.journal.len();
-        for gap in state.replica.gaps_of(group) {
+        for gap in group.all_gaps() {
             if gap.last < gap.end && state.replica.replica_ts().get(gap.origin) == gap.last {
                 self.commit(state, Change::PassGap { gap }, fx);
             }

@@ -33,7 +33,7 @@ impl ReplicaManager {
         };
         // The service decides by the value, which must reflect all earlier ordered updates.
         let ordered = replica.replica_ts().ordered();
-        if replica.value_ts().ordered() != ordered {
+        if !replica.has_applied_ordered() {
             return;
         }
         // The preparation ends if another leader has used the position, or if the client has given up.

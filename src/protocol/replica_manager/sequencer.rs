@@ -22,9 +22,24 @@ impl ReplicaManager {
         self.members(replica).is_writable(self.id) && !self.is_removed(replica)
     }
 
-    /// Whether this many votes of other replicas, and that of this one, are a majority.
-    fn is_majority<S: Service>(&self, replica: &Replica<S>, others: usize) -> bool {
-        self.rules.is_majority(others + 1, self.voters(replica).count() + 1)
+    /// Whether the replicas that have answered in the present phase are a majority, including this one. In a
+    /// recovery, all survivors are enough.
+    fn has_quorum<S: Service>(&self, state: &ManagerState<S>) -> bool {
+        let has_answered = |peer: &ReplicaId| match &state.sequencer.phase {
+            _ if *peer == self.id => true,
+            Phase::Candidate { joined } => joined.contains_key(peer),
+            Phase::Leader { accepted_by, .. } => accepted_by.contains(peer),
+            Phase::Follower => false,
+        };
+        let answers = match &state.sequencer.phase {
+            Phase::Candidate { joined } => joined.len(),
+            Phase::Leader { accepted_by, .. } => accepted_by.len() + 1,
+            Phase::Follower => 0,
+        };
+        let silent =
+            |survivors: &[ReplicaId]| survivors.iter().filter(|id| !has_answered(id)).count();
+        self.rules.is_majority(answers, self.voters(&state.replica).count() + 1)
+            || Self::survivors(state).is_some_and(|all| self.rules.is_unanimous(silent(all)))
     }
 
     pub(super) fn to_voters<S: Service>(
@@ -224,7 +239,7 @@ impl ReplicaManager {
     /// An earlier leader may have told a client that this proposal is chosen.
     fn lead_if_joined<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
         let Phase::Candidate { joined } = &state.sequencer.phase else { return };
-        if !self.is_majority(&state.replica, joined.len() - 1) {
+        if !self.has_quorum(state) {
             return;
         }
         let accepted = joined.iter().filter_map(|(peer, last)| Some((*peer, last.as_ref()?)));
@@ -233,8 +248,9 @@ impl ReplicaManager {
             if is_newer { other } else { one }
         });
         let held = state.replica.replica_ts();
-        let open = newest.filter(|(_, last)| {
-            last.group.is_some() || self.rules.is_open(last.last(), held.ordered())
+        let open = newest.filter(|(_, last)| match last.group {
+            Some(_) => self.fits(&state.replica, last),
+            None => self.rules.is_open(last.last(), held.ordered()),
         });
         let mut proposal = None;
         if let Some((peer, open)) = open {
@@ -300,6 +316,9 @@ impl ReplicaManager {
             }
             return;
         }
+        if !self.fits(&state.replica, &proposal) {
+            return;
+        }
         // A majority must hold the dependencies, or the update could never be applied after the loss of the
         // leader.
         let held = state.replica.replica_ts();
@@ -317,19 +336,33 @@ impl ReplicaManager {
         send(ballot.view.leader, Sequencing::Accepted { ballot }, fx);
     }
 
-    fn choose_if_accepted<S: Service>(&self, state: &mut ManagerState<S>, fx: &mut Effects<S>) {
-        let Phase::Leader { proposal, accepted_by, .. } = &mut state.sequencer.phase else {
-            return;
-        };
-        if !self.rules.is_chosen(self.is_majority(&state.replica, accepted_by.len())) {
+    pub(super) fn choose_if_accepted<S: Service>(
+        &self,
+        state: &mut ManagerState<S>,
+        fx: &mut Effects<S>,
+    ) {
+        if !self.rules.is_chosen(self.has_quorum(state)) || self.is_outdated(state) {
             return;
         }
+        let Phase::Leader { proposal, .. } = &mut state.sequencer.phase else { return };
         let Some(proposal) = proposal.take() else { return };
         let ballot = proposal.ballot;
         // This is the leader's own vote. It is durable before anyone hears that the proposal is chosen.
         self.commit(state, Change::Accept { proposal }, fx);
         self.to_voters(&state.replica, Sequencing::Chosen { ballot }, fx);
         self.record_chosen(state, fx);
+    }
+
+    /// Returns whether this replica may vote for a proposal, as far as its gaps are concerned.
+    fn fits<S: Service>(&self, replica: &Replica<S>, proposal: &Proposal<S>) -> bool {
+        let holds_lost =
+            proposal.group.as_ref().is_some_and(|group| group.excludes(replica.replica_ts()));
+        self.rules.may_vote_for_gaps(holds_lost)
+    }
+
+    /// Returns whether the leader has proposed a recovery, and has received further ordered updates since.
+    fn is_outdated<S: Service>(&self, state: &ManagerState<S>) -> bool {
+        matches!(&state.sequencer.phase, Phase::Leader { proposal: Some(own), .. } if !self.fits(&state.replica, own))
     }
 
     /// Adds the accepted proposal to the log, because it is chosen.
@@ -431,6 +464,7 @@ impl ReplicaManager {
                     return;
                 }
             }
+            Phase::Leader { .. } if self.is_outdated(state) => return self.start_view(state, fx),
             Phase::Candidate { joined } => {
                 let silent = self.voters(replica).filter(|peer| !joined.contains_key(peer));
                 for peer in silent {
@@ -454,10 +488,10 @@ impl ReplicaManager {
     /// A candidate with a majority waits only for the dependencies of a reported proposal. The voters that
     /// hold them may have failed since, so they must answer again. Any other majority is just as safe.
     fn drop_unusable_answers<S: Service>(&self, state: &mut ManagerState<S>) {
-        let Phase::Candidate { joined } = &mut state.sequencer.phase else { return };
-        if !self.is_majority(&state.replica, joined.len() - 1) {
+        if !self.has_quorum(state) {
             return;
         }
+        let Phase::Candidate { joined } = &mut state.sequencer.phase else { return };
         let held = state.replica.replica_ts();
         joined.retain(|voter, accepted| {
             let prev = accepted.as_ref().and_then(|proposal| proposal.prev());
