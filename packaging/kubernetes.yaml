@@ -1,5 +1,7 @@
 # Three replicas. First create a key ring, and store it as a secret:
 #   chinwag keygen ring && kubectl create secret generic chinwag-ring --from-file=ring
+# Further pods join by themselves, and so does a pod whose volume was deleted. `replicas` in cluster.toml never changes.
+# Before you scale down, let the last pod leave: chinwag remove chinwag-4.chinwag:4001
 # The network policy admits only the replicas themselves, and pods of this namespace with
 # the label chinwag/client.
 apiVersion: v1
@@ -35,6 +37,8 @@ spec:
   replicas: 3
   # Start all pods at once, because the first one does not become ready without the others.
   podManagementPolicy: Parallel
+  # The directory of a replica that has left must not return with the next pod of its name.
+  persistentVolumeClaimRetentionPolicy: { whenScaled: Delete, whenDeleted: Retain }
   updateStrategy: { type: RollingUpdate }
   selector:
     matchLabels: { app: chinwag }
@@ -66,6 +70,10 @@ spec:
       containers:
         - name: chinwag
           image: chinwag
+          env:
+            - name: POD
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - { name: CHINWAG_ADDRESS, value: "$(POD).chinwag:4001" }
           ports:
             - { name: gossip, containerPort: 4001, protocol: UDP }
             - { name: metrics, containerPort: 9464, protocol: TCP }

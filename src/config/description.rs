@@ -30,8 +30,8 @@ const WARN_AFTER_FETCHES: u32 = 2;
 const WARN_EVERY_FETCHES: u32 = 30;
 
 impl Config {
-    /// Asks the member at `address` (`host:port`) for the settings of its cluster. In the result, this member
-    /// has the given address, and `key_file` names the given key ring.
+    /// Asks the member at `address` (`host:port`) for the settings of its cluster. In the result, `key_file`
+    /// names the given key ring.
     ///
     /// Errors of the kinds [`InvalidInput`](ErrorKind::InvalidInput) and
     /// [`InvalidData`](ErrorKind::InvalidData) mean that the caller must correct an argument. All others may
@@ -39,45 +39,45 @@ impl Config {
     pub fn fetch(address: &str, key_file: Option<&Path>, wait: Duration) -> io::Result<Self> {
         let Description { replica, settings, mut group, .. } =
             Self::describe(address, key_file, wait)?;
-        let mut config = Self::parse(Path::new("its settings"), &settings).map_err(unreadable)?;
-        let Some(name) = group.name_of(replica) else {
+        let config = Self::parse(Path::new("its settings"), &settings).map_err(unreadable)?;
+        if group.name_of(replica).is_none() {
             let members: Vec<_> =
                 group.members().map(|(_, member)| member.address.as_str()).collect();
             let role = if replica == ReplicaId::READER { "is a reader" } else { "was removed" };
             let why = format!("it {role}. Name one of the members: {}", members.join(", "));
             return Err(io::Error::new(ErrorKind::InvalidInput, why));
-        };
-        group.entries[replica.index()].address = address.into();
-        if let Some(own) = config.replicas.get_mut(replica.index()).filter(|_| name.generation == 0)
-        {
-            *own = address.into();
         }
+        group.entries[replica.index()].address = address.into();
         Ok(Self { key_file: key_file.map(Path::to_path_buf), group: Some(group), ..config })
     }
 
-    /// Repeats [`Config::fetch`] until the member answers. Returns `None` if `stop` is set before.
+    /// Repeats [`Config::fetch`] with each of these addresses in turn, until a member answers. Also returns its
+    /// address. Returns `None` if `stop` is set before.
     pub fn fetch_until(
-        address: &str,
+        addresses: &[String],
         key_file: Option<&Path>,
         stop: &AtomicBool,
-    ) -> io::Result<Option<Self>> {
-        for attempt in (1..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+    ) -> io::Result<Option<(String, Self)>> {
+        let attempts = (1..).take_while(|_| !stop.load(Ordering::Relaxed));
+        for (attempt, address) in attempts.zip(addresses.iter().cycle()) {
             let began = Instant::now();
-            match Self::fetch(
+            let error = match Self::fetch(
                 address,
                 key_file,
                 FETCH_TIMEOUT * attempt.min(WARN_AFTER_FETCHES + 1),
             ) {
-                Err(error)
-                    if matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::HostUnreachable) =>
-                {
-                    if attempt % WARN_EVERY_FETCHES == WARN_AFTER_FETCHES {
-                        warn!("waits for {address}: {error}");
-                    }
-                    thread::sleep(FETCH_TIMEOUT.saturating_sub(began.elapsed()));
-                }
-                fetched => return fetched.map(Some),
+                Ok(config) => return Ok(Some((address.clone(), config))),
+                Err(error) => error,
+            };
+            let may_pass = matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::HostUnreachable);
+            // One of several replicas can be a reader while it joins.
+            if !may_pass && (addresses.len() == 1 || error.kind() != ErrorKind::InvalidInput) {
+                return Err(error);
             }
+            if attempt % WARN_EVERY_FETCHES == WARN_AFTER_FETCHES {
+                warn!("waits for {address}: {error}");
+            }
+            thread::sleep(FETCH_TIMEOUT.saturating_sub(began.elapsed()));
         }
         Ok(None)
     }

@@ -90,7 +90,11 @@ pub struct ReplicaConfig {
     /// Makes this process a reader: the address of the member that it polls first.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub follow: Option<String>,
-    /// Makes this process a new member: the address of any present one. After the join, it has no effect.
+    /// Makes this process a new member: the address of any present one. If that does not answer, the addresses in
+    /// `replicas` are tried too. After the join, the setting has no effect.
+    ///
+    /// A replica that also has the `id` of a founding member, and creates its directory, first tries to be that
+    /// member. It joins only if the cluster has already begun without this directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub join: Option<String>,
     /// The name or the address of a lost member, which is removed before the join. Updates that only that member

@@ -37,6 +37,11 @@ pub enum HostError {
     /// This reader is now the member with this name. It must start again as that member.
     #[error("this replica has joined its cluster as {0}, and must start again")]
     Joined(MemberName),
+    /// A replica with the settings `id` and `join` cannot be that founding member. It joins at its next start.
+    #[error(
+        "the cluster already runs, so this new data directory must join it. Start the replica again"
+    )]
+    MustJoin,
     /// The address of a new replica belongs to a member.
     #[error(
         "{address} is the address of the member {member}. If its data directory is lost, add \

@@ -1,12 +1,12 @@
 //! Lets a new replica join a running cluster: it serves as a reader until it is a member, and its data
 //! directory then becomes that of the member. `host/readers/joining.rs` asks the members.
 
-use super::{Server, ServerError, ServerOptions, invalid, migration::rewrite};
+use super::{Server, ServerError, ServerOptions, invalid, migration::rewrite, reader_directory};
 use crate::{
     config::{Config, ReplicaConfig, SETTINGS_FILE},
     host::{Applicant, HostError, replica_manager},
     net::lookup,
-    protocol::{MemberName, ReplicaId, ReplicaManager, Service},
+    protocol::{MemberName, Replica, ReplicaId, ReplicaManager, Service},
     storage::{Disk, FileStorage, Identity, replace_file},
 };
 use std::io::{self, ErrorKind};
@@ -17,35 +17,80 @@ use tracing::info;
 /// Errors of the kind [`ErrorKind::Interrupted`] mean that the process was asked to stop first.
 pub(super) fn join<S: Service>(
     mut config: Config,
-    start: &ServerOptions,
+    start: &mut ServerOptions,
 ) -> Result<Config, ServerError> {
     let replica = config.replica.clone().expect("only a replica joins");
-    let address = replica.join.clone().expect("the caller has checked this");
-    let member = FileStorage::identity_in(&replica.data_dir).map_err(HostError::Storage)?;
-    let member = member.map(|found| found.replica).filter(|id| *id != ReplicaId::READER);
-    let stopped = || io::Error::new(ErrorKind::Interrupted, "stopped before it has joined");
-    if member.is_none() {
-        let settings = Config::fetch_until(&address, config.key_file.as_deref(), &start.stop)?;
-        config.take_settings(settings.ok_or_else(stopped)?).map_err(invalid)?;
-    } else if let Some(settings) = Config::stored_in(&replica.data_dir)? {
-        config.take_settings(settings).map_err(invalid)?;
-    }
-    let id = match member {
-        Some(id) => id,
-        None => serve_as_reader::<S>(&config, start)?.ok_or_else(stopped)?.id,
+    let found = FileStorage::identity_in(&replica.data_dir).map_err(HostError::Storage)?;
+    start.init &= found.is_none() && usize::from(replica.id) < config.replicas.len();
+    let id = match found.map(|found| found.replica) {
+        None if start.init => ReplicaId(replica.id),
+        None | Some(ReplicaId::READER) => {
+            let stopped = || io::Error::new(ErrorKind::Interrupted, "stopped before it has joined");
+            serve_as_reader::<S>(&mut config, start)?.ok_or_else(stopped)?.id
+        }
+        Some(id) => {
+            if let Some(settings) = Config::stored_in(&replica.data_dir)? {
+                config.take_settings(settings).map_err(invalid)?;
+            }
+            id
+        }
     };
     Ok(Config { replica: Some(ReplicaConfig { id: id.0, ..replica }), group: None, ..config })
 }
 
+/// Returns whether a replica that has stopped with this error can join instead: it has tried to be a founding
+/// member, but its peers have known another data directory, and its own holds nothing.
+pub(super) fn can_join_instead<S: Service>(
+    config: &Config,
+    replica: &Replica<S>,
+    error: &HostError,
+) -> bool {
+    let is_refused = matches!(
+        error,
+        HostError::OtherDirectory { accepted: false, .. }
+            | HostError::Removed { .. }
+            | HostError::StateLost { .. }
+            | HostError::VotesLost { .. }
+    );
+    let is_empty = replica.replica_ts().weight() == 0 && replica.epoch() == 0;
+    is_refused && is_empty && config.replica.as_ref().is_some_and(|own| own.join.is_some())
+}
+
+/// Turns the directory of such a replica into that of a reader.
+pub(super) fn give_up_founding<S: Service>(config: &Config) -> Result<(), HostError> {
+    let replica = config.replica.as_ref().expect("only a replica joins");
+    let [found, next] =
+        [ReplicaId(replica.id), ReplicaId::READER].map(|id| config.identity::<S>(id));
+    reader_directory::clear::<S>(&replica.data_dir, &found, &next)
+}
+
 /// Returns the name of the new member, or `None` if the process was asked to stop first.
 fn serve_as_reader<S: Service>(
-    config: &Config,
+    config: &mut Config,
     start: &ServerOptions,
 ) -> Result<Option<MemberName>, ServerError> {
-    let replica = config.replica.as_ref().expect("only a replica joins");
+    let replica = config.replica.clone().expect("only a replica joins");
+    let mut members: Vec<_> = replica.join.iter().chain(&config.replicas).cloned().collect();
+    members.retain(|member| Some(member.as_str()) != replica.advertised());
+    if members.is_empty() {
+        return Err(invalid(
+            "replica.join: this is the replica's own address; name a member".into(),
+        ));
+    }
+    let Some((member, settings)) =
+        Config::fetch_until(&members, config.key_file.as_deref(), &start.stop)?
+    else {
+        return Ok(None);
+    };
+    config.take_settings(settings).map_err(invalid)?;
     // Applications must not send their updates here yet.
-    let reader =
-        ReplicaConfig { follow: replica.join.clone(), api: None, record: None, ..replica.clone() };
+    let reader = ReplicaConfig {
+        id: ReplicaId::READER.0,
+        follow: Some(member),
+        api: None,
+        record: None,
+        ..replica.clone()
+    };
     let as_reader = Config { replica: Some(reader.clone()), ..config.clone() };
     let name = match Server::<S>::start_as_configured(as_reader, start.clone())?.run() {
         Err(ServerError::Host(HostError::Joined(name))) => name,

@@ -119,8 +119,7 @@ impl<S: Service> Server<S> {
             return Err(invalid(why));
         }
         if config.replica.as_ref().is_some_and(|replica| replica.join.is_some()) {
-            config = joining::join::<S>(config, &start)?;
-            start.init = false;
+            config = joining::join::<S>(config, &mut start)?;
         }
         Self::start_as_configured(config, start)
     }
@@ -247,11 +246,18 @@ impl<S: Service> Server<S> {
         let id = ReplicaId(config.replica.as_ref().map_or(0, |replica| replica.id));
         let at = transport.address();
         let has_ended = Arc::<AtomicBool>::default();
-        let peers = net::resolve(config.replicas, at.is_ipv6(), Arc::clone(&has_ended));
+        let peers = net::resolve(config.replicas.clone(), at.is_ipv6(), Arc::clone(&has_ended));
         let held = host.state().replica.replica_ts();
         info!("{id:?}: serving {} {} at {at}, with timestamp {held:?}", S::name(), S::version());
         let served = serve(&mut host, &mut transport, &clock, &peers, &stop);
         has_ended.store(true, Ordering::Relaxed);
+        if let Err(ServerError::Host(error)) = &served
+            && joining::can_join_instead(&config, &host.state().replica, error)
+        {
+            drop(host);
+            joining::give_up_founding::<S>(&config)?;
+            return Err(HostError::MustJoin.into());
+        }
         // A new member starts again with the same flag.
         if !matches!(served, Err(ServerError::Host(HostError::Joined(_)))) {
             stop.store(true, Ordering::Relaxed);
@@ -281,8 +287,9 @@ fn recorder<S: Service>(config: &Config, replica: &ReplicaConfig) -> io::Result<
     let Some(directory) = &replica.record else { return Ok(None) };
     let problem =
         |kind, why: &str| io::Error::new(kind, format!("record: {}: {why}", directory.display()));
-    if replica.join.is_some() {
-        let why = "not for a replica that joins, because `check conformance` cannot check its copy";
+    if Config::stored_in(&replica.data_dir)?.is_some() {
+        let why =
+            "not for a replica that has joined, because `check conformance` cannot check its copy";
         return Err(problem(io::ErrorKind::InvalidInput, why));
     }
     let node = replica_manager(config, replica);

@@ -4,9 +4,9 @@ use crate::{
     config::Config,
     host::HostError,
     protocol::{Replica, ReplicaId, Service},
-    storage::{Checkpoint, FileStorage, Storage},
+    storage::{Checkpoint, FileStorage, Identity, Storage},
 };
-use std::{io, sync::atomic::AtomicBool, time::Duration};
+use std::{io, path::Path, slice, sync::atomic::AtomicBool, time::Duration};
 use tempfile::TempDir;
 use tracing::info;
 
@@ -30,13 +30,25 @@ pub(super) fn provide(config: &mut Config) -> io::Result<Option<TempDir>> {
 /// address of a founding member also starts while that member is down.
 pub(super) fn learn_members(config: &mut Config, stop: &AtomicBool) -> io::Result<()> {
     let follow = config.replica.as_ref().and_then(|replica| replica.follow.clone());
-    let Some(address) = follow.filter(|_| config.group.is_none()) else { return Ok(()) };
-    let keys = config.key_file.as_deref();
-    let fetched = match config.followed_member() {
-        Some(_) => Config::fetch(&address, keys, FOUNDER_TIMEOUT).ok(),
-        None => Config::fetch_until(&address, keys, stop)?,
-    };
-    config.group = fetched.and_then(|settings| settings.group);
+    let Some(address) = follow else { return Ok(()) };
+    if config.group.is_none() {
+        let keys = config.key_file.as_deref();
+        let fetched = match config.followed_member() {
+            Some(_) => Config::fetch(&address, keys, FOUNDER_TIMEOUT).ok(),
+            None => Config::fetch_until(slice::from_ref(&address), keys, stop)?
+                .map(|(_, settings)| settings),
+        };
+        config.group = fetched.and_then(|settings| settings.group);
+    }
+    // The member can have another address here than among its peers.
+    let name = config
+        .group
+        .as_ref()
+        .and_then(|group| group.find(&address))
+        .filter(|name| name.generation == 0);
+    if let Some(own) = name.and_then(|name| config.replicas.get_mut(name.id.index())) {
+        *own = address;
+    }
     Ok(())
 }
 
@@ -51,10 +63,20 @@ pub(super) fn adapt<S: Service>(config: &Config) -> Result<bool, HostError> {
         && found.service == expected.service;
     if is_own && found.membership != expected.membership {
         info!("reader: drops its data, because the cluster has other founding members now");
-        let mut storage = FileStorage::open(directory, &found, false)?;
-        storage.load()?;
-        let mut empty = Replica::<S>::empty(expected.membership.writable.into());
-        storage.change_identity(&expected, Checkpoint::of(&mut empty)?)?;
+        clear::<S>(directory, &found, &expected)?;
     }
     Ok(true)
+}
+
+/// Gives a directory an empty state, and its next identity.
+pub(super) fn clear<S: Service>(
+    directory: &Path,
+    found: &Identity,
+    next: &Identity,
+) -> Result<(), HostError> {
+    let mut storage = FileStorage::open(directory, found, false)?;
+    storage.load()?;
+    let mut empty = Replica::<S>::empty(next.membership.writable.into());
+    storage.change_identity(next, Checkpoint::of(&mut empty)?)?;
+    Ok(())
 }

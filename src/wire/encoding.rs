@@ -309,10 +309,13 @@ impl Codec {
     }
 
     /// Returns whether a replica with a group record has sent this message in the cluster and the timeline of
-    /// this codec. A codec without a secret cannot tell clusters apart.
+    /// this codec. A new data directory has no history yet, and believes any cluster.
     pub(crate) fn is_of_same_history(&self, message: &[u8]) -> bool {
         let Evidence { identity, timeline, .. } = self.evidence_in(message);
-        timeline == self.timeline && self.secret.is_none_or(|own| Some(own.identity) == identity)
+        match self.secret {
+            Some(own) => timeline == self.timeline && Some(own.identity) == identity,
+            None => self.timeline == 0,
+        }
     }
 
     fn head(&self, bytes: &[u8]) -> Result<(Sender, Evidence), DecodeError> {

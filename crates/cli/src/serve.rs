@@ -13,11 +13,13 @@ use std::{
     fs::File,
     io::{self, ErrorKind},
     path::{Path, PathBuf},
+    slice,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
+use tracing::info;
 
 /// The replica to run. Each setting here takes precedence over the configuration file, so all replicas can
 /// share the file of the cluster.
@@ -32,7 +34,7 @@ pub struct ReplicaArgs {
     follow: Option<String>,
     /// Become a member of a running cluster: copy the data of the member at this address, and join. It needs
     /// --listen, --data-dir, and the key ring of the replicas. Later starts can use the same command line.
-    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["id", "follow", "init"])]
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "follow")]
     join: Option<String>,
     /// With --join: first remove this lost member, given by its name or its address. Updates that only that
     /// member had are lost. The replica waits while the member answers.
@@ -101,7 +103,12 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
     };
     let config = args.applied_to(config, &place)?;
     services::select_for(&config, &place)?;
-    match run_server(config, start) {
+    let mut served = run_server(config.clone(), start.clone());
+    if let Err(ServerError::Host(HostError::MustJoin)) = served {
+        info!("new replica: joins, because the cluster has begun without this data directory");
+        served = run_server(config, start);
+    }
+    match served {
         Err(ServerError::Io(error)) if error.kind() == ErrorKind::Interrupted => Ok(()),
         served => served.map_err(|error| to_cli_error(&place, error)),
     }
@@ -133,7 +140,8 @@ impl ReplicaArgs {
             self.join.as_ref().and(self.data_dir.as_deref()).map_or(Ok(None), Config::stored_in);
         let found = stored.and_then(|stored| match stored {
             Some(config) => Ok(Some(config)),
-            None => Config::fetch_until(address, self.keys.as_deref(), stop),
+            None => Config::fetch_until(slice::from_ref(address), self.keys.as_deref(), stop)
+                .map(|found| found.map(|(_, config)| config)),
         });
         let config = found.map_err(|error| to_cli_error(&place, error.into()))?;
         Ok(config.map(|config| (place, config)))
@@ -176,7 +184,9 @@ fn run_server(config: Config, start: ServerOptions) -> Result<(), ServerError> {
     // Report readiness before the replica accepts updates, because that may need peers which start later.
     logs::notify_supervisor(&NotifyState::Ready);
     let served = server.run();
-    logs::notify_supervisor(&NotifyState::Stopping);
+    if !matches!(served, Err(ServerError::Host(HostError::MustJoin))) {
+        logs::notify_supervisor(&NotifyState::Stopping);
+    }
     served
 }
 
@@ -226,7 +236,7 @@ fn exit_code(error: &HostError) -> u8 {
         },
         HostError::OpaqueType(_) | HostError::AddressInUse { .. } | HostError::NoSuchMember(_) => 2,
         // A name or a route can appear later.
-        HostError::Unreached { .. } | HostError::Joined(_) => 1,
+        HostError::Unreached { .. } | HostError::Joined(_) | HostError::MustJoin => 1,
         HostError::Left => 0,
         // The other process may be about to end, so a supervisor should try again.
         HostError::SecondProcess { .. } => 1,
