@@ -1,8 +1,9 @@
-(** Negative controls for replacement. Each removes one rule and shows a run that fails. With the rule, the same run
-    is correct. Replica 0 of three is lost, and replica 3 joins at an unused place. *)
+(** Negative controls for the replacement of a replica, which the program no longer has. They remain as long as the
+    tests of the comparison name them. Each removes one rule and shows a run that fails. With the rule, the same run is
+    correct. Replica 0 of three is lost, and replica 3 joins at an unused place. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Vec Core System Replacement.
+From Chinwag Require Import Vec Core System.
 
 Local Instance P4 : Params nat (list nat) :=
   {| nR := 4; nX := 0; apply := fun _ o _ _ v => v ++ [o]; also := fun _ _ _ _ v => v; v0 := [] |}.
@@ -20,7 +21,10 @@ Definition collect (asks : list nat) (s : rm4) : rm4 :=
   discard s (fold_left (fun floor k => vmin 4 floor (tget s k)) asks (rts s)).
 Definition hear (asks : list nat) (s : rm4) (g : gsp4) : rm4 := collect asks (merge s g).
 (** A replica records the replacement and restarts. *)
-Definition records (s : rm4) : rm4 := starts (Nat.eqb 0) (Nat.eqb 3) true s.
+Definition records (s : rm4) : rm4 := with_tbl s [[]; gone s; gone s; []].
+(** Replica [i] starts with a copy of [x]. *)
+Definition fresh_copy (i : nat) (x : rm4) : rm4 :=
+  restart (mkrm i (rts x) (vts x) (pend x) (done x) (exec x) (val x) (fin x) (gone x) []).
 
 (** ** Replicas 0 and 1 both record update 1, and replica 1 learns from record 2 that it is finished. Replica 2 sends
     its timestamp, and only then receives the record of replica 0. *)
@@ -100,28 +104,7 @@ Example copied_when_behind :
   vleb 4 (rts recorded_3) (rts (records rm_1)) = false.
 Proof. vm_compute. split; reflexivity. Qed.
 
-(** ** The theorems are not vacuous: from the initial state with three members and a fourth place, the survivors can
-    record the replacement in any order. *)
+(** ** A cluster can begin with three members and an unused place. *)
 Definition three : @st nat (list nat) := begin (fun k => if k =? 3 then 1 else k).
-Theorem it_happens : reach three /\ fits (Nat.eqb 0) (Nat.eqb 3) three /\
-  exists S, leads_to (Nat.eqb 0) (Nat.eqb 3) three S /\ may_copy (Nat.eqb 0) S /\ stays (Nat.eqb 0) (sys S) 1.
-Proof.
-  assert (Four : forall k, k < @nM _ _ P4 -> k = 0 \/ k = 1 \/ k = 2 \/ k = 3) by (unfold nM; simpl; lia).
-  assert (St : forall i s, heir s = heir three -> i = 1 \/ i = 2 -> stays (Nat.eqb 0) s i).
-  { intros i s H [->| ->]; unfold stays, member, nM; rewrite H; simpl; auto with arith. }
-  split; [|split].
-  - apply R_init. intros k Hk. destruct (Four k Hk) as [->|[->|[->| ->]]]; unfold nM; simpl; lia.
-  - constructor.
-    + intros k Hk. apply Nat.eqb_eq in Hk as <-. split; [simpl; lia|discriminate].
-    + intros r [].
-    + exists 3. reflexivity.
-    + intros i (Hi & _ & _). unfold nM in Hi. simpl in *. lia.
-  - eexists. split; [|split].
-    + unfold leads_to. eapply Go_step; [eapply Go_step; [apply Go_start|]|].
-      * apply (G_record _ _ _ _ _ _ 2 (tbl (starts (Nat.eqb 0) (Nat.eqb 3) true (rm0 2))));
-          [apply St; auto|reflexivity|intros k _; apply vle_refl].
-      * apply (G_record _ _ _ _ _ _ 1 (tbl (starts (Nat.eqb 0) (Nat.eqb 3) true (rm0 1))));
-          [apply St; auto|reflexivity|intros k _; apply vle_refl].
-    + intros i (Hi & Hm & Hl). destruct (Four i Hi) as [->|[->|[->| ->]]]; try reflexivity; discriminate.
-    + apply St; auto.
-Qed.
+Theorem it_happens : reach three /\ ~ member three 3.
+Proof. split; [|discriminate]. apply R_init. intros [|[|[|[|k]]]]; unfold nM; simpl; lia. Qed.

@@ -3,8 +3,8 @@
     replica crashes any more or is read-only, and all replicas are gossip partners. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
-From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Replaced Reachable Theorems Fragments
-  Progress Simulation Rest FairEnd Effects.
+From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Reachable Theorems Fragments Progress
+  Simulation Rest FairEnd Effects.
 
 (** ** Runs of handlers *)
 Section Run.
@@ -90,8 +90,7 @@ Proof.
   assert (X : heir b = heir a /\ lied a = false).
   { destruct H; simpl in *; try (split; [reflexivity|assumption]).
     - split; auto. now destruct (lied s0).
-    - split; auto. now destruct (lied s0).
-    - discriminate. }
+    - split; auto. now destruct (lied s0). }
   destruct X as [Hh La]. split; auto. now apply calm_step with (s2 := b).
 Qed.
 

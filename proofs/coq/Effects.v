@@ -1,8 +1,8 @@
 (** The effects of the handlers on the timestamp table and on pending acknowledgements. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
-From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Replaced Reachable Theorems
-  Progress Simulation Rest FairEnd.
+From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Reachable Theorems Progress Simulation
+  Rest FairEnd.
 
 Section Effects.
 Context {Op Val : Type} {P : Params Op Val}.

@@ -2,8 +2,8 @@
     everything, and the logs are empty. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
-From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Replaced Reachable Theorems Fragments
-  Progress Rest.
+From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Reachable Theorems Fragments Progress
+  Rest.
 
 Section FairEnd.
 Context {Op Val : Type} {P : Params Op Val}.
@@ -12,7 +12,7 @@ Notation urec := (@urec Op).
 Notation st := (@st Op Val).
 Notation mgr := (@mgr Op Val).
 
-(** While clients are honest and no replica is replaced, no record disappears. *)
+(** If no client has lied, none had lied before. No record disappears. *)
 Lemma calm_acc (s s' : st) : calm s s' -> lied s' = false -> lied s = false /\ incl (acc s) (acc s').
 Proof.
   induction 1 as [s|s1 s2 s3 H _ _ IH]; intros L; [split; auto using incl_refl|]. destruct (IH L) as [L2 A].
@@ -20,8 +20,7 @@ Proof.
   { destruct H; simpl in *; try (split; [assumption|apply incl_refl]).
     - split; [|apply incl_refl]. now destruct (lied s).
     - split; [|apply incl_refl]. destruct (lied s); auto.
-    - split; [exact L2|apply incl_tl, incl_refl].
-    - discriminate. }
+    - split; [exact L2|apply incl_tl, incl_refl]. }
   destruct X as [L1 A1]. split; auto. eapply incl_tran; eauto.
 Qed.
 

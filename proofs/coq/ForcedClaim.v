@@ -1,5 +1,5 @@
 (** The claim for runs with causal and forced updates, readable alone. [ForcedHolds.forced_claim_holds] is its
-    proof. The claim has no immediate updates and no replacement of a replica.
+    proof. The claim has no immediate updates and no change of the group.
 
     Nothing here looks into the handlers, so they need no trust. This file uses only data types of the other
     files (check.sh verifies this):

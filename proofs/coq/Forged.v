@@ -1,7 +1,7 @@
 (** Negative controls for the checker of [Trace]: without one of its checks, it accepts a trace that is not a run. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Replaced Reachable Trace Controls.
+From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Reachable Trace Controls.
 
 Definition C3 : cfg := mkcfg [] 0 false false 9 9 0 [] [] None.
 Definition accepts (l : list event) : bool := match check Nat.eqb t0 l with Some _ => true | None => false end.

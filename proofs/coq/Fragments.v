@@ -1,7 +1,7 @@
 (** The records that a gossip message delivers, whole or in fragments. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
-From Chinwag Require Import Vec Core Local System Invariant Preserve Replaced Reachable Converge Theorems.
+From Chinwag Require Import Vec Core Local System Invariant Preserve Reachable Converge Theorems.
 
 Section Fragments.
 Context {Op Val : Type} {P : Params Op Val}.

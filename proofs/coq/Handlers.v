@@ -9,7 +9,8 @@ Section Handlers.
 Context {Op Val : Type} {P : Params Op Val}.
 Notation rm := (@rm Op Val).
 
-(** The configuration. It changes only at a restart after a replacement. *)
+(** The configuration. [epoch], [newcomers], [hear], [on_copy] and [may_ask] remain from the replacement of replicas,
+    because the comparison with Rust calls them. No theorem is about a run in which the configuration changes. *)
 Record cfg := mkcfg {
   partners : list nat; batch : nat; pulls : bool; relays : bool;
   pend_max : nat; wait_max : nat;

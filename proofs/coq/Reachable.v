@@ -1,7 +1,7 @@
 (** Every step keeps the invariant, so it holds in every reachable state. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
-From Chinwag Require Import Vec Core Local System Invariant Preserve Replaced.
+From Chinwag Require Import Vec Core Local System Invariant Preserve.
 
 Section Reachable.
 Context {Op Val : Type} {P : Params Op Val}.
@@ -46,8 +46,6 @@ Proof.
   - eapply inv_recv; eauto.
   - now apply inv_discard.
   - now apply inv_crash.
-  - now apply inv_replaced.
-  - now apply inv_copy.
   - apply inv_send; auto. intros net'. apply (I_fe _ I f).
   - apply inv_send; auto. intros net' r [].
   - pose proof (I_loc _ I i H) as L. pose proof (I_net _ I _ H0) as Hq. simpl in Hq.
@@ -77,9 +75,6 @@ Proof.
   assert (K : forall m, In (MQrep c v t d h) (m :: net s) -> (forall c v t d h, m <> MQrep c v t d h) -> NoDup h).
   { intros m [E|E] N; [now elim (N c v t d h)|eapply IH; eauto]. }
   destruct S; simpl in Hm; try solve [eapply IH; eauto|eapply K; [exact Hm|discriminate]].
-  - apply in_app_or in Hm as [Hm|Hm]; [apply in_map_iff in Hm as (g & E & _); discriminate|].
-    apply in_flat_map in Hm as (m & Hn & Hm). destruct m; simpl in Hm; try (destruct (within _ _ _) in Hm);
-      try (destruct Hm as [Hm|[]]; inversion Hm; subst; eapply IH; eauto). destruct Hm.
   - destruct Hm as [Hm|Hm]; [|eapply IH; eauto]. inversion Hm; subst.
     pose proof (L_nd _ _ _ _ (I_loc _ I i H)) as N. revert N. generalize (pend (rms s i)). clear.
     induction (hist s i) as [|x l IHl]; intros p N; [constructor|]. inversion N; subst.
@@ -101,10 +96,5 @@ Proof.
     + apply Gen_ts, (L_corr _ _ _ _ L), in_or_app. now right.
     + destruct y as [c' y]. apply (L_exec _ _ _ _ L) in Hy as (_ & _ & _ & G). eapply Gen_incl; [|exact G].
       intros r Hr. apply (L_corr _ _ _ _ L), in_or_app. now left.
-  - apply in_app_or in Hm as [Hm|Hm]; [apply in_map_iff in Hm as (g & E & _); discriminate|].
-    apply in_flat_map in Hm as (m & Hn & Hm). destruct m; simpl in Hm; try (destruct (within _ _ _) eqn:F in Hm);
-      try (destruct Hm as [Hm|[]]; inversion Hm; subst); [|destruct Hm].
-    pose proof (IH _ _ _ Hn) as G. intros k Hk. destruct (G k Hk) as [|(r & Hr & Hle & E)]; auto. right. exists r.
-    splits; auto. apply in_only. split; auto. now apply (within_kept s src I t r).
 Qed.
 End Reachable.

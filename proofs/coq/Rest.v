@@ -3,8 +3,8 @@
     replica eventually knows this. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
-From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Replaced Reachable Theorems Fragments
-  Progress Simulation.
+From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Reachable Theorems Fragments Progress
+  Simulation.
 
 Section Rest.
 Context {Op Val : Type} {P : Params Op Val}.

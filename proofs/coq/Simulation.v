@@ -2,8 +2,8 @@
     messages. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
-From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Replaced Reachable Converge
-  Theorems Fragments Progress.
+From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Reachable Converge Theorems Fragments
+  Progress.
 
 Section Simulation.
 Context {Op Val : Type} {P : Params Op Val}.

@@ -2,31 +2,30 @@
     definitions with their own dependencies (check.sh verifies that none is missing): Vec [get] [vle] [veq];
     Core [Params] [nM] [urec] [r_seq] [rm0] [known] [replay]; Local [ordered]; Theorems [law]; Simulation [asked]
     [Sim]; Progress [calm] [fair] [converged]; FairEnd [told] [remember]; Rest [rests] [answers] [knows_all]
-    [partners_kept]; Replacement [stage] [stays] [fits] [leads_to] [may_copy]; Deployed [event] [undisturbed]; Handlers
+    [partners_kept]; Deployed [event] [undisturbed]; Handlers
     [cfg] [mgr] [start] [is_owed]. The proofs need no trust: Coq checks them. Nor do the functions that the claim
     is about (Handlers [on_update] [on_query_message] [on_gossip] [on_pull] [on_gossip_timer] [on_start]); but
     see the README for how they are tied to src/protocol.
 
     Vocabulary. [nR] replicas are writable, [nX] more are read-only, [nM] is their sum; all three
-    are arbitrary, and count places, including those of replaced replicas and of their replacements.
+    are arbitrary, and count places, including unused ones.
     [vle nR u v] is [u <= v] in each of the [nR] entries, [veq] is equality in each.
     In a state [s] of the system:
 
     - [rms s i] is replica [i]: [rts] replica timestamp, [vts] value timestamp, [pend] and [done]
       the log (waiting, executed), [exec] deduplication table, [fin] watermarks, [gone] discarded, [val] value.
-    - [acc s] are all records that were ever created, except those that were lost with their replicas.
+    - [acc s] are all records that were ever created.
     - [hist s i] are the records that [i] applied, in order. It is kept for the statement only; no function reads it.
     - [net s] is every message that was ever sent. Any of them may arrive at any time, again, or never.
     - [gdep s c] are the records of which the client knew when it submitted [c]: those of its own updates
       that were replied to, all that its answers reflected, and those that other clients told it of. This
       mentions no timestamp.
-    - [lied s] says whether a client ever sent dependencies that it had not seen, or anyone was replaced.
-    - [member s i] says that place [i] belongs to a current member of the cluster. All do until a replica
-      is replaced; the places of new replicas are empty before. *)
+    - [lied s] says whether a client ever sent dependencies that it had not seen.
+    - [member s i] says that place [i] belongs to a member of the cluster. The members never change. *)
 From Coq Require Import List Arith.
 Import ListNotations.
-From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Replaced Reachable Theorems Fragments
-  Progress Replacement Simulation Rest FairEnd Effects Deployed.
+From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Reachable Theorems Fragments Progress
+  Simulation Rest FairEnd Effects Deployed.
 
 Section Statement.
 Context {Op Val : Type} {P : Params Op Val}.
@@ -104,43 +103,10 @@ Proof.
     now apply gossip_is_steps|now apply pull_is_steps|now apply timer_is_steps|now apply start_is_steps].
 Qed.
 
-(** Replacement: some members are lost permanently and new ones join, under the conditions in [replaces]. Each
-    [survivor] keeps its records, value and history, and a new replica starts with those of a survivor. Only records
-    that no survivor held are lost. The resulting state satisfies [safety], like every other state. *)
-Theorem replacement (s : st) src new late : reach s -> replaces s src new late ->
-  let s' := replaced s src new late in
-  reach s' /\
-  (forall r, In r (acc s') <-> In r (acc s) /\ exists i, survivor s src i /\ received s i r) /\
-  (forall i, i < nM -> survivor s src (src i) /\ hist s' i = hist s (src i) /\
-     val (rms s' i) = val (rms s (src i)) /\ forall r, received s' i r <-> received s (src i) r) /\
-  (forall i, survivor s src i -> member s' i /\ hist s' i = hist s i /\ rms s' i = rms s i).
-Proof.
-  intros R W s'. destruct (replacement_loses_only s R src new late W) as (A & B & C).
-  split; [eapply R_step; [exact R|]; now apply S_replace|]. split; [exact A|]. split; [|exact C].
-  intros i Hi. split; [now apply (W_src _ _ _ _ W)|now apply B].
-Qed.
-
-(** The process of a replacement. Each survivor records it at its own time and follows the rules of [Replacement],
-    while the others continue. These steps are a run of the system ([goes_steps]). After the last survivor has
-    recorded it, [replaces] holds for the members' current states and the messages that they have sent since. *)
-Theorem recording lost new (s0 : st) (S : stage) (from : nat -> nat) :
-  reach s0 -> fits lost new s0 -> leads_to lost new s0 S -> may_copy lost S ->
-  (exists d, stays lost (sys S) d) -> (forall k, new k = true -> stays lost (sys S) (from k)) ->
-  reach (sys S) /\ exists src,
-    (forall i, stays lost (sys S) i -> src i = i) /\ (forall k, new k = true -> src k = from k) /\
-    replaces (sys S) src new (said S).
-Proof.
-  intros R T H M (d & Hd) Hf. destruct (takes_effect lost new s0 S from d R T H M Hd Hf) as (A & B).
-  split; [exact A|]. exists (heirs lost new S from d). split; [|split; [|exact B]].
-  - intros i Hi. now apply heirs_stay.
-  - intros k Hk. apply heirs_new; auto. destruct (leads_to_GI _ _ _ _ R T H) as [_ [T1 _ _ _]]. now apply T1.
-Qed.
-
-(** Liveness. Take an infinite run from a reachable state, without replacements and without new records after [t0].
+(** Liveness. Take an infinite run from a reachable state, without new records after [t0].
     Let gossip be [fair]: infinitely often, every writable member gets a message through to every other member, or has
     nothing to send. Then eventually every member has received every record, and all value timestamps are equal. If
-    clients were always honest and no replica was ever replaced, every member has applied every record
-    ([converged]). *)
+    clients were always honest, every member has applied every record ([converged]). *)
 Theorem liveness (run : nat -> st) (t0 : nat) :
   reach (run 0) -> (forall t, calm (run t) (run (S t))) -> fair run ->
   (forall t, t0 <= t -> acc (run t) = acc (run t0)) ->
@@ -162,7 +128,7 @@ Proof.
     (conj (fun j => timer_rests C m j R) (conj (start_rests C (core m) (proj2 R)) (first_rests C))))))).
 Qed.
 
-(** Termination. Assume also that no replica was replaced, that crashes stop, and that each replica keeps reaching the
+(** Termination. Assume also that all places are members, that crashes stop, and that each replica keeps reaching the
     peers that keep records for it until they know its timestamp ([told]; acknowledgements ensure this). Then
     eventually every replica knows that all have all records, so timers send only pending acknowledgements. If clients
     were always honest, every log is empty, and no query with honest dependencies is blocked. *)

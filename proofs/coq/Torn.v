@@ -2,8 +2,8 @@
     reachable in the system, by a run in which the handler crashed at this point. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Replaced Reachable Theorems Fragments
-  Progress Simulation.
+From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Reachable Theorems Fragments Progress
+  Simulation.
 
 Section Torn.
 Context {Op Val : Type} {P : Params Op Val}.

@@ -3,8 +3,8 @@
     proved handler, and verifies that every received message was sent. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Replaced Reachable Theorems Fragments
-  Progress Simulation.
+From Chinwag Require Import Vec Core Handlers Local System Invariant Preserve Reachable Theorems Fragments Progress
+  Simulation.
 From Chinwag Require Import Statement.
 
 Section Trace.
@@ -143,7 +143,7 @@ Definition answer_to (t : trace) (e : event) : option work :=
   | IStart => Some (start (on_start C (core m)))
   end.
 
-(** The runs are those in which no replica was replaced. *)
+(** The runs are those in which all places are members. *)
 Definition nobody (l : list nat) : bool := match l with [] => true | _ => false end.
 
 Definition check1 (t : trace) (e : event) : option (trace * work) :=
