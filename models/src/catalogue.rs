@@ -9,7 +9,6 @@ mod handshake;
 mod observed;
 mod ordered;
 mod readers;
-mod replacement;
 
 use crate::{
     model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, ServiceKind},
@@ -281,12 +280,6 @@ pub const CATALOGUE: &[Model] = &[
         expected_size: (115_024, 26),
         ..DEFAULTS
     },
-    replacement::ANY_MOMENT,
-    replacement::LOSS,
-    replacement::LATE_DUPLICATE,
-    replacement::TWO_PEERS,
-    replacement::VOTES,
-    replacement::BARRIER,
     readers::ANY_MEMBER,
     readers::SENT_TWICE,
     readers::CRASH,
@@ -311,8 +304,6 @@ pub const CATALOGUE: &[Model] = &[
     corner_cases::RING_FRAGMENTS,
     corner_cases::BLOCKED_UPDATE,
     corner_cases::BLOCKED_QUERY,
-    corner_cases::REPLACE_FRAGMENTS,
-    corner_cases::REPLACE_TWICE,
     corner_cases::RESTARTED_CLIENT,
     corner_cases::CLIENT_MESSAGE_RACE,
     Model {

@@ -9,10 +9,6 @@ use chinwag::{
     protocol::{Message, Phase, Sequencing},
 };
 
-pub(crate) fn accepts_epoch(node: &chinwag::protocol::ReplicaManager, said: u16) -> bool {
-    node.rules().accepts_epoch(said, node.membership.epoch)
-}
-
 /// Returns whether the message can never affect this replica again.
 pub(crate) fn is_dead_at_replica(
     node: &ReplicaNode,
@@ -26,11 +22,7 @@ pub(crate) fn is_dead_at_replica(
         // A copy can take a reader back.
         (_, Message::Gossip(_) | Message::Update(_)) if node.node.is_reader() => return false,
         (MemberState::Restored, Message::Update(_)) => return !node.handshakes,
-        (MemberState::Joining { .. }, _) | (_, Message::Tell { .. }) => return false,
-        // The replica ignores gossip of an earlier or a later epoch.
-        (_, Message::Gossip(gossip)) if !accepts_epoch(node.protocol_node(local), gossip.epoch) => {
-            return gossip.epoch < node.protocol_node(local).membership.epoch;
-        }
+        (_, Message::Tell { .. }) => return false,
         _ => {}
     }
     match message {
@@ -60,7 +52,7 @@ fn is_dead_vote(local: &ReplicaNodeState, vote: &Sequencing<Application>) -> boo
     let phase = &local.state.sequencer.phase;
     match vote {
         Sequencing::Forward(update) => local.state.replica.known(update.id).finished,
-        Sequencing::NewView { .. } => false,
+        Sequencing::NewView { .. } | Sequencing::Command(_) => false,
         Sequencing::Joined { view, .. } => {
             *view < votes.view || *view == votes.view && !matches!(phase, Phase::Candidate { .. })
         }

@@ -3,7 +3,7 @@
 pub use crate::application::ServiceKind;
 use crate::{
     application::{TAGS_MAX, Tag, Tags, operation},
-    node::{ClientAction, ClientNode, DriverMutation, Node, ReplicaNode, Role, after_replacing},
+    node::{ClientAction, ClientNode, DriverMutation, Node, ReplicaNode, Role},
     view::Constants,
 };
 use chinwag::{
@@ -81,8 +81,6 @@ pub enum Family {
     Causal,
     /// Causal updates with loss, repetitions or crashes.
     Faults,
-    /// The replacement of a replica.
-    Replacement,
     /// A reader, with its polls and copies.
     Readers,
     /// The questions after a start.
@@ -105,7 +103,6 @@ impl Family {
         match self {
             Self::Causal => "causal updates",
             Self::Faults => "loss, repetition, crashes",
-            Self::Replacement => "replacement",
             Self::Readers => "readers",
             Self::Handshake => "restarts and old copies",
             Self::Forced => "forced updates",
@@ -144,10 +141,8 @@ pub struct Model {
     pub gives_up: bool,
     /// How often each client loses its state and starts again.
     pub restarts: u8,
-    /// Is the first replica lost or restored from an old copy, and replaced by the last one?
-    pub replaces: bool,
-    /// Which replicas were replaced before the start, in this order: each by a new one with the next number.
-    pub replaced_before: &'static [u16],
+    /// The entries in timestamps that have no member.
+    pub absent: &'static [u16],
     /// How often replicas may replace a leader of ordered updates that does not answer.
     pub views: u8,
     /// Whether a replica without a request of its own also replaces a leader before the faults end.
@@ -221,8 +216,7 @@ pub const DEFAULTS: Model = Model {
     retries: 0,
     gives_up: false,
     restarts: 0,
-    replaces: false,
-    replaced_before: &[],
+    absent: &[],
     views: 1,
     takeovers: false,
     broken_links: &[],
@@ -268,7 +262,6 @@ impl Model {
             _ if is_observed => Family::Observed,
             _ if !self.outage.is_empty() => Family::Outage,
             _ if self.restart != Restart::AtOnce => Family::Handshake,
-            _ if self.replaces => Family::Replacement,
             ServiceKind::Bank(letters) if letters.contains('i') => Family::Immediate,
             ServiceKind::Bank(_) => Family::Forced,
             _ if has_faults => Family::Faults,
@@ -315,32 +308,17 @@ impl Model {
         Ok(Self { scripts: scripts.collect::<Vec<_>>().leak(), service, ..self })
     }
 
-    /// Returns the members of the cluster, including a future replacement replica.
+    /// Returns the members of the cluster.
     pub fn membership(&self) -> Membership {
         let writable = self.writable;
         let replicas = self.writable + self.read_only;
-        Membership { writable, replicas, ..self.initial_membership() }
+        let absent = self.absent.iter().fold(0, |bits, entry| bits | 1 << entry);
+        Membership { writable, replicas, absent, lost: 0 }
     }
 
     /// Returns the replicas that the clients know: the members, and the reader.
     pub fn membership_with_reader(&self) -> Membership {
         self.membership().and_read_only(self.has_reader.into())
-    }
-
-    /// Returns the members at the start, after all earlier replacements.
-    fn initial_membership(&self) -> Membership {
-        let first = Membership::of(
-            self.writable - self.replaced_before.len() as u16 - u16::from(self.replaces),
-        );
-        self.replaced_before
-            .iter()
-            .fold(first, |members, old| after_replacing(members, ReplicaId(*old)))
-    }
-
-    /// Returns the replica that is replaced, if any: the first remaining one.
-    fn old(&self) -> Option<ReplicaId> {
-        let there = |place: &u16| !self.replaced_before.contains(place);
-        (0..self.writable).find(there).filter(|_| self.replaces).map(ReplicaId)
     }
 
     /// Returns the constants for the properties.
@@ -358,14 +336,12 @@ impl Model {
             self.service,
             ServiceKind::NaiveBank | ServiceKind::Settling(_) | ServiceKind::User(_)
         );
-        let replaced = self.old();
         Constants {
             membership: self.membership(),
             honest_clients: !self.forges_dependencies,
             connected: whole,
             commutative: lawful,
             updates: asked,
-            replaced,
             step_properties: self.step_properties,
             outage: !self.outage.is_empty(),
         }
@@ -374,8 +350,7 @@ impl Model {
     /// Returns whether a client repeats an unanswered request forever, beyond its normal repetitions. This
     /// is unnecessary in models without loss and without refusals: the client waits.
     pub fn retries_forever(&self) -> bool {
-        let may_wait_in_vain =
-            self.retries > 0 || self.forges_dependencies || self.replaces || self.restarts > 0;
+        let may_wait_in_vain = self.retries > 0 || self.forges_dependencies || self.restarts > 0;
         // Requests beyond a limit are refused, and repeated. A reader drops its blocked queries with a copy.
         let may_be_refused = self.limits != Limits::STANDARD || self.has_reader;
         self.network != NetworkModel::Reorders
@@ -397,45 +372,18 @@ impl Model {
         replicas.chain(clients).map(|node| node.with_rules(rules)).collect()
     }
 
-    /// Returns the members before and after the replacement. Timestamps have the entry of the new replica
-    /// from the start, with the value zero. Another test covers the growth of timestamps.
-    fn epochs(&self, old: ReplicaId) -> [Membership; 2] {
-        let standing = self.initial_membership();
-        let newcomer = self.writable - 1;
-        let before = Membership { absent: standing.absent | 1 << newcomer, ..self.membership() };
-        [before, after_replacing(standing, old)]
-    }
-
     fn manager(&self, id: ReplicaId, disk: DriverMutation) -> ReplicaNode {
-        if self.replaced_before.contains(&id.0) {
-            return self.member(id, self.membership(), disk, Role::Removed);
-        }
-        if self.outage.contains(&id.0) {
-            return self.member(id, self.membership(), disk, Role::Failing);
-        }
-        if self.restart == Restart::OldCopy && id == ReplicaId(0) {
-            return self.member(id, self.membership(), disk, Role::OldCopy);
-        }
-        let Some(old) = self.old() else {
-            return self.member(id, self.membership(), disk, Role::None);
+        let role = match () {
+            () if self.absent.contains(&id.0) => Role::Removed,
+            () if self.outage.contains(&id.0) => Role::Failing,
+            () if self.restart == Restart::OldCopy && id == ReplicaId(0) => Role::OldCopy,
+            () => Role::None,
         };
-        let [before, after] = self.epochs(old);
-        let node = |membership| self.member(id, membership, disk, Role::None).node;
-        match id {
-            id if id == old => self.member(id, before, disk, Role::Replaced),
-            id if id.0 + 1 == self.writable => self.member(id, after, disk, Role::Replacement),
-            id => self.member(id, before, disk, Role::Remaining(Box::new(node(after)))),
-        }
-    }
-
-    fn member(
-        &self,
-        id: ReplicaId,
-        membership: Membership,
-        disk: DriverMutation,
-        part: Role,
-    ) -> ReplicaNode {
-        let mut node = ReplicaManager::new(id, membership);
+        let membership = self.membership();
+        // The number of the reader is only its address in the model.
+        let is_reader = id.0 == membership.replicas;
+        let mut node =
+            ReplicaManager::new(if is_reader { ReplicaId::READER } else { id }, membership);
         if self.links == Links::Ring && self.membership().is_writable(id) {
             node.partners = vec![ReplicaId((id.0 + 1) % self.writable)];
             node.relays = true;
@@ -458,10 +406,10 @@ impl Model {
             records_per_gossip_max: self.records_per_gossip_max,
             tracks_late_duplicates: self.tracks_late_duplicates,
             driver: disk,
-            role: part,
+            role,
             ack_replicas: self.ack_replicas,
             subscribers: self.subscribers,
-            handshakes: self.restart != Restart::AtOnce && id.0 < membership.replicas,
+            handshakes: self.restart != Restart::AtOnce && !is_reader,
             has_reader: self.has_reader,
             step_properties: self.step_properties,
         }
@@ -500,7 +448,7 @@ impl Model {
             seen,
             op: operation(self.service),
             keeps_history: self.histories,
-            gives_up: self.gives_up || self.replaces || !self.outage.is_empty(),
+            gives_up: self.gives_up || !self.outage.is_empty(),
             driver,
             step_properties: self.step_properties,
         }

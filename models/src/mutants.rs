@@ -258,16 +258,6 @@ pub const BUGS: &[Bug] = bugs! {
     "never discards records", "disk is cheap",
         { discardable: |known, _, _| Timestamp::zero(known[0].len()) } => killed("two-clients", "logs are eventually empty");
 
-    // ---- replacement ----
-    "replacement reuses the old replica's number", "it is the same machine",
-        { own_entry: |me, writable| match me.0 { last if last > 1 && last + 1 == writable => Some(ReplicaId(0)), n => (n < writable).then_some(me) } } => killed("replace", "timestamps are unique");
-    "discards records that the replacement lacks", "it catches up",
-        { blocks_discard: |peer, membership| membership.is_member(peer) && !membership.is_newcomer(peer) } => killed("replace", "a log record is discarded only after every replica has it");
-    "assumes that the replacement has all records", "it takes its place in the table",
-        { knows_at_start: |discarded, held, is_new| if is_new { held.clone() } else { discarded.clone() } } => killed("replace-two-peers", "a log record is discarded only after every replica has it");
-    "replacement ignores the votes of its peers", "the copy has the votes",
-        {} on DriverMutation::Drops(EffectKind::Votes) => killed("replace-votes", "a replacement takes over the promises of all members");
-
     // ---- readers ----
     "never tells a reader that it is too old", "the log has all records that anyone lacks",
         { is_too_old: |_, _| false } => killed("reader-crash", "gossip terminates");
@@ -382,7 +372,7 @@ pub const BUGS: &[Bug] = bugs! {
     "reports no replies to its caller", "the session's timestamp says it",
         {} on DriverMutation::Drops(EffectKind::Reports) => killed("monotonic-reads", "a client gets each reply once");
     "does not report lost state", "it catches up",
-        {} on DriverMutation::Drops(EffectKind::Reports) => killed("replace-loss", "a replica that lost updates reports it");
+        {} on DriverMutation::Drops(EffectKind::Reports) => killed("old-copy", "a replica that lost updates reports it");
     "never retries requests", "the network delivers",
         {} on DriverMutation::Drops(EffectKind::Retries) => killed("concurrent-retries", "an open request goes to the next replica");
     "never pulls missing updates", "gossip will bring it",
@@ -408,13 +398,32 @@ pub const BUGS: &[Bug] = bugs! {
 
     // ---- found by tests: gossip ----
     "never has news for a peer", { has_news: |_, _, _| false } => test;
-    "assumes at start that peers have its log", { knows_at_start: |_, held, _| held.clone() } => test;
+    "assumes at start that peers have its log", { knows_at_start: |_, held| held.clone() } => test;
     "updates its timestamp table from a fragment",
         { learn: |known, ts, _, covered| { let mut known = known.clone(); if covered { known.merge(ts); } known } } => test;
 
-    // ---- found by tests: replacement ----
-    "accepts every epoch", { accepts_epoch: |_, _| true } => test;
-    "copies without confirmations", { may_copy: |_, _| true } => test;
+    // ---- found by tests: changes of the members ----
+    "hears removed members", { hears: |_| true } => test;
+    "takes a fragment as a confirmation", { confirms_epoch: |_, _| true } => test;
+    "takes the table of another epoch", { takes_table: |_, _| true } => test;
+    "discards before a lost entry is closed", { blocks_discard: |peer, membership| membership.is_member(peer) } => test;
+    "lets a reader keep lost records", { reader_drops_lost: || false } => test;
+    "carries out stale commands", { is_command_current: |_, _| true } => test;
+    "records updates while it leaves", { may_record: |_| true } => test;
+    "hands over only its own records", { handed_over: |held, me| Timestamp::zero(held.len()).with(me, held.get(me)) } => test;
+    "never resumes after a failed leave", { resumes_recording: |_, _| false } => test;
+    "ends as soon as it has left", { has_handed_over: |_, _| true } => test;
+    "enters an epoch without its cut", { may_enter: |_, _| true } => test;
+    "keeps its votes in a new epoch", { votes_anew: || false } => test;
+    "counts votes of other epochs", { counts_in_epoch: |_, _| true } => test;
+    "becomes a member before it has caught up", { may_become_member: |_, _, _| true } => test;
+    "joins without a barrier", { first_barrier: |_| 0 } => test;
+    "closes an entry without confirmations", { may_close: |_, _| true } => test;
+    "reuses an entry without a gap", { end_of_gap: |last| last } => test;
+    "keeps its value before a gap", { value_after_gap: |applied, _| applied } => test;
+    "serves sessions with lost updates", { refuses_lost: || false } => test;
+    "forgets the barrier of a lost member", { barrier_awaits_lost: |_| false } => test;
+    "compares ballots of earlier epochs", { has_forgotten: |made, kept| made.view > kept.view || made.ballot > kept.ballot || made.barrier > kept.barrier } => test;
 
     // ---- found by the simulator ----
     "host: starts without a grace period", { Host(HostMutation::NoGracePeriod) } => simulator;

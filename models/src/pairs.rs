@@ -58,7 +58,6 @@ pub const FEATURES: &[Feature] = &[
     setting("ring", &["u"], |m| { m.writable = 3; m.links = Links::Ring }),
     setting("read-only", &["uq"], |m| m.read_only = 1),
     setting("reader", &["uq"], |m| m.has_reader = true),
-    setting("replace", &["uq"], |m| { m.writable = 3; m.replaces = true }),
     setting("outage", &["f"], |m| { m.writable = 3; m.outage = &[0]; m.late_gossip = true }),
     setting("loss", &["uq"], |m| m.network = NetworkModel::Lossy),
     setting("duplicates", &["uq"], |m| m.network = NetworkModel::DuplicatesAll),
@@ -99,18 +98,12 @@ const OF_GOSSIP: &[&str] = &[
 
 /// Groups of features that exclude each other, with the reason.
 const EXCLUSIVE: &[(&[&str], &str)] = &[
-    (
-        &["one-replica", "three-replicas", "ring", "replace", "outage"],
-        "both set the number of replicas",
-    ),
-    (&["handshake", "old-copy", "replace"], "both set the questions after a start"),
+    (&["one-replica", "three-replicas", "ring", "outage"], "both set the number of replicas"),
+    (&["handshake", "old-copy"], "both set the questions after a start"),
     (&["old-copy", "outage"], "both stop the first replica"),
     (&["loss", "duplicates"], "both set the network"),
-    (&["replace", "read-only"], "a cluster with read-only replicas replaces none"),
-    (&["replace", "reader"], "a reader drops its data after a replacement"),
     (&["old-copy", "reader"], "only the runtime compares the digests of a reader"),
     (&["ring", "read-only"], "a ring has no link to a read-only replica"),
-    (&["replace", "forged"], "the properties cannot tell a lost update from an invented one"),
     (&["one-replica", "held-replies"], "a single replica cannot wait for a second one"),
 ];
 

@@ -38,7 +38,7 @@ pub enum NodeEvent {
     Timer(Timer),
     /// A replica crashes and starts again; or a client does, without its state.
     Crash,
-    /// A replica is lost, replaced, or learns of it.
+    /// An event in the life of a replica.
     Membership(MembershipEvent),
 }
 
@@ -174,7 +174,7 @@ impl engine::System for System {
         // A request for updates and a question are consumed even without a result, unless the receiver is
         // gone.
         let is_there = match local {
-            NodeState::Replica(m) => !m.is_joining() && m.member_state != MemberState::Lost,
+            NodeState::Replica(m) => m.member_state != MemberState::Lost,
             NodeState::Client(_) => true,
         };
         let acts = next != *local
@@ -228,7 +228,7 @@ impl engine::System for System {
                 self.outcome(node, actor.step(local, Input::Timer(*timer)))
             }
             (NodeEvent::Crash | NodeEvent::Membership(_), ..) => {
-                unreachable!("clients are not replaced")
+                unreachable!("only replicas have these events")
             }
         }
     }
@@ -363,11 +363,6 @@ impl engine::System for System {
             NodeEvent::Membership(MembershipEvent::GraceEnds) => "grace over",
             NodeEvent::Membership(MembershipEvent::Poll(_)) => "poll",
             NodeEvent::Membership(MembershipEvent::Lost) => "lost",
-            NodeEvent::Membership(MembershipEvent::RecordReplacement) => "replacement recorded",
-            NodeEvent::Membership(MembershipEvent::RequestConfirmations) => {
-                "confirmation asked for"
-            }
-            NodeEvent::Membership(MembershipEvent::RequestSnapshot(_)) => "copy asked for",
         }
     }
 

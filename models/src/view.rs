@@ -3,7 +3,7 @@
 
 use crate::{
     application::{Tag, Tags},
-    node::{ClientNodeState, MemberState, NodeState, ReplicaNodeState},
+    node::{ClientNodeState, NodeState, ReplicaNodeState},
 };
 use chinwag::{
     ReplicaId, Timestamp,
@@ -23,8 +23,6 @@ pub struct Constants {
     pub commutative: bool,
     /// The updates that the clients ask for in all.
     pub updates: Tags,
-    /// Which replica may be replaced.
-    pub replaced: Option<ReplicaId>,
     /// Whether the step properties are judged, and with them the other invariants that need exact disks.
     pub step_properties: bool,
     /// Whether a minority of the replicas stops forever, while the others reach each other.
@@ -41,8 +39,6 @@ pub struct View<'a> {
     pub replicas: Vec<(ReplicaId, &'a ReplicaNodeState)>,
     /// Replicas that have lost their state. Only the updates that they had received are relevant.
     pub lost: Vec<(ReplicaId, &'a ReplicaNodeState)>,
-    /// Replacement replicas that have no data yet.
-    pub joining: Vec<(ReplicaId, &'a ReplicaNodeState)>,
     /// Clients.
     pub clients: Vec<&'a ClientNodeState>,
 }
@@ -59,14 +55,11 @@ impl<'a> View<'a> {
         let replicas = Vec::new();
         let lost = Vec::new();
         let clients = Vec::new();
-        let mut view = Self { constants: setting, replicas, lost, joining: Vec::new(), clients };
+        let mut view = Self { constants: setting, replicas, lost, clients };
         for (node, local) in nodes {
             match local {
                 NodeState::Replica(manager) if manager.is_lost() => {
                     view.lost.push((ReplicaId(node as u16), manager));
-                }
-                NodeState::Replica(manager) if manager.is_joining() => {
-                    view.joining.push((ReplicaId(node as u16), manager));
                 }
                 NodeState::Replica(manager) => {
                     view.replicas.push((ReplicaId(node as u16), manager))
@@ -77,35 +70,18 @@ impl<'a> View<'a> {
         view
     }
 
-    /// Returns all replicas, including those that are lost or have no data yet.
+    /// Returns all replicas, including those that are lost.
     pub fn every_replica(&self) -> impl Iterator<Item = (ReplicaId, &'a ReplicaNodeState)> + '_ {
-        self.replicas.iter().chain(&self.lost).chain(&self.joining).copied()
+        self.replicas.iter().chain(&self.lost).copied()
     }
 
-    /// Every ordered pair of different replicas, without those that are parted.
+    /// Every ordered pair of different replicas.
     pub fn replica_pairs(
         &self,
     ) -> impl Iterator<Item = ((ReplicaId, &'a ReplicaNodeState), (ReplicaId, &'a ReplicaNodeState))> + '_
     {
         let all = || self.replicas.iter().copied();
-        all().flat_map(move |a| {
-            all()
-                .filter(move |b| a.0 != b.0 && !self.are_in_different_epochs(a, *b))
-                .map(move |b| (a, b))
-        })
-    }
-
-    /// Returns whether one replica is replaced and the other has recorded this, so that they ignore each
-    /// other.
-    fn are_in_different_epochs(
-        &self,
-        a: (ReplicaId, &ReplicaNodeState),
-        b: (ReplicaId, &ReplicaNodeState),
-    ) -> bool {
-        let between = |old: ReplicaId, other: &ReplicaNodeState| {
-            self.constants.replaced == Some(old) && other.member_state == MemberState::Reconfigured
-        };
-        between(a.0, b.1) || between(b.0, a.1)
+        all().flat_map(move |a| all().filter(move |b| a.0 != b.0).map(move |b| (a, b)))
     }
 
     /// Returns all ordered pairs of different replicas, including lost ones.

@@ -4,7 +4,7 @@
 use super::small;
 use chinwag_models::{
     engine::check_dead,
-    model::{DEFAULTS, Model, NetworkModel, ReplicaChoice},
+    model::{Model, NetworkModel},
 };
 use small::{Bug, SMALL, bug, bugs_of, complete, tables, verdicts};
 use std::collections::BTreeSet;
@@ -20,16 +20,6 @@ const FAIR: &[&str] = &[
     "sends only its own records", "sends no gossip without records", "assumes that sent messages arrive", "never acknowledges gossip",
     "counts records that gossip omitted", "accepts records beyond a gap", "never drops identifiers",
 ];
-
-/// The plain `ActorModel` has no replacements, so only these tests have this model.
-const REPLACE: Model = Model {
-    name: "replace",
-    writable: 3,
-    scripts: &["u"],
-    replica_choice: ReplicaChoice::Home(&[1]),
-    replaces: true,
-    ..DEFAULTS
-};
 
 /// The findings with and without reductions, or nothing if the complete search is too large.
 fn compare(model: &Model, bug: Bug, eager: bool) -> Option<[BTreeSet<&'static str>; 2]> {
@@ -56,8 +46,7 @@ const WITHOUT_MONOTONICITY: &[&str] = &["overwrites its timestamp with a reply's
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn dropping_dead_or_moot_messages_hides_nothing() {
     let mut compared = 0;
-    for (model, bug) in SMALL.iter().chain([&REPLACE]).flat_map(|m| bugs_of(m).map(move |b| (m, b)))
-    {
+    for (model, bug) in SMALL.iter().flat_map(|m| bugs_of(m).map(move |b| (m, b))) {
         if WITHOUT_MONOTONICITY.contains(&bug.0) {
             continue;
         }
@@ -104,7 +93,7 @@ fn eager_replies_hide_the_effects_of_timeouts() {
 
 #[test]
 fn the_dead_stay_dead() {
-    for model in SMALL.iter().chain([&REPLACE]) {
+    for model in SMALL.iter() {
         let tables = tables(model, bug("no bug"), false);
         assert!(complete(&tables, false, None).is_exhaustive());
         let checked =

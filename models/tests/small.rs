@@ -67,7 +67,6 @@ pub fn bugs_of(small: &Model) -> impl Iterator<Item = Bug> {
         Expected::Killed { model, .. } => catalogue::find(model).is_some_and(|model| {
             model.service.has_order() == small.service.has_order()
                 && !matches!(model.family(), Family::Observed | Family::Handshake | Family::Readers)
-                && !(model.replaces && model.service.has_order())
         }),
         Expected::Equivalent(_) => true,
     };

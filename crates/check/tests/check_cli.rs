@@ -343,7 +343,7 @@ fn everything_is_listed() {
     let output = check(&["--list"]);
 
     assert_exit(&output, 0);
-    let bugs = [MUTANT, "accepts every epoch", "storage: never syncs"];
+    let bugs = [MUTANT, "blocks every query", "storage: never syncs"];
     let others = ["two-clients", "updates are applied in causal order", "a query waits"];
     for name in bugs.into_iter().chain(others) {
         assert!(stdout(&output).contains(name), "{name} is not listed");

@@ -127,27 +127,21 @@ fn path_reaches_the_same_state_in_every_process() {
 }
 
 #[test]
-fn card_shows_the_progress_of_a_replacement() {
-    let explorer = explorer(&["replace"]);
+fn card_shows_that_a_replica_is_lost() {
+    let explorer = explorer(&["bank-outage"]);
     let mut path = Vec::new();
     let mut goes = |words: &str| {
-        let here = explorer.state(&json!({ "model": "replace", "path": path }));
+        let here = explorer.state(&json!({ "model": "bank-outage", "path": path }));
         let choices = here["choices"].as_array().expect("there are some");
         let says = |choice: &&Value| choice["text"].as_str().is_some_and(|t| t.contains(words));
         let choice = choices.iter().find(says);
         path.push(choice.unwrap_or_else(|| panic!("{words}: {choices:?}"))["number"].clone());
-        explorer.state(&json!({ "model": "replace", "path": path }))
+        explorer.state(&json!({ "model": "bank-outage", "path": path }))
     };
     let notes = |state: &Value, at: usize| state["parties"][at]["after"]["notes"].to_string();
 
-    let start = goes("rm0 restarts from an old copy of its disk");
-    assert!(notes(&start, 0).contains("runs on an old copy: it accepts no updates"));
     let lost = goes("rm0 is lost permanently");
     assert!(notes(&lost, 0).contains("is lost: it sends"));
-    assert_eq!(lost["parties"][0]["before"]["notes"], start["parties"][0]["after"]["notes"]);
-    let recorded = goes("rm1 restarts and records");
-    assert!(notes(&recorded, 1).contains("has recorded the replacement"));
-    assert!(notes(&recorded, 2).contains("is new and not a member yet: nobody confirmed"));
 }
 
 #[test]

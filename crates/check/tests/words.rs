@@ -90,11 +90,6 @@ fn fair_continuation_mentions_lost_messages() {
 fn reason_appears_once_and_names_its_subject() {
     let said = told("merges the replica timestamp on apply");
     assert_eq!(said.matches("• rm1's value is at [0,0,2]").count(), 1, "{said}");
-
-    let said = told("replacement reuses the old replica's number");
-    let why = "rm0:1 belongs to two updates: rm0 received fe0#0 a at [1,0,0], rm2 received fe1#0 b at \
-        [1,0,0].";
-    assert!(said.contains(why), "{said}");
 }
 
 #[test]

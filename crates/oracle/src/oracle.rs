@@ -9,7 +9,7 @@ use crate::{
     value::{Closure, CoqValue, Tag, TermId, Value},
 };
 use chinwag::{
-    ReplicaId, RequestId, Timestamp,
+    RequestId, Timestamp,
     protocol::{
         Effects, Hashable, Input, ManagerState, Membership, Message, Replica, ReplicaManager,
         Sender, Timer,
@@ -26,14 +26,12 @@ const ALSO: u64 = 1;
 pub struct Oracle {
     pub(crate) program: Program,
     on_start: usize,
-    on_copy: usize,
     on_update: usize,
     on_query: usize,
     hear: usize,
     on_pull: usize,
     on_gossip_timer: usize,
     pub(crate) replay_journal: usize,
-    pub(crate) may_ask: usize,
     pub(crate) fragments: usize,
     pub(crate) trace_start: usize,
     pub(crate) trace_step: usize,
@@ -65,14 +63,12 @@ impl Oracle {
         let also = note(&mut program, ALSO)?;
         Ok(Oracle {
             on_start: program.find("on_start")?,
-            on_copy: program.find("on_copy")?,
             on_update: program.find("on_update")?,
             on_query: program.find("on_query_message")?,
             hear: program.find("hear")?,
             on_pull: program.find("on_pull")?,
             on_gossip_timer: program.find("on_gossip_timer")?,
             replay_journal: program.find("replay_journal")?,
-            may_ask: program.find("may_ask")?,
             fragments: program.find("fragments")?,
             trace_start: program.find("t0")?,
             trace_step: program.find("check1")?,
@@ -92,7 +88,7 @@ impl Oracle {
     }
 
     /// Starts a replica from its durable state, and compares the result with the proved function. This covers
-    /// the first start, a restart after a crash, and a start after the replacement of another replica.
+    /// the first start and a restart after a crash.
     ///
     /// # Errors
     ///
@@ -102,7 +98,7 @@ impl Oracle {
         manager: &ReplicaManager,
         saved: Replica<S>,
     ) -> Result<ManagerState<S>, Mismatch> {
-        self.started(manager, saved, &[], None)
+        self.started(manager, saved, &[])
     }
 
     /// Restarts a replica with these constants, and compares the result. The volatile state, such as the
@@ -116,21 +112,7 @@ impl Oracle {
         manager: &ReplicaManager,
         state: &ManagerState<S>,
     ) -> Result<ManagerState<S>, Mismatch> {
-        self.started(manager, state.replica.clone(), &state.known_by_peer, None)
-    }
-
-    /// Starts a new replica from a copy of this member's replica, and compares the result.
-    ///
-    /// # Errors
-    ///
-    /// If the two states differ, or the proved function cannot be evaluated.
-    pub fn start_with_copy<S: Hashable>(
-        &self,
-        manager: &ReplicaManager,
-        of: ReplicaId,
-        copy: Replica<S>,
-    ) -> Result<ManagerState<S>, Mismatch> {
-        self.started(manager, copy, &[], Some(of))
+        self.started(manager, state.replica.clone(), &state.known_by_peer)
     }
 
     fn started<S: Hashable>(
@@ -138,21 +120,13 @@ impl Oracle {
         manager: &ReplicaManager,
         saved: Replica<S>,
         table: &[Timestamp],
-        of: Option<ReplicaId>,
     ) -> Result<ManagerState<S>, Mismatch> {
         let names = Names::of(&saved, std::iter::empty(), None);
-        let before = names.replica(of.unwrap_or(manager.id).0.into(), &saved, table).encode();
-        let mut arguments =
-            vec![self.params(manager.membership), translate::config(manager).encode()];
-        let function = match of {
-            Some(_) => {
-                arguments.push(u64::from(manager.id.0).encode());
-                self.on_copy
-            }
-            None => self.on_start,
-        };
-        arguments.push(before);
-        let proved = Manager::decode(&self.program.call(function, arguments, self.depth_max)?)?;
+        let before = names.replica(manager.id.0.into(), &saved, table).encode();
+        let arguments =
+            vec![self.params(manager.membership), translate::config(manager).encode(), before];
+        let proved =
+            Manager::decode(&self.program.call(self.on_start, arguments, self.depth_max)?)?;
         let value = saved.value().clone();
         let after = manager.start(saved, &mut Effects::default());
         same_state(&names.manager(manager.id.0.into(), &after), proved)?;
@@ -206,7 +180,7 @@ impl Oracle {
                 (self.on_query, vec![names.id(*id).encode(), ts(prev).encode()])
             }
             Input::Message(Sender::Replica(from), Message::Gossip(gossip)) => {
-                let said = u64::from(gossip.epoch).encode();
+                let said = gossip.group.sender.epoch.encode();
                 (self.hear, vec![said, names.gossip(from.0.into(), me, gossip).encode()])
             }
             Input::Message(Sender::Replica(from), Message::Pull { replica_ts }) => {
@@ -320,7 +294,7 @@ impl<S: Hashable> ComparedStep<'_, S> {
     fn same_sends(&self, fx: &Effects<S>, proved: Vec<Out>) -> Result<(), Mismatch> {
         for (_, message) in &fx.sends {
             if let Message::Gossip(gossip) = message {
-                same("number of replacements", &gossip.epoch, &self.manager.membership.epoch)?;
+                same("group", &gossip.group, &Default::default())?;
             }
         }
         let sent = fx.sends.iter().map(|(to, message)| {

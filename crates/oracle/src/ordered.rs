@@ -94,6 +94,9 @@ impl Oracle {
                     promises.push(Promise::Accept(proposal_of(&names, proposal)));
                 }
                 Change::RaiseBarrier { .. } => unreachable!("{IMMEDIATE}"),
+                Change::PassGap { .. } | Change::Enter { .. } | Change::Leave { .. } => {
+                    unreachable!("{}", translate::CHANGES)
+                }
                 Change::Log { .. } | Change::Discard { .. } => causal.journal.push(change.clone()),
             }
         }
@@ -164,7 +167,7 @@ fn given<S: Hashable>(names: &Names<S>, me: u64, input: &Input<S>) -> Result<Giv
             Given::Says(from.0.into(), note(names, message))
         }
         Input::Message(Sender::Replica(from), Message::Gossip(gossip)) => {
-            Given::Hears(gossip.epoch.into(), names.gossip(from.0.into(), me, gossip))
+            Given::Hears(gossip.group.sender.epoch, names.gossip(from.0.into(), me, gossip))
         }
         Input::Message(Sender::Replica(from), Message::Pull { replica_ts }) => {
             Given::Pulls(from.0.into(), ts(replica_ts))
@@ -237,6 +240,7 @@ fn note<S: Hashable>(names: &Names<S>, message: &Sequencing<S>) -> Note {
         Sequencing::Propose(proposal) => Note::Propose(proposal_of(names, proposal)),
         Sequencing::Accepted { ballot } => Note::Accepted(ballot_of(*ballot)),
         Sequencing::Chosen { ballot } => Note::Chosen(ballot_of(*ballot)),
+        Sequencing::Command(_) => unreachable!("{}", translate::CHANGES),
         Sequencing::RaiseBarrier { .. } | Sequencing::BarrierRaised { .. } => {
             unreachable!("{IMMEDIATE}")
         }

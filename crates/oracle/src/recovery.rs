@@ -1,5 +1,4 @@
-//! Comparisons besides the handlers: recovery from a journal, the fragments of gossip, and the condition
-//! under which a new replica asks for a copy.
+//! Comparisons besides the handlers: recovery from a journal, and the fragments of gossip.
 
 use crate::{
     error::Mismatch,
@@ -10,9 +9,7 @@ use crate::{
 };
 use chinwag::{
     ReplicaId,
-    protocol::{
-        Change, Hashable, Input, Membership, Message, Replica, ReplicaManager, Rules, Sender,
-    },
+    protocol::{Change, Hashable, Input, Membership, Message, Replica, ReplicaManager, Sender},
 };
 
 impl Oracle {
@@ -73,27 +70,6 @@ impl Oracle {
         let arguments = vec![self.params(membership), sizes.encode(), whole_one];
         let proved = self.program.call(self.fragments, arguments, self.depth_max)?;
         let rust: Vec<_> = pieces.iter().map(|piece| names.gossip(from, to, piece)).collect();
-        same("fragments", &rust, &Vec::<Gossip>::decode(&proved)?)?;
-        let epochs: Vec<_> = pieces.iter().map(|piece| piece.epoch).collect();
-        same("number of replacements", &epochs, &vec![whole.epoch; pieces.len()])
-    }
-
-    /// Returns whether a new replica may ask for a copy if this many other replicas have recorded the
-    /// replacement.
-    ///
-    /// # Errors
-    ///
-    /// If the Rust rules and the proved function disagree, or the function cannot be evaluated.
-    pub fn may_copy(
-        &self,
-        rules: &Rules,
-        confirmed: usize,
-        others: usize,
-    ) -> Result<bool, Mismatch> {
-        let arguments = vec![(confirmed as u64).encode(), (others as u64).encode()];
-        let proved = bool::decode(&self.program.call(self.may_ask, arguments, self.depth_max)?)?;
-        let rust = rules.may_copy(confirmed, others);
-        same("may ask for a copy", &rust, &proved)?;
-        Ok(rust)
+        same("fragments", &rust, &Vec::<Gossip>::decode(&proved)?)
     }
 }

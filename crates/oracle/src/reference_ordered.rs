@@ -71,7 +71,7 @@ choices! {
         Clock = CLOCK(),
         Updates = UPDATES(request: Request),
         Queries = QUERIES(id: Id, prev: Ts),
-        Hears = HEARS(replacements: u64, gossip: Gossip),
+        Hears = HEARS(epoch: u64, gossip: Gossip),
         Pulls = PULLS(from: u64, replica_ts: Ts),
         Ticks = TICKS(to: u64),
         Restarts = RESTARTS(),

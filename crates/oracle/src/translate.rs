@@ -25,6 +25,9 @@ pub(crate) const APPLY: u64 = 0;
 /// Stands for a name that occurs neither in the state before the step nor in its input.
 const UNKNOWN: u64 = u64::MAX;
 
+/// The reason why a change of the members cannot be translated.
+pub(crate) const CHANGES: &str = "the proved handlers have no changes of the members";
+
 /// Replaces clients, serial numbers and operations by small numbers in the same order.
 ///
 /// The proved functions compare identifiers only for order, and never look into operations.
@@ -85,7 +88,8 @@ impl<S: Hashable> Names<S> {
                 | Sequencing::Accepted { .. }
                 | Sequencing::Chosen { .. }
                 | Sequencing::RaiseBarrier { .. }
-                | Sequencing::BarrierRaised { .. } => {}
+                | Sequencing::BarrierRaised { .. }
+                | Sequencing::Command(_) => {}
             },
             _ => {}
         }
@@ -251,6 +255,9 @@ impl<S: Hashable> Names<S> {
                 Change::Log { replica_ts: ts(replica_ts), records: self.records(records.iter()) }
             }
             chinwag::protocol::Change::Discard { upto } => Change::Discard { upto: ts(upto) },
+            chinwag::protocol::Change::PassGap { .. }
+            | chinwag::protocol::Change::Enter { .. }
+            | chinwag::protocol::Change::Leave { .. } => unreachable!("{CHANGES}"),
             chinwag::protocol::Change::Join { .. }
             | chinwag::protocol::Change::Accept { .. }
             | chinwag::protocol::Change::RaiseBarrier { .. } => {
@@ -327,16 +334,10 @@ fn proposals<S: Hashable>(state: &ManagerState<S>) -> Vec<&Arc<Proposal<S>>> {
     all
 }
 
-/// Translates the constants of a replica. Only a replacement changes them.
+/// Translates the constants of a replica. The proofs cover no changes of the members.
 pub(crate) fn config(manager: &ReplicaManager) -> Config {
     let membership = manager.membership;
-    let places = |which: fn(&Membership, ReplicaId) -> bool| {
-        membership
-            .places()
-            .filter(|place| which(&membership, *place))
-            .map(|place| place.0.into())
-            .collect()
-    };
+    let absent = membership.places().filter(|place| !membership.is_member(*place));
     Config {
         partners: manager.partners.iter().map(|peer| peer.0.into()).collect(),
         batch: manager.batch.into(),
@@ -344,9 +345,9 @@ pub(crate) fn config(manager: &ReplicaManager) -> Config {
         relays: manager.relays,
         pending_max: PENDING_UPDATES_MAX as u64,
         waiting_max: WAITING_QUERIES_MAX as u64,
-        epoch: membership.epoch.into(),
-        absent: places(|membership, place| !membership.is_member(place)),
-        newcomers: places(|membership, place| membership.is_newcomer(place)),
+        epoch: 0,
+        absent: absent.map(|place| place.0.into()).collect(),
+        newcomers: Vec::new(),
         sequencer: None,
     }
 }

@@ -23,10 +23,6 @@ enum Shows {
     Function(&'static str, &'static [Change], At, &'static str),
     /// A replica that restarts with this seeded bug differs.
     Starts(&'static str, fn() -> Rm, &'static str),
-    /// A replica that records a replacement with this seeded bug differs.
-    Records(&'static str, &'static str),
-    /// A new replica asks for a copy before all others have confirmed. Any rule that allows this differs.
-    Asks(&'static str),
     /// A trace shows it: see `gossip_that_nobody_sent_is_rejected`.
     Trace(&'static str),
     /// There is no such case, for this reason.
@@ -39,8 +35,6 @@ enum At {
     Step(fn() -> Case),
     /// A replica restarts.
     Restarts(fn() -> Rm),
-    /// A replica records a replacement.
-    Records,
     /// A gossip message is cut into fragments.
     Cut,
 }
@@ -49,10 +43,7 @@ impl Shows {
     /// Returns the last cell of the control's row in `proofs/controls.md`.
     fn words(&self) -> String {
         match self {
-            Shows::Seeded(name, ..)
-            | Shows::Starts(name, ..)
-            | Shows::Asks(name)
-            | Shows::Records(name, _) => format!("bug: {name}"),
+            Shows::Seeded(name, ..) | Shows::Starts(name, ..) => format!("bug: {name}"),
             Shows::Function(words, ..) => format!("function: {words}"),
             Shows::Trace(words) => format!("trace: {words}"),
             Shows::Not(why) => format!("none: {why}"),
@@ -89,22 +80,12 @@ const CONTROLS: &[(&str, Shows)] = &[
     ("learns_early", Shows::Seeded("updates its timestamp table across a gap", late_half, "timestamp table")),
     ("before_its_past", Shows::Seeded("accepts any dependencies", lie, "replica timestamp")),
     ("past_left_out", Shows::Seeded("omits dependencies from a timestamp", builds_on_another, "waiting records")),
-    ("early_teaches", Shows::Seeded("accepts every epoch", said_early, "executed records in the log")),
-    ("table_kept", Shows::Function("a start changes nothing", &[Change::Body("begins", "s")], At::Records,
-        "timestamp table")),
-    ("lost_one_heard", Shows::Seeded("accepts every epoch", lost_one_speaks, "replica timestamp")),
-    ("newcomer_not_asked", Shows::Seeded("discards records that the replacement lacks", newcomer_lacks_it,
-        "executed records in the log")),
-    ("newcomer_believed", Shows::Records("assumes that the replacement has all records", "timestamp table")),
-    ("copied_too_early", Shows::Asks("copies without confirmations")),
-    ("entry_reused", Shows::Seeded("replacement reuses the old replica's number", newcomer_takes, "replica timestamp")),
-    ("copied_when_behind", Shows::Not("no handler decides it: a replica that takes a copy is still empty")),
     ("forged_is_no_run", Shows::Trace("gossip that no replica sent")),
 ];
 
 /// Other definitions in the files of controls: runs of the correct protocol, parts of controls, and a limit
 /// of the protocol (`out_of_order`).
-const BESIDE: [&str; 35] = [
+const BESIDE: [&str; 29] = [
     "order_kept",
     "past_in_it",
     "drain_by_the_protocol",
@@ -123,12 +104,6 @@ const BESIDE: [&str; 35] = [
     "waits",
     "answered",
     "counted_taken",
-    "late_teaches",
-    "lost_one_unheard",
-    "newcomer_asked",
-    "copied_in_time",
-    "own_entry",
-    "it_happens",
     "falls_silent",
     "for_ever",
     "collected_answered",
@@ -188,11 +163,6 @@ fn step(
     part(oracle.step(&node.clone().with_rules(rules), state, input))
 }
 
-fn records(oracle: &Oracle, rules: &'static Rules) -> Option<&'static str> {
-    let Rm(node, state) = records_it();
-    part(oracle.start_again(&ReplicaManager::new(node.id, AFTER).with_rules(rules), &state))
-}
-
 fn cut(oracle: &Oracle) -> Option<&'static str> {
     let whole: Gossip<Transcript> = two_records();
     part(oracle.check_fragments(Membership::of(3), &whole, &whole.clone().fragments(1, |_| 1)))
@@ -211,22 +181,11 @@ fn differs(shows: &Shows) -> Option<[Option<&'static str>; 2]> {
             let Rm(node, state) = rm();
             part(right.start_again(&node.with_rules(rules), &state))
         })),
-        Shows::Records(name, _) => {
-            Some([records(&right, &STANDARD), records(&right, rules_of(name))])
-        }
-        Shows::Asks(name) => Some([&STANDARD, rules_of(name)].map(|rules| {
-            let places = 0..usize::from(chinwag::protocol::REPLACEABLE_MAX);
-            places
-                .clone()
-                .flat_map(|others| places.clone().map(move |n| (n, others)))
-                .find_map(|(confirmed, others)| part(right.may_copy(rules, confirmed, others)))
-        })),
         Shows::Function(_, changes, at, _) => {
             let wrong = changed(changes);
             Some([&right, &wrong].map(|oracle| match at {
                 At::Step(case) => step(oracle, &case(), &STANDARD),
                 At::Restarts(rm) => part(oracle.start_again(&rm().0, &rm().1)),
-                At::Records => records(oracle, &STANDARD),
                 At::Cut => cut(oracle),
             }))
         }
@@ -242,8 +201,7 @@ fn every_negative_control_has_a_case_or_a_reason() {
     for (name, shows) in CONTROLS.iter().chain(FURTHER_CONTROLS) {
         let expected = match shows {
             Shows::Seeded(.., part) => part,
-            Shows::Function(.., part) | Shows::Starts(.., part) | Shows::Records(_, part) => part,
-            Shows::Asks(_) => "may ask for a copy",
+            Shows::Function(.., part) | Shows::Starts(.., part) => part,
             Shows::Trace(_) | Shows::Not(_) => "",
         };
         match differs(shows) {
@@ -254,7 +212,7 @@ fn every_negative_control_has_a_case_or_a_reason() {
             None => not += 1,
         }
     }
-    assert_eq!((shown, not), (36, 8));
+    assert_eq!((shown, not), (29, 7));
 }
 
 /// The controls `forged_is_no_run` and `dropped_refused`.
@@ -312,7 +270,7 @@ fn named<'a>(text: &'a str, words: &[&str]) -> Vec<&'a str> {
 /// This finds a control without a case, and a case without a control.
 #[test]
 fn corpus_lists_every_control_of_coq() {
-    let files = ["Controls", "ControlsReplacement", "ControlsRest", "Forged"];
+    let files = ["Controls", "ControlsRest", "Forged"];
     let sources = files.map(|file| text(&format!("proofs/coq/{file}.v")));
     let stated = ["Example", "Theorem", "Lemma", "Corollary", "Fact", "Remark"];
     let stated: BTreeSet<_> = sources.iter().flat_map(|s| named(s, &stated)).collect();

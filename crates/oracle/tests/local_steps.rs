@@ -58,13 +58,13 @@ fn compare_all(models: &[&Model]) -> (usize, u64) {
     sum.into_inner().expect("no other thread panicked")
 }
 
-/// The proofs cover no immediate updates, feeds, held replies, handshakes, readers or votes of a replacement
-/// replica. The models of an outage have low limits.
+/// The proofs cover no immediate updates, feeds, held replies, handshakes or readers. The
+/// models of an outage have low limits.
 fn is_beyond_proofs(model: &Model) -> bool {
     matches!(
         model.family(),
         Family::Immediate | Family::Observed | Family::Outage | Family::Handshake | Family::Readers
-    ) || model.replaces && model.service.has_order()
+    )
 }
 
 /// Returns the selected models, the largest first.
@@ -101,7 +101,7 @@ fn steps_in_the_deep_models_equal_the_proved_ones() {
 // ---- seeded bugs ----
 
 /// Models of different kinds, in which the test looks for a seeded bug.
-const HUNTED_IN: [&str; 11] = [
+const HUNTED_IN: [&str; 10] = [
     "forged-timestamp",
     "forged-peer-entry",
     "read-only-refusal",
@@ -111,7 +111,6 @@ const HUNTED_IN: [&str; 11] = [
     "set",
     "fragments",
     "late-duplicates",
-    "replace",
     "bank-crash",
 ];
 

@@ -353,10 +353,11 @@ fn candidate_drops_the_same_answers_as_the_proved_one() {
     let update = forced(0, membership.zero().with(old.leader, 1));
     let ts = update.prev.with(ReplicaId::SEQUENCER, 1);
     let records = vec![Arc::new(LogRecord::new(ReplicaId::SEQUENCER, ts, update))];
-    let accepted = Arc::new(Proposal { ballot: Ballot { view: old, count: 1 }, records });
+    let accepted =
+        Arc::new(Proposal { group: None, ballot: Ballot { view: old, count: 1 }, records });
     let says =
         |from, vote| Input::Message(Sender::Replica(ReplicaId(from)), Message::Sequencing(vote));
-    let joins = |from, accepted| says(from, Sequencing::Joined { view, accepted, barrier: 0 });
+    let joins = |from, accepted| says(from, Sequencing::Joined { view, accepted });
     let inputs = [
         says(4, Sequencing::NewView { view: old }),
         Input::Message(

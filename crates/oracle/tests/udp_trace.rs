@@ -53,14 +53,13 @@ fn keep_busy(config: &Config, id: u16) {
 fn config() -> Config {
     let addresses = net::free_addresses(REPLICAS).expect("loopback has ports");
     Config {
+        group: None,
         cluster: "linked".into(),
         service: "kv".into(),
         replicas: addresses.iter().map(|address| address.to_string()).collect(),
         readers: Vec::new(),
-        replaced: Vec::new(),
         value_bytes_max: None,
         congestion_control: None,
-        writable_replicas: None,
         key_file: None,
         replica: None,
         client: ClientConfig { retry_after_ms: 200, ..ClientConfig::default() },
@@ -70,6 +69,9 @@ fn config() -> Config {
 /// Serves one replica from its start to `stop`. The guard compares each step before it has an effect.
 fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &AtomicBool) {
     let replica = ReplicaConfig {
+        advertise: None,
+        join: None,
+        replacing: None,
         follow: None,
         id,
         data_dir: directory.join(format!("rm{id}")),

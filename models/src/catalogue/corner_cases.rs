@@ -1,6 +1,6 @@
 //! Small models of rare situations: full queues, long timestamps, a cluster with one replica.
 
-use crate::model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, ServiceKind};
+use crate::model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice};
 use chinwag::protocol::Limits;
 
 /// Limits of one, and three requests in progress.
@@ -87,9 +87,9 @@ pub const CONCURRENT_RETRIES: Model = Model {
 /// Timestamps that do not fit inline.
 pub const LONG_TIMESTAMPS: Model = Model {
     name: "long-timestamps",
-    purpose: "two replicas that remain after five replacements: long timestamps",
+    purpose: "two replicas and five entries without a member: long timestamps",
     writable: 7,
-    replaced_before: &[1, 2, 3, 4, 5],
+    absent: &[1, 2, 3, 4, 5],
     scripts: &["uu"],
     replica_choice: ReplicaChoice::Home(&[0]),
     copies: 2,
@@ -181,20 +181,6 @@ pub const BLOCKED_QUERY: Model = Model {
     ..DEFAULTS
 };
 
-/// A replacement and fragments.
-pub const REPLACE_FRAGMENTS: Model = Model {
-    name: "replace-fragments",
-    purpose: "a replica is replaced while gossip travels in fragments",
-    writable: 3,
-    scripts: &["uu"],
-    replica_choice: ReplicaChoice::Home(&[1]),
-    replaces: true,
-    records_per_gossip_max: 1,
-    service: ServiceKind::Registers,
-    expected_size: (24_516, 26),
-    ..DEFAULTS
-};
-
 /// A client that loses its state.
 pub const RESTARTED_CLIENT: Model = Model {
     name: "restarted-client",
@@ -212,18 +198,6 @@ pub const CLIENT_MESSAGE_RACE: Model = Model {
     purpose: "a client is told about an update while its own requests are in progress",
     scripts: &["ut1", "au"],
     expected_size: (2_568, 17),
-    ..DEFAULTS
-};
-
-/// The second replacement.
-pub const REPLACE_TWICE: Model = Model {
-    name: "replace-twice",
-    purpose: "a second replacement in the same cluster",
-    writable: 4,
-    replaced_before: &[0],
-    scripts: &["u"],
-    replaces: true,
-    expected_size: (3_002, 20),
     ..DEFAULTS
 };
 

@@ -68,20 +68,10 @@ fn describe_replica(local: &ReplicaNodeState) -> Value {
     shown
 }
 
-/// Describes the progress of a replica in a replacement.
+/// Describes the stage in the life of a replica.
 fn describe_member_state(member_state: MemberState) -> String {
     match member_state {
         MemberState::Up => String::new(),
-        MemberState::Reconfigured => "has recorded the replacement".to_owned(),
-        MemberState::Joining { confirmed, asked } => {
-            let recorded = (0..16).filter(|place| confirmed >> place & 1 == 1);
-            let recorded: Vec<_> = recorded.map(|place| format!("rm{place}")).collect();
-            let who = if recorded.is_empty() { "nobody".to_owned() } else { recorded.join(", ") };
-            let copy = if asked { "; it has asked for a copy" } else { "" };
-            format!(
-                "is new and not a member yet: {who} confirmed that the replacement is recorded{copy}"
-            )
-        }
         MemberState::Restored => {
             "runs on an old copy: it accepts no updates and sends no gossip until its \
                            peers have reported its newest known timestamp"
@@ -197,7 +187,6 @@ pub(super) fn describe_violations(bits: u64) -> Vec<&'static str> {
         (violation::REPLICATED, "replied before enough replicas had the update"),
         (violation::STARTING, "served too early or too late after its start"),
         (violation::STATE_LOST, "misjudged whether a replica has lost state"),
-        (violation::INHERITED_VOTES, "did not take over the highest promises of the members"),
         (violation::PANIC, "panicked"),
     ];
     known.iter().filter(|(bit, _)| bits & bit != 0).map(|(_, words)| *words).collect()

@@ -284,8 +284,8 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
         "rm0 can start from an empty disk or an old copy".to_owned(),
     );
     also(model.eager, "expected replies arrive at once (a reduction)".to_owned());
-    let gone: Vec<_> = model.replaced_before.iter().map(|old| format!("rm{old}")).collect();
-    also(!gone.is_empty(), format!("{} were replaced before", gone.join(", ")));
+    let gone: Vec<_> = model.absent.iter().map(|old| format!("rm{old}")).collect();
+    also(!gone.is_empty(), format!("{} are no members", gone.join(", ")));
     also(model.limits != Limits::STANDARD, "low limits".to_owned());
     also(
         model.forges_dependencies,

@@ -164,6 +164,7 @@ fn describe_vote(vote: &Sequencing<Application>, from: &str) -> String {
             format!("is asked by {from} to raise its barrier to {position}")
         }
         Sequencing::BarrierRaised { .. } => format!("hears that {from} has raised its barrier"),
+        Sequencing::Command(_) => format!("gets a command to change the members from {from}"),
     }
 }
 
@@ -194,14 +195,5 @@ pub fn describe_event(event: &NodeEvent) -> String {
         NodeEvent::Membership(MembershipEvent::Poll(Some(member))) => format!("polls {member:?}"),
         NodeEvent::Membership(MembershipEvent::Poll(None)) => "polls all members".to_owned(),
         NodeEvent::Membership(MembershipEvent::Lost) => "is lost permanently".to_owned(),
-        NodeEvent::Membership(MembershipEvent::RecordReplacement) => {
-            "restarts and records the replacement".to_owned()
-        }
-        NodeEvent::Membership(MembershipEvent::RequestConfirmations) => {
-            "asks which replicas have recorded it".to_owned()
-        }
-        NodeEvent::Membership(MembershipEvent::RequestSnapshot(from)) => {
-            format!("asks {from:?} for a copy")
-        }
     }
 }

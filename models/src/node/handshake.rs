@@ -1,5 +1,5 @@
 //! The questions of a replica after its start, with the handlers of `src/protocol/handshake.rs`.
-//! `replacement.rs` has the events that put back an old copy of a disk.
+//! `life_cycle.rs` has the events that put back an old copy of a disk.
 //!
 //! Two messages stand for the runtime's heartbeat and its reply. An old copy that begins to serve can break
 //! any guarantee for its clients. So the model loses its further messages, and follows only its updates and
@@ -135,10 +135,7 @@ impl ReplicaNode {
             _ => {}
         }
         let accepts_updates = self.accepts_updates(next);
-        let rules = self.node.rules();
-        let replica = &next.state.replica;
-        let is_admitted =
-            self.handshake(next).may_handle(rules, accepts_updates, sender, message, replica);
+        let is_admitted = self.handshake(next).may_handle(accepts_updates, sender, message);
         if self.step_properties && is_admitted != is_due(next, sender, message) {
             next.violations |= violation::STARTING;
         }
@@ -159,7 +156,7 @@ impl ReplicaNode {
         });
     }
 
-    /// A replica that is replaced gets no answers, and counts as not empty so that it handles more messages.
+    /// In a scenario, an old copy gets no answers, and counts as not empty so that it handles more messages.
     fn handshake<'a>(&self, local: &'a ReplicaNodeState) -> Cow<'a, Handshake> {
         if let Some(questions) = questions(local) {
             return Cow::Borrowed(&questions.handshake);
@@ -312,9 +309,7 @@ fn is_due(local: &ReplicaNodeState, sender: Sender, message: &Message<Applicatio
     if !matches!(message, Message::Sequencing(_)) {
         return !must_wait(local) || !questions.is_some_and(|open| open.was_empty);
     }
-    !must_wait(local)
-        && questions.is_none_or(|open| !open.silent.contains(&peer))
-        && crate::properties::ordered::vote_without_dependencies(local).is_none()
+    !must_wait(local) && questions.is_none_or(|open| !open.silent.contains(&peer))
 }
 
 /// Returns the promises of a peer after it has sent this message.
@@ -329,7 +324,7 @@ fn with_vote(was: Promises, vote: &Sequencing<Application>) -> Promises {
         Sequencing::BarrierRaised { position, .. } => {
             Promises { barrier: was.barrier.max(*position), ..was }
         }
-        Sequencing::Forward(_) | Sequencing::RaiseBarrier { .. } => was,
+        Sequencing::Forward(_) | Sequencing::RaiseBarrier { .. } | Sequencing::Command(_) => was,
     }
 }
 

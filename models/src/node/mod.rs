@@ -8,10 +8,9 @@ mod client;
 mod client_step;
 mod feed;
 mod handshake;
-mod members;
+mod life_cycle;
 pub(crate) mod panics;
 mod reader;
-mod replacement;
 mod replica;
 mod replica_step;
 pub(crate) mod vote_step;
@@ -21,10 +20,9 @@ pub use client::{
 };
 pub use feed::FeedState;
 pub use handshake::HandshakeState;
-pub(crate) use members::after_replacing;
+pub use life_cycle::{MemberState, MembershipEvent, Role, describe_membership_message};
 pub use panics::is_panic_judged;
 pub use reader::ReaderState;
-pub use replacement::{MemberState, MembershipEvent, Role, describe_membership_message};
 pub use replica::{ReplicaNode, ReplicaNodeState, UNLIMITED};
 
 use crate::application::Application;
@@ -79,13 +77,7 @@ impl Node {
     /// Returns the node with other rules.
     pub fn with_rules(self, rules: &'static Rules) -> Self {
         match self {
-            Node::Replica(m) => {
-                let part = match m.role {
-                    Role::Remaining(after) => Role::Remaining(Box::new(after.with_rules(rules))),
-                    other => other,
-                };
-                Node::Replica(ReplicaNode { node: m.node.with_rules(rules), role: part, ..m })
-            }
+            Node::Replica(m) => Node::Replica(ReplicaNode { node: m.node.with_rules(rules), ..m }),
             Node::Client(c) => Node::Client(ClientNode { node: c.node.with_rules(rules), ..c }),
         }
     }
@@ -178,10 +170,8 @@ pub mod violation {
     pub const STARTING: u64 = 1 << 39;
     /// A replica misjudged the answer of a peer after its start.
     pub const STATE_LOST: u64 = 1 << 40;
-    /// A replacement replica did not take over the promises of a member.
-    pub const INHERITED_VOTES: u64 = 1 << 41;
     /// A handler panicked.
-    pub const PANIC: u64 = 1 << 42;
+    pub const PANIC: u64 = 1 << 41;
 }
 
 /// An effect of a handler, except the journal.
@@ -193,8 +183,6 @@ pub enum EffectKind {
     VoteTimer,
     /// To hold a reply until enough replicas have its update.
     Holds,
-    /// To take over the promises of the members, as a replacement replica.
-    Votes,
     /// To tell the client of a reply.
     Reports,
     /// To send a request again.
@@ -224,7 +212,6 @@ impl EffectKind {
             EffectKind::Retries
             | EffectKind::Batches
             | EffectKind::Fragments
-            | EffectKind::Votes
             | EffectKind::Holds => {}
         }
     }

@@ -6,7 +6,7 @@
 
 use super::{
     MemberState, MembershipEvent, Outgoing, ReplicaNode, ReplicaNodeState,
-    replacement::StateTransfer,
+    life_cycle::StateTransfer,
 };
 use crate::application::Application;
 use chinwag::{
@@ -130,7 +130,7 @@ impl ReplicaNode {
             return;
         };
         let reader = ReplicaId(self.node.membership.replicas);
-        sends.push(match self.node.reply_to_reader(&next.state, recent, &poll.held) {
+        sends.push(match self.node.reply_to_reader(&next.state, recent, &poll) {
             ReaderReply::Records(gossip) => (Destination::Replica(reader), Message::Gossip(gossip)),
             ReaderReply::TooOld => self.reader_message(reader, &ReaderMessage::TooOld),
         });

@@ -35,7 +35,7 @@ pub struct ReplicaNode {
     pub tracks_late_duplicates: bool,
     /// The disk.
     pub driver: DriverMutation,
-    /// The role in a replacement.
+    /// The lasting fault that the replica can have.
     pub role: Role,
     /// Is each step checked by itself?
     pub step_properties: bool,
@@ -67,7 +67,7 @@ pub struct ReplicaNodeState {
     pub unwritten: Vec<Change<Application>>,
     /// Crashes left.
     pub crashes: u8,
-    /// The progress in a replacement.
+    /// The stage in its life.
     pub member_state: MemberState,
     /// A copy of its disk that may come back.
     pub backup: Option<Box<Replica<Application>>>,
@@ -156,13 +156,8 @@ impl ReplicaNode {
             unwritten: Vec::new(),
             crashes: self.crashes,
             member_state: match self.role {
-                Role::Replacement => MemberState::Joining { confirmed: 0, asked: false },
                 Role::Removed => MemberState::Lost,
-                Role::None
-                | Role::Failing
-                | Role::OldCopy
-                | Role::Replaced
-                | Role::Remaining(_) => MemberState::Up,
+                Role::None | Role::Failing | Role::OldCopy => MemberState::Up,
             },
             backup: None,
             stopped_timers: Vec::new(),
@@ -211,7 +206,7 @@ impl ReplicaNode {
         Replica::empty(self.node.membership.writable.into())
     }
 
-    /// Returns the other members at the start of the model.
+    /// Returns the other members.
     pub(super) fn peers(&self) -> impl Iterator<Item = ReplicaId> {
         self.node.membership.members().filter(|peer| *peer != self.node.id)
     }
@@ -227,8 +222,8 @@ impl ReplicaNode {
         {
             return (local.clone(), Vec::new());
         }
-        if let Some(done) = self.handle_membership_message(local, &input) {
-            return done;
+        if local.member_state == MemberState::Lost {
+            return (local.clone(), Vec::new());
         }
         let mut next = local.clone();
         let mut fx = Effects::default();
@@ -241,7 +236,7 @@ impl ReplicaNode {
             return (next, fx.sends);
         }
         next.late |= self.tracks_late_duplicates && is_late_duplicate(local, &input);
-        let node = self.protocol_node(local);
+        let node = &self.node;
         node.handle(&mut next.state, input.clone(), &mut fx);
         fx.assert_no_panic();
         if let DriverMutation::Drops(asked) = self.driver {
@@ -283,7 +278,7 @@ impl ReplicaNode {
 
     /// Returns the timers that may be running, each with whether the replica has a reason to act on it.
     pub fn timers(&self, local: &ReplicaNodeState) -> Vec<(Timer, bool)> {
-        let node = self.protocol_node(local);
+        let node = &self.node;
         let must_discard =
             super::replica_step::limits_discards(node) && node.has_records_to_discard(&local.state);
         let is_due = |timer| match timer {
@@ -301,9 +296,9 @@ impl ReplicaNode {
         self.timers(local).into_iter().filter_map(|(timer, is_due)| is_due.then_some(timer))
     }
 
-    /// Starts the replica from its disk in its present role.
+    /// Starts the replica from its disk.
     pub(super) fn restart_from_disk(&self, next: &mut ReplicaNodeState) {
-        let node = self.protocol_node(next);
+        let node = &self.node;
         let mut fx = Effects::default();
         next.state = node.start(next.disk.clone(), &mut fx);
         if self.driver == DriverMutation::Drops(EffectKind::Timers) {
@@ -573,7 +568,7 @@ fn check_fragments(
         ts
     };
     let is_part = |g: &Gossip<Application>| {
-        (g.complete, g.asks, g.epoch) == (false, whole.asks, whole.epoch)
+        (g.complete, g.asks, &g.group) == (false, whole.asks, &whole.group)
             && g.table.is_empty()
             && g.ts == carries(g)
             && g.log.len() == records_max

@@ -154,7 +154,7 @@ impl ReplicaStep<'_> {
     /// Is the state one that a replica can have, with its index of waiting updates?
     fn is_well_formed(&self) -> bool {
         let replica = &self.after.replica;
-        replica.is_sound(self.node.membership.writable.into())
+        replica.is_sound()
             && replica.pending_count() == replica.pending().count()
             && replica.log().map(|record| record.update.id.front_end).all(|client| {
                 let blocked = replica.pending().filter(|r| r.update.id.front_end == client);
@@ -364,17 +364,17 @@ impl ReplicaStep<'_> {
                 && keys.len() == lacking.min(max)
                 && gossip.complete
                 && gossip.ts == *held
-                && gossip.epoch == self.node.membership.epoch
+                && gossip.group.is_founding()
                 && gossip.asks == self.is_unconfirmed(self.after, to)
                 && gossip.table == table
         })
     }
 
-    /// Gossip from a peer of the same epoch, unless it shows that state was lost.
+    /// Gossip from a peer, unless it shows that state was lost.
     fn accepted_gossip(&self) -> Option<(ReplicaId, &Gossip<Application>)> {
         match self.input {
             Input::Message(Sender::Replica(from), Message::Gossip(gossip))
-                if gossip.epoch == self.node.membership.epoch && !self.is_beyond(&gossip.ts) =>
+                if !self.is_beyond(&gossip.ts) =>
             {
                 Some((*from, gossip))
             }
@@ -424,7 +424,7 @@ impl ReplicaStep<'_> {
         };
         let shows_loss = match self.input {
             Input::Message(Sender::Replica(_), Message::Gossip(gossip)) => {
-                gossip.epoch == self.node.membership.epoch && self.is_beyond(&gossip.ts)
+                self.is_beyond(&gossip.ts)
             }
             Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
                 !known(update.id) && self.is_beyond(&update.prev)

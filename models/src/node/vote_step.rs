@@ -98,21 +98,19 @@ impl<'a> VoteStep<'a> {
             let is_true = match message {
                 Vote::Forward(_) => to == is.view.leader,
                 Vote::NewView { view } => *view == is.view,
-                Vote::Joined { view, accepted, barrier } => {
-                    (to, *view, accepted, *barrier)
-                        == (is.view.leader, is.view, &is.accepted, is.barrier)
+                Vote::Joined { view, accepted } => {
+                    (to, *view, accepted) == (is.view.leader, is.view, &is.accepted)
                 }
                 Vote::Propose(proposal) => Some(proposal) == open(self.after),
                 Vote::Accepted { ballot: own } => Some(*own) == ballot(is) && to == own.view.leader,
                 Vote::Chosen { ballot } => self.chosen().any(|chosen| chosen.ballot == *ballot),
                 Vote::RaiseBarrier { position } => is.barrier >= *position,
-                Vote::BarrierRaised { position, replica_ts } => {
-                    is.barrier >= *position && replica_ts == self.held()
+                Vote::BarrierRaised { position, replica_ts, epoch } => {
+                    is.barrier >= *position && replica_ts == self.held() && *epoch == 0
                 }
+                Vote::Command(_) => false,
             };
-            // A replica follows a replaced leader until its timeout.
-            let is_replaced = to == is.view.leader && !self.step.node.membership.is_member(to);
-            is_true && self.is_writable() && (self.voters.contains(&to) || is_replaced)
+            is_true && self.is_writable() && self.voters.contains(&to)
         })
     }
 
@@ -278,7 +276,8 @@ impl<'a> VoteStep<'a> {
         let Some(mut barrier) = earlier.cloned() else {
             return Barrier { id, position, raised_by: BTreeMap::new(), tries: 1 };
         };
-        if let Some((from, Vote::BarrierRaised { position: raised, replica_ts })) = self.received()
+        if let Some((from, Vote::BarrierRaised { position: raised, replica_ts, .. })) =
+            self.received()
             && *raised == position
         {
             barrier.raised_by.insert(from, replica_ts.clone());
@@ -486,9 +485,9 @@ impl<'a> VoteStep<'a> {
             }
             Vote::RaiseBarrier { position } => {
                 let replica_ts = self.held().clone();
-                self.sends(from, &Vote::BarrierRaised { position: *position, replica_ts })
+                self.sends(from, &Vote::BarrierRaised { position: *position, replica_ts, epoch: 0 })
             }
-            Vote::BarrierRaised { position, replica_ts } => {
+            Vote::BarrierRaised { position, replica_ts, .. } => {
                 let counts = barrier(self.before).is_some_and(|own| own.position == *position);
                 !counts || self.held().covers(replica_ts) || self.pulls_from(from)
             }
@@ -498,6 +497,7 @@ impl<'a> VoteStep<'a> {
                 !waits || !has_majority || self.voters.iter().any(|voter| self.pulls_from(*voter))
             }
             Vote::Joined { .. }
+            | Vote::Command(_)
             | Vote::Forward(_)
             | Vote::Accepted { .. }
             | Vote::Chosen { .. } => true,

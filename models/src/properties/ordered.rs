@@ -25,11 +25,8 @@ pub fn one_outcome(view: &View<'_>) -> bool {
 /// A client hears only of chosen updates, and each voter holds the dependencies of its vote.
 /// See `docs/properties.md#an-ordered-update-survives-the-loss-of-a-replica`.
 pub fn survive_a_loss(view: &View<'_>) -> bool {
-    // A replacement replica takes over the votes of others, and gets their dependencies by gossip.
-    let mut voters =
-        view.replicas.iter().filter(|(id, _)| !view.constants.membership.is_newcomer(*id));
     holds_in_steps(view, violation::UNCHOSEN)
-        && voters.all(|(_, m)| vote_without_dependencies(m).is_none())
+        && view.replicas.iter().all(|(_, m)| vote_without_dependencies(m).is_none())
 }
 
 /// Returns the update that a replica has accepted without holding its dependencies.

@@ -190,10 +190,6 @@ const PREMISES: &[(Premise, &[&str])] = &[
             "a replica stops if a peer knows that it has lost state",
         ],
     ),
-    (
-        Premise::Witness("a replacement has taken over a proposal"),
-        &["a replacement takes over the promises of all members"],
-    ),
     (Premise::Action("pull"), &["a replica requests missing updates at once"]),
     (
         Premise::Action("crash"),

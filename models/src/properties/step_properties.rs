@@ -92,9 +92,6 @@ holds_in_steps! {
     /// An answer stops a replica exactly if the peer knows of a record or a promise that the replica lacks.
     /// See `docs/properties.md#a-replica-stops-if-a-peer-knows-that-it-has-lost-state`.
     lost_state_stops_replicas => STATE_LOST;
-    /// A replacement replica has the highest view, proposal and barrier that any member has reported.
-    /// See `docs/properties.md#a-replacement-takes-over-the-promises-of-all-members`.
-    replacements_inherit_votes => INHERITED_VOTES;
     /// No input makes a replica or a client panic.
     /// See `docs/properties.md#no-handler-panics`.
     nothing_panics => PANIC;

@@ -186,11 +186,6 @@ pub fn a_reply_is_held(view: &View<'_>) -> bool {
     })
 }
 
-/// A replacement replica has the accepted proposal of a member before it has any data.
-pub fn a_replacement_has_a_proposal(view: &View<'_>) -> bool {
-    view.joining.iter().any(|(_, m)| m.disk.votes().accepted.is_some())
-}
-
 /// A reader has installed a copy, because a member had discarded its next records.
 pub fn a_reader_has_copied(view: &View<'_>) -> bool {
     view.replicas.iter().any(|(_, m)| m.has_copied)

@@ -167,7 +167,7 @@ impl<F: SystemUnderTest> Cluster<F> {
         let retries = 0;
         let restarts = 0;
         let keeps_history = true;
-        let gives_up = self.model.replaces;
+        let gives_up = false;
         let driver = self.by.driver;
         let step_properties = self.model.step_properties;
         let client = ClientNode {

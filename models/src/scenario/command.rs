@@ -1,7 +1,7 @@
 //! Parses the lines of a scenario into commands.
 
-use crate::{application::Tag, model::ServiceKind, node::MembershipEvent, user_service};
-use chinwag::{ReplicaId, Timestamp};
+use crate::{application::Tag, model::ServiceKind, user_service};
+use chinwag::Timestamp;
 
 /// Maximum number of replicas in a scenario, and of copies of an update.
 pub const REPLICAS_MAX: u16 = 8;
@@ -97,10 +97,6 @@ pub enum Command {
     BackUp(u16),
     /// The replica stops, and starts from that copy.
     Restore(u16),
-    /// The first replica may be replaced by the last one, which is no member before.
-    Replaces,
-    /// An event in a replacement.
-    Membership(u16, MembershipEvent),
     /// The state of a replica or client.
     Show(String),
     /// The messages in flight.
@@ -243,14 +239,6 @@ impl Command {
             ["crash", n] => Self::Crash(number(n)?),
             ["backup", n] => Self::BackUp(number(n)?),
             ["restore", n] => Self::Restore(number(n)?),
-            ["replaces"] => Self::Replaces,
-            ["lose", n] => Self::Membership(number(n)?, MembershipEvent::Lost),
-            ["record", n] => Self::Membership(number(n)?, MembershipEvent::RecordReplacement),
-            ["ask", n] => Self::Membership(number(n)?, MembershipEvent::RequestConfirmations),
-            ["copy", from, "->", to] => Self::Membership(
-                number(to)?,
-                MembershipEvent::RequestSnapshot(ReplicaId(number(from)?)),
-            ),
             ["show", node] => Self::Show(node.into()),
             ["in", "flight"] => Self::InFlight,
             ["settle"] => Self::Settle { patiently: false },

@@ -60,7 +60,7 @@ pub fn export(
 /// Can a scenario describe the cluster and the clients of this model?
 pub fn is_exportable(model: &Model) -> bool {
     let waits = |script: &&str| !script.contains('a');
-    model.replaced_before.is_empty()
+    model.absent.is_empty()
         && model.restarts == 0
         && model.restart == crate::model::Restart::AtOnce
         && model.outage.is_empty()
@@ -112,7 +112,6 @@ fn set_up(model: &Model, mutant: Option<&Mutant>, claim: Option<&PropertyInfo>) 
     }
     also(model.batch > 0, format!("batch {}", model.batch));
     also(model.pulls, "pulls".into());
-    also(model.replaces, "replaces".into());
     also(model.records_per_gossip_max == 1, "fragments".into());
     also(mutant.is_some(), format!("bug {}", mutant.map_or("", |mutant| mutant.name)));
     also(claim.is_some(), format!("claim {}", claim.map_or("", |claim| claim.name)));
@@ -226,14 +225,9 @@ impl Writer<'_> {
                 MembershipEvent::Restored => format!("restore {node}"),
                 MembershipEvent::AskPeers
                 | MembershipEvent::GraceEnds
-                | MembershipEvent::Poll(_) => {
-                    unreachable!("models with handshakes or readers are not exported")
-                }
-                MembershipEvent::Lost => format!("lose {node}"),
-                MembershipEvent::RecordReplacement => format!("record {node}"),
-                MembershipEvent::RequestConfirmations => format!("ask {node}"),
-                MembershipEvent::RequestSnapshot(from) => {
-                    format!("copy {} -> {node}", from.index())
+                | MembershipEvent::Poll(_)
+                | MembershipEvent::Lost => {
+                    unreachable!("models with handshakes, readers or an outage are not exported")
                 }
             },
             Action::Drop(envelope) => match self.find(envelope, envelope.to.receivers().start) {

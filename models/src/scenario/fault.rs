@@ -39,8 +39,7 @@ impl<F: SystemUnderTest> Cluster<F> {
     pub fn restore(&mut self, node: usize) -> Result<(), StopReason> {
         self.require_not_restored(node)?;
         let has_backup = self.manager(node).is_some_and(|local| local.backup.is_some());
-        // A replica that is to be replaced may come back with an empty directory as well.
-        if !has_backup && !self.model.replaces {
+        if !has_backup {
             return Err(StopReason::InvalidCommand(
                 "there is no backup: use `backup` first".into(),
             ));
@@ -70,43 +69,6 @@ impl<F: SystemUnderTest> Cluster<F> {
             }
             _ => Err(StopReason::InvalidCommand("that is not a replica".into())),
         }
-    }
-
-    /// The first replica may be replaced. Hosts of a scenario are not: their configurations stay.
-    pub fn allow_replacement(&mut self) -> Result<(), StopReason> {
-        if self.system_under_test.encodes_messages() {
-            return Err(StopReason::InvalidCommand(
-                "scenarios on real hosts do not support replacement".into(),
-            ));
-        }
-        if self.model.writable < 3 {
-            let why =
-                "a replacement needs a lost, a remaining and a new replica: use `replicas 3` first";
-            return Err(StopReason::InvalidCommand(why.into()));
-        }
-        self.set_up(|s| s.model.replaces = true)
-    }
-
-    /// A replica is lost, records a replacement, or asks for confirmations or a copy.
-    pub fn step_replacement(
-        &mut self,
-        node: usize,
-        event: MembershipEvent,
-    ) -> Result<(), StopReason> {
-        let (Node::Replica(actor), Some(local)) = (&self.nodes[node], self.manager(node)) else {
-            return Err(StopReason::InvalidCommand("that is not a replica".into()));
-        };
-        let can = [actor.membership_events(local), actor.fair_membership_events(local)].concat();
-        if !can.contains(&event) {
-            let why =
-                if self.model.replaces { "not in this state" } else { "use `replaces` first" };
-            return Err(StopReason::InvalidCommand(format!(
-                "the replica cannot take this step: {why}"
-            )));
-        }
-        let (local, sent) = actor.apply_event(local, event);
-        let told = fault_step(node, &NodeEvent::Membership(event));
-        self.commit_step(told, NodeState::Replica(local), sent).map(drop)
     }
 
     /// Fails for a replica that started from an old copy, because it supports no further faults.

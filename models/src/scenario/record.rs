@@ -16,7 +16,7 @@ use crate::{
 impl<F: SystemUnderTest> Cluster<F> {
     /// The cluster in one line.
     pub(super) fn summary(&self) -> String {
-        let Model { writable, read_only, links, batch, pulls, replaces, .. } = &self.model;
+        let Model { writable, read_only, links, batch, pulls, .. } = &self.model;
         let mut parts = vec![format!("{writable} replicas")];
         let mut also = |says: bool, text: String| parts.extend(says.then_some(text));
         also(*read_only > 0, format!("{read_only} read-only"));
@@ -26,7 +26,6 @@ impl<F: SystemUnderTest> Cluster<F> {
         also(!links.is_empty(), format!("gossip only from {}", links.join(", ")));
         also(*batch > 0, format!("gossip after {batch} updates"));
         also(*pulls, "replicas request missing records".into());
-        also(*replaces, format!("rm{} may take the place of rm0", writable - 1));
         also(self.fragments, "one record per message".into());
         parts.extend(self.bug.map(|bug| format!("seeded bug \"{}\"", bug.name)));
         parts.join("; ")

@@ -95,12 +95,6 @@ impl<F: SystemUnderTest> Run<F> {
             Command::Crash(n) => self.start(*n, false),
             Command::BackUp(n) => self.back_up(*n),
             Command::Restore(n) => self.restore(*n, out),
-            Command::Replaces => cluster.allow_replacement(),
-            Command::Membership(n, event) => {
-                cluster.begin()?;
-                let node = cluster.node(&n.to_string())?;
-                cluster.step_replacement(node, *event)
-            }
             Command::Show(name) => {
                 cluster.begin()?;
                 let node = cluster.node(name)?;

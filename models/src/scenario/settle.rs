@@ -5,7 +5,7 @@ use super::{
     cluster::{Cluster, TERMINATION},
 };
 use crate::{
-    node::{MembershipEvent, Node, NodeState},
+    node::{Node, NodeState},
     properties::Scope,
     system::UNANSWERED_RETRIES_MAX,
 };
@@ -35,22 +35,16 @@ impl<F: SystemUnderTest> Cluster<F> {
     ///
     /// Clients repeat unanswered requests, unless they are patient.
     pub(super) fn settle(&mut self, patiently: bool) -> Result<usize, StopReason> {
-        if !self.model.replaces {
-            (0..self.replicas()).try_for_each(|node| self.require_not_restored(node))?;
-        }
+        (0..self.replicas()).try_for_each(|node| self.require_not_restored(node))?;
         for round in 0..ROUNDS_MAX {
             self.deliver_all(&mut Vec::new())?;
             let due = self.due(patiently);
-            let events = self.due_membership_events();
-            if due.is_empty() && events.is_empty() {
+            if due.is_empty() {
                 self.check(&[Scope::Idle, Scope::End])?;
                 return Ok(round);
             }
             for (node, timer) in due {
                 self.step(node, Input::Timer(timer))?;
-            }
-            for (node, event) in events {
-                self.step_replacement(node, event)?;
             }
         }
         Err(StopReason::Violated(vec![TERMINATION]))
@@ -71,19 +65,6 @@ impl<F: SystemUnderTest> Cluster<F> {
                     due.extend(numbers.map(|n| (node, Timer::Retry { number: *n })));
                 }
                 _ => unreachable!("a party's state has the party's kind"),
-            }
-        }
-        due
-    }
-
-    /// Returns the remaining steps of a replacement.
-    fn due_membership_events(&self) -> Vec<(usize, MembershipEvent)> {
-        let mut due = Vec::new();
-        for (node, (actor, local)) in self.nodes.iter().zip(&self.locals).enumerate() {
-            if let (Node::Replica(actor), NodeState::Replica(local)) = (actor, local) {
-                due.extend(
-                    actor.fair_membership_events(local).into_iter().map(|event| (node, event)),
-                );
             }
         }
         due

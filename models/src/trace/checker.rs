@@ -80,7 +80,12 @@ impl<S: Service> Checker<S> {
                     records.iter().try_for_each(|record| self.check_logged(me, record))?;
                 }
                 Change::Discard { upto } => self.check_discarded(states, me, upto)?,
-                Change::Join { .. } | Change::Accept { .. } | Change::RaiseBarrier { .. } => {}
+                Change::Join { .. }
+                | Change::Accept { .. }
+                | Change::RaiseBarrier { .. }
+                | Change::PassGap { .. }
+                | Change::Enter { .. }
+                | Change::Leave { .. } => {}
             }
         }
         self.check_applied(states[node], me)?;

@@ -197,6 +197,11 @@ fn journalled<S: Service>(change: &Change<Instrumented<S>>) -> String {
         Change::Join { view } => format!("joins {view:?}"),
         Change::Accept { proposal } => format!("accepts {proposal:?}"),
         Change::RaiseBarrier { position } => format!("raises its barrier to {position}"),
+        Change::PassGap { gap } => {
+            format!("skips the numbers of {:?} up to {}", gap.origin, gap.end)
+        }
+        Change::Enter { group, .. } => format!("enters {group}"),
+        Change::Leave { .. } => "stops recording updates".to_owned(),
         Change::Log { replica_ts, records } => format!("holds {replica_ts:?} with {records:?}"),
     }
 }

@@ -65,14 +65,12 @@ impl Shadow {
         let honest = true;
         let whole = true;
         let lawful = true;
-        let replaced = None;
         let constants = Constants {
             membership,
             honest_clients: honest,
             connected: whole,
             commutative: lawful,
             updates: asked,
-            replaced,
             step_properties: false,
             outage: false,
         };
@@ -179,7 +177,7 @@ impl Shadow {
             Message::Query { id, prev, .. } => {
                 Message::Query { id: *id, prev: prev.clone(), query: () }
             }
-            Message::Gossip(Gossip { log, ts, complete, asks, table, .. }) => {
+            Message::Gossip(Gossip { log, ts, complete, asks, table, group }) => {
                 let record = |r: &Arc<LogRecord<_>>| {
                     let update = self.update(&r.update);
                     Arc::new(LogRecord {
@@ -198,7 +196,7 @@ impl Shadow {
                     complete: *complete,
                     asks: *asks,
                     table,
-                    epoch: 0,
+                    group: group.clone(),
                 })
             }
             Message::Pull { replica_ts } => Message::Pull { replica_ts: replica_ts.clone() },

@@ -74,7 +74,6 @@ const WITNESS_MODELS: &[(&str, &str)] = &[
     ("a value timestamp covers an update that is not applied yet", "loss"),
     ("two proposals compete for one position", "bank-competing"),
     ("a new leader completes the proposal of another one", "bank-competing"),
-    ("a replacement has taken over a proposal", "replace-votes"),
     ("a subscriber can change to a replica with further updates", "subscribers"),
     ("an update is settled", "settled"),
     ("a reader takes a copy", "reader"),

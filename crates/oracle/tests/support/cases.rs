@@ -56,20 +56,6 @@ impl Rm {
         let gossip = from.tells(self.0.id.0);
         self.takes(heard(from.0.id.0, gossip));
     }
-
-    /// Records the replacement of rm0, and restarts.
-    pub fn records(self) -> Rm {
-        let node = ReplicaManager::new(self.0.id, AFTER);
-        let state = node.start(self.1.replica, &mut Effects::default());
-        Rm(node, state)
-    }
-
-    /// Starts the new replica from a copy of this one.
-    pub fn copied(&self) -> Rm {
-        let node = ReplicaManager::new(ReplicaId(3), AFTER);
-        let state = node.start(self.1.replica.clone(), &mut Effects::default());
-        Rm(node, state)
-    }
 }
 
 pub fn ts<const N: usize>(entries: [u64; N]) -> Timestamp {
@@ -301,75 +287,4 @@ pub fn reader() -> Rm {
     rm2.hears(&mut rm1);
     assert_eq!(rm2.1.replica.discarded(), &ts([1, 0]));
     rm2
-}
-
-// ---- replacement: rm0 of three replicas is lost, and rm3 replaces it ----
-
-pub const BEFORE: Membership = Membership { writable: 4, replicas: 4, absent: 0b1000, epoch: 0 };
-pub const AFTER: Membership = Membership { writable: 4, replicas: 4, absent: 0b0001, epoch: 1 };
-
-/// `rm_0`, `rm_1` and `rm_2`: rm0 and rm1 have recorded update 1. At rm1 the update is also acknowledged, and
-/// rm2 has the record of rm1.
-fn before_it() -> [Rm; 3] {
-    let rm0 = Rm::of(BEFORE, 0).after(update(CLIENT, 1, 0, [0; 4]));
-    let rm1 = Rm::of(BEFORE, 1).after(update(CLIENT, 1, 0, [0; 4]));
-    let mut rm1 = rm1.after(update(CLIENT, 2, 2, [0, 1, 0, 0]));
-    let mut rm2 = Rm::of(BEFORE, 2);
-    rm2.hears(&mut rm1);
-    [rm0, rm1, rm2]
-}
-
-/// `stayed_1`: rm1 has recorded the replacement. The new replica began with a copy of rm1, and has gossiped
-/// to it.
-fn stayed() -> Rm {
-    let [_, rm1, _] = before_it();
-    let mut rm1 = rm1.records();
-    let mut rm3 = rm1.copied();
-    rm1.hears(&mut rm3);
-    rm1
-}
-
-/// `early_teaches`: rm2 sent gossip before it recorded the replacement.
-pub fn said_early() -> Case {
-    let [_, _, mut rm2] = before_it();
-    (stayed(), heard(2, rm2.tells(1)))
-}
-
-/// `lost_one_heard`: the lost replica sends its record when all remaining replicas have forgotten update 1.
-pub fn lost_one_speaks() -> Case {
-    let [mut rm0, _, rm2] = before_it();
-    let mut rm1 = stayed();
-    rm1.hears(&mut rm2.records());
-    (rm1, heard(0, rm0.tells(1)))
-}
-
-/// `more_2`: rm2 has an update that no other replica has.
-fn with_more() -> Rm {
-    let [_, _, rm2] = before_it();
-    rm2.after(update(OTHER, 1, 0, [0; 4]))
-}
-
-/// `newcomer_believed`, `table_kept`: a replica records the replacement.
-pub fn records_it() -> Rm {
-    let [_, mut rm1, mut rm2] = before_it();
-    rm2.hears(&mut rm1);
-    let back = rm2.tells(1);
-    rm1.takes(heard(2, back));
-    rm1
-}
-
-/// `newcomer_not_asked`: rm1 has acknowledged the update of rm2, and the new replica has not.
-pub fn newcomer_lacks_it() -> Case {
-    let [_, rm1, _] = before_it();
-    let mut rm1 = rm1.records();
-    let mut rm2 = with_more().records();
-    rm1.hears(&mut rm2);
-    let gossip = rm1.tells(2);
-    (rm2, heard(1, gossip))
-}
-
-/// `entry_reused`: the new replica accepts an update.
-pub fn newcomer_takes() -> Case {
-    let [_, rm1, _] = before_it();
-    (rm1.records().copied(), update(OTHER, 1, 0, [0; 4]))
 }

@@ -5,18 +5,12 @@ pub mod cases;
 pub mod changes;
 pub mod comparison;
 
-use chinwag::{
-    ReplicaId,
-    protocol::{Effects, Input, ManagerState, Message, Replica, ReplicaManager, Rules, Sender},
-};
+use chinwag::protocol::{Effects, Input, ManagerState, Message, Replica, ReplicaManager, Rules};
 use chinwag_models::{
     application::Application,
     engine::{LocalTransition, Options, Report, Tables, Trigger, search},
     model::Model,
-    node::{
-        DriverMutation, MemberState, MembershipEvent, Node, NodeState, ReplicaNode,
-        ReplicaNodeState,
-    },
+    node::{DriverMutation, MemberState, Node, NodeState, ReplicaNode, ReplicaNodeState},
     system::{NodeEvent, System},
 };
 use chinwag_oracle::{Mismatch, Oracle};
@@ -38,10 +32,6 @@ const MANAGERS: [&str; 6] = ["update", "query", "gossip", "pull", "gossip timer"
 const VOTING: [&str; 7] =
     ["forward", "new view", "joined", "propose", "accepted", "chosen", "vote timer"];
 
-/// The kinds of such actions in the models of replacement. Copies are compared too, but their actions have no
-/// fixed name.
-const REPLACING: [&str; 3] = ["restored", "replacement recorded", "copy asked for"];
-
 /// Searches a model and compares every step that a replica took in it.
 pub fn compare(
     oracle: &Oracle,
@@ -53,11 +43,7 @@ pub fn compare(
     let tables = Tables::new(system.clone(), system.rules());
     let options = Options { threads: 1, keep_going: true, states_max, ..Options::default() };
     let report = search(&tables, &options, &mut |_| {});
-    let of_managers = |kind: &&str| {
-        MANAGERS.contains(kind)
-            || VOTING.contains(kind)
-            || model.replaces && REPLACING.contains(kind)
-    };
+    let of_managers = |kind: &&str| MANAGERS.contains(kind) || VOTING.contains(kind);
     let kinds = report.kinds.iter().filter(|(kind, _)| of_managers(kind));
     let mut compared = Compared { steps: 0, transitions: kinds.map(|(_, count)| count).sum() };
     let mut seen = HashSet::new();
@@ -71,19 +57,15 @@ pub fn compare(
     (report, differs.map_or(Ok(compared), Err))
 }
 
-/// A replica's constants (by its place, and whether it has recorded a replacement), its state, and its input.
-type Situation = (usize, MemberState, Arc<ManagerState<Application>>, What);
+/// The number of a replica, its state, and its input.
+type Situation = (usize, Arc<ManagerState<Application>>, What);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[expect(clippy::large_enum_variant, reason = "nearly every step has an input")]
 enum What {
     Input(Input<Application>),
-    /// The replica starts from its disk. After a replacement, it starts with the constants of this stage.
-    Start(Box<Replica<Application>>, MemberState),
-    /// The replica is new, and receives a copy.
-    Copy(ReplicaId, Box<Replica<Application>>),
-    /// The replica is new, and asks for a copy after this many others have recorded the replacement.
-    Asks(usize),
+    /// The replica starts from its disk.
+    Start(Box<Replica<Application>>),
 }
 
 fn step(
@@ -101,11 +83,11 @@ fn step(
         Some(NodeState::Replica(after)) => after,
         _ => before,
     };
-    let Some(what) = what(system, taken, before, after) else {
+    let Some(what) = what(system, taken, before) else {
         assert_eq!(before.state, after.state, "nothing happens to it");
         return Ok(());
     };
-    let situation = (taken.node, before.member_state, Arc::new(before.state.clone()), what.clone());
+    let situation = (taken.node, Arc::new(before.state.clone()), what.clone());
     if !seen.insert(situation) {
         return Ok(());
     }
@@ -114,8 +96,8 @@ fn step(
         (What::Input(input), true) => {
             oracle.step_ordered(&party.node, &before.state, input).map(|(state, _)| state)
         }
-        (What::Start(disk, _), true) => oracle.start_ordered(&party.node, (**disk).clone()),
-        _ => compared(oracle, party, before, after, &what),
+        (What::Start(disk), true) => oracle.start_ordered(&party.node, (**disk).clone()),
+        _ => compared(oracle, party, before, &what),
     };
     let rust = rust.map_err(|mismatch| (format!("{what:?}\nat {:?}", before.state), mismatch))?;
     assert_eq!(rust, after.state, "the search took another step than the handler");
@@ -127,44 +109,19 @@ fn what(
     system: &System,
     taken: &LocalTransition<'_, System>,
     before: &ReplicaNodeState,
-    after: &ReplicaNodeState,
 ) -> Option<What> {
-    let start = |disk: &Replica<_>| Some(What::Start(Box::new(disk.clone()), after.member_state));
     match &taken.cause {
         Trigger::Message(envelope) => {
             let sender = system.sender(envelope.src);
             match (&envelope.message, before.member_state) {
-                (Message::Tell { .. }, MemberState::Joining { .. })
-                    if after.member_state == MemberState::Reconfigured =>
-                {
-                    let Sender::Replica(of) = sender else { unreachable!("managers tell") };
-                    Some(What::Copy(of, Box::new(after.disk.clone())))
-                }
-                (Message::Tell { .. }, _)
-                | (_, MemberState::Lost | MemberState::Joining { .. }) => None,
+                (Message::Tell { .. }, _) | (_, MemberState::Lost) => None,
                 (Message::Update(_), MemberState::Restored) => None,
                 (message, _) => Some(What::Input(Input::Message(sender, message.clone()))),
             }
         }
         Trigger::Event(NodeEvent::Timer(timer)) => Some(What::Input(Input::Timer(*timer))),
-        Trigger::Event(NodeEvent::Crash) => start(&before.disk),
-        Trigger::Event(NodeEvent::Membership(
-            MembershipEvent::Restored | MembershipEvent::RecordReplacement,
-        )) => start(&after.disk),
-        Trigger::Event(NodeEvent::Membership(MembershipEvent::RequestSnapshot(_))) => {
-            let MemberState::Joining { confirmed, .. } = before.member_state else {
-                unreachable!("it waits")
-            };
-            Some(What::Asks(confirmed.count_ones() as usize))
-        }
-        Trigger::Event(NodeEvent::Membership(
-            MembershipEvent::BackedUp
-            | MembershipEvent::Lost
-            | MembershipEvent::AskPeers
-            | MembershipEvent::GraceEnds
-            | MembershipEvent::Poll(_)
-            | MembershipEvent::RequestConfirmations,
-        )) => None,
+        Trigger::Event(NodeEvent::Crash) => Some(What::Start(Box::new(before.disk.clone()))),
+        Trigger::Event(NodeEvent::Membership(_)) => None,
     }
 }
 
@@ -172,23 +129,16 @@ fn compared(
     oracle: &Oracle,
     party: &ReplicaNode,
     before: &ReplicaNodeState,
-    after: &ReplicaNodeState,
     what: &What,
 ) -> Result<ManagerState<Application>, Mismatch> {
     match what {
         What::Input(input) => {
-            let node = party.protocol_node(before);
+            let node = &party.node;
             let (state, fx) = oracle.step(node, &before.state, input)?;
             check_fragments(oracle, party, node, &fx)?;
             Ok(state)
         }
-        What::Start(disk, _) => oracle.start(party.protocol_node(after), (**disk).clone()),
-        What::Copy(of, copy) => oracle.start_with_copy(&party.node, *of, (**copy).clone()),
-        What::Asks(confirmed) => {
-            let others = party.node.membership.members().count() - 1;
-            assert!(oracle.may_copy(party.node.rules(), *confirmed, others)?, "it asks");
-            Ok(after.state.clone())
-        }
+        What::Start(disk) => oracle.start(&party.node, (**disk).clone()),
     }
 }
 
