@@ -246,13 +246,15 @@ impl Removal {
         }
         let reply = self.submit(survey, wait)?;
         self.unanswered += usize::from(reply.is_none());
+        let vote = format!("a majority of the members to vote on the removal of {name}");
         let Some(GroupReply::Refused(objection)) = reply else {
             self.may_be_submitted = true;
-            return Ok(Some(format!("a majority of the members to vote on the removal of {name}")));
+            return Ok(Some(vote));
         };
         let has_majority = 2 * answering(survey).len() > group.members().count();
         let may_pass = match objection {
-            Objection::Changed => true,
+            // The next survey shows whose change it was.
+            Objection::Changed => return Ok(Some(vote)),
             Objection::NotLost => self.began.elapsed() < MEMBERS_NOTICE_WITHIN,
             Objection::NoMajority => {
                 let remaining = answering(survey).into_iter().filter(|other| *other != name);
@@ -264,6 +266,8 @@ impl Removal {
             | Objection::LastMember
             | Objection::NoFreeEntry
             | Objection::InUse(_)
+            | Objection::HasMajority
+            | Objection::OtherSurvivors
             | Objection::TooFew(_) => false,
         };
         if may_pass || self.may_be_submitted {
