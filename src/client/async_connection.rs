@@ -198,8 +198,7 @@ impl<S: Service> AsyncConnection<S> {
 
     /// Returns the status of each replica, or `None` for those that do not answer in time.
     pub async fn statuses(&self, wait: Duration) -> Vec<Option<Status>> {
-        let operation = self.lock().status_of_all(wait);
-        let result = self.execute(operation).await;
+        let result = self.execute(Operation::StatusOfAll { wait }).await;
         self.lock().statuses_of(result)
     }
 

@@ -124,9 +124,15 @@ impl<C> ClientBuilder<C> {
     #[cfg(feature = "http")]
     pub(crate) fn in_process(mut self, in_process: Option<InProcess>) -> Self {
         if let (Some(replica), Some(_)) = (&self.config.replica, &in_process) {
+            let own = IN_PROCESS.to_string();
             match self.config.replicas.get_mut(usize::from(replica.id)) {
-                Some(address) => *address = IN_PROCESS.to_string(),
-                None => self.config.readers = vec![IN_PROCESS.to_string()],
+                // The founding members can have left, and this one always knows the others.
+                _ if replica.join.is_some() => {
+                    self.config.replicas = vec![own];
+                    self.config.readers.clear();
+                }
+                Some(address) => *address = own,
+                None => self.config.readers = vec![own],
             }
         }
         Self { in_process, ..self }

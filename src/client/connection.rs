@@ -7,8 +7,8 @@ use crate::{
     net::{Clock, Found, Lookups, Process, Transport},
     protocol::{Order, ReplicaId, RequestId, Service, Timestamp},
     session::{
-        Acknowledged, ClientError, ClientSetup, Completion, Operation, OperationId, Output, Route,
-        Session, Transmit,
+        Acknowledged, ClientError, ClientSetup, Completion, KnownReplica, Operation, OperationId,
+        Output, Route, Session, Transmit,
     },
     wire::{Notification, SessionError, SessionToken, Since, Status, SubscribeError},
 };
@@ -63,8 +63,8 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
     /// Looks names up again while a replica does not answer. `found` are the results so far.
     pub(super) fn continue_lookups(&mut self, lookups: Lookups, found: Vec<Found>) {
         self.lookups = lookups;
-        for Found { replica, name, address } in found {
-            self.session.handle_lookup(self.clock.now(), replica, name, address);
+        for Found { number, name, address } in found {
+            self.session.handle_lookup(self.clock.now(), number, name, address);
         }
     }
 
@@ -193,14 +193,18 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
 
     /// Returns the status of one replica, or `None` if it does not answer in time.
     pub fn status(&mut self, replica: ReplicaId, wait: Duration) -> Option<Status> {
-        self.session.setup().replicas[replica.index()]?;
         let result = self.call(Operation::Status { replicas: vec![replica], wait });
-        self.statuses_of(result).swap_remove(replica.index())
+        self.statuses_of(result).into_iter().nth(replica.index())?
     }
 
-    /// Returns the status of each replica, or `None` for those that do not answer in time.
+    /// Returns the members and the readers, as far as the replies so far have shown them.
+    pub fn known_replicas(&self) -> Vec<KnownReplica> {
+        self.session.known_replicas()
+    }
+
+    /// Returns the status of each replica by its number, or `None` for those that do not answer in time.
     pub fn statuses(&mut self, wait: Duration) -> Vec<Option<Status>> {
-        let result = self.call(self.status_of_all(wait));
+        let result = self.call(Operation::StatusOfAll { wait });
         self.statuses_of(result)
     }
 
@@ -266,14 +270,17 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
 
     /// Handles the finished lookups and the due timers. Returns whether there were any.
     pub(super) fn handle_timeouts(&mut self, now: Duration) -> bool {
+        if let Some(names) = self.session.take_names() {
+            self.lookups.set_learnt(names);
+        }
         if self.session.needs_lookup() {
             self.lookups.begin(now);
         }
         let found = self.lookups.take();
         let is_due = !found.is_empty() || self.session.next_deadline().is_some_and(|at| at <= now);
-        for Found { replica, name, address } in found {
+        for Found { number, name, address } in found {
             if address.is_none_or(|address| self.lookups.allows(address)) {
-                self.session.handle_lookup(now, replica, name, address);
+                self.session.handle_lookup(now, number, name, address);
             }
         }
         if is_due {
@@ -312,7 +319,9 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         loop {
             while let Some(Transmit { to, bytes }) = self.session.poll_transmit() {
                 // A message that cannot be sent counts as lost, because timers repeat it.
-                let _ = self.transport.send(to.into(), bytes);
+                if self.lookups.allows(to) {
+                    let _ = self.transport.send(to.into(), bytes);
+                }
             }
             let _ = self.transport.flush();
             let Some(Completion { id, mut result, sent_to }) = self.session.poll_completion()
@@ -330,18 +339,11 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         }
     }
 
-    pub(super) fn status_of_all(&self, wait: Duration) -> Operation<S> {
-        Operation::Status {
-            replicas: self.session.setup().codec.membership.members().collect(),
-            wait,
-        }
-    }
-
     /// Returns the result of [`Operation::Status`]. After an error, no replica has answered.
     pub(super) fn statuses_of(&self, result: OperationResult<S>) -> Vec<Option<Status>> {
         match result {
             Ok(Output::Statuses(statuses)) => statuses,
-            _ => vec![None; self.session.setup().replicas.len()],
+            _ => vec![None; self.session.membership().replicas.into()],
         }
     }
 

@@ -51,8 +51,7 @@ pub struct SessionFile {
 impl SessionFile {
     /// Opens the session, or starts one if there is no such file.
     ///
-    /// Returns the session's token, for `merge_token`. `earlier` are the encodings before each replacement,
-    /// whose sessions stay valid.
+    /// Returns the session's token, for `merge_token`.
     pub fn open(path: &Path, codec: Codec) -> Result<(Self, SessionToken), SessionFileError> {
         let mut beside = path.as_os_str().to_os_string();
         beside.push(".lock");

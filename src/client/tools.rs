@@ -23,8 +23,8 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         mut progress: impl FnMut(u64, u64),
     ) -> Result<BackupHeader, BackupError> {
         let of = to.replica();
-        let ClientSetup { front_end, codec, replicas, .. } = self.session.setup();
-        let address = replicas[of.index()].ok_or(BackupError::Silent(of))?;
+        let ClientSetup { front_end, codec, .. } = self.session.setup();
+        let address = self.session.address_of(of).ok_or(BackupError::Silent(of))?;
         let ask = |transport: &mut T, request| {
             let bytes =
                 codec.encode(Sender::FrontEnd(front_end), &Packet::<S>::BackupRequest(request));
@@ -46,8 +46,8 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
             let wait = transfer.ask_at().min(until).saturating_sub(now);
             let Ok(Some((at, bytes))) = self.transport.receive(wait) else { continue };
             let now = self.clock.now();
-            let chunk = match self.session.decode(Some(at.socket), &bytes) {
-                Ok((Sender::Replica(from), Packet::BackupChunk(chunk))) if from == of => chunk,
+            let chunk = match self.session.decode(at.socket, &bytes) {
+                Some((from, Packet::BackupChunk(chunk))) if from == of => chunk,
                 _ => {
                     self.session.handle_message_from(now, at.socket, &bytes);
                     continue;
@@ -81,7 +81,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
     ) -> BTreeMap<ReplicaId, ValueReport> {
         // A new round tells the replies from late ones, which belong to another timestamp.
         self.report_rounds = self.report_rounds.wrapping_add(1);
-        let ClientSetup { front_end, codec, replicas, retry_after, .. } = self.session.setup();
+        let ClientSetup { front_end, codec, retry_after, .. } = self.session.setup();
         // An earlier client can have used the same port.
         let round = self.report_rounds.wrapping_add((front_end.0 >> 32) as u32);
         let mut reports = BTreeMap::new();
@@ -91,7 +91,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         };
         let mut silent: BTreeMap<_, _> = of
             .iter()
-            .filter_map(|replica| Some((*replica, (*replicas.get(replica.index())?)?)))
+            .filter_map(|replica| Some((*replica, self.session.address_of(*replica)?)))
             .collect();
         let mut again = self.clock.now();
         let deadline = again + wait;
@@ -109,8 +109,8 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
             }
             let wait = again.min(end).saturating_sub(now);
             let Ok(Some((at, bytes))) = self.transport.receive(wait) else { continue };
-            match self.session.decode(Some(at.socket), &bytes) {
-                Ok((Sender::Replica(from), Packet::ValueReport(of_round, report))) => {
+            match self.session.decode(at.socket, &bytes) {
+                Some((from, Packet::ValueReport(of_round, report))) => {
                     if of_round == round && silent.remove(&from).is_some() {
                         reports.insert(from, report);
                     }

@@ -342,7 +342,7 @@ impl Config {
 
     /// Begins to look up the addresses of all members and readers, and returns those that are literal.
     pub(crate) fn lookups(&self) -> (Lookups, Vec<Found>) {
-        Lookups::new(self.membership_with_readers(), &self.addresses(), self.key_file.is_none())
+        Lookups::new(&self.addresses(), self.key_file.is_none())
     }
 
     /// How long a client waits for a reply before it asks another replica.

@@ -323,7 +323,9 @@ async fn replicas<S: Service>(State(api): Api<S>, rights: Rights, headers: Heade
             json!({ "replica": replica, "answers": true, "has_session": has_session })
         }
     };
-    let all: Vec<_> = statuses.iter().enumerate().map(state).collect();
+    let known = session.with_session(|session| session.known_replicas());
+    let numbers = known.iter().map(|replica| replica.name.id.index());
+    let all: Vec<_> = numbers.filter_map(|at| Some(state((at, statuses.get(at)?)))).collect();
     Ok(seen.respond(json!({ "replicas": all }).to_string()))
 }
 

@@ -16,7 +16,7 @@ use crate::{
     },
     net::InProcess,
     protocol::{Order, Refusal, ReplicaId, Service},
-    session::{ClientError, Operation, Output},
+    session::{ClientError, KnownGroup, Operation, Output},
     wire::VALUE_BYTES_DEFAULT,
 };
 use axum::{extract::State, http::StatusCode};
@@ -53,6 +53,8 @@ pub struct Sessions<S: Service> {
     in_process: Option<InProcess>,
     memory: Arc<Budget>,
     pool: Mutex<Pool<Own<S>>>,
+    /// The newest group that a session of a gateway has learnt.
+    group: Mutex<Option<KnownGroup>>,
     turns: Arc<Budget>,
     slow_turns: Arc<Budget>,
     /// The session that catches up holds the lock until it has the result.
@@ -93,6 +95,7 @@ impl<S: Service> Sessions<S> {
         );
         Self {
             pool: Mutex::new(Pool::new(config.membership().zero())),
+            group: Mutex::default(),
             slow_turns: Budget::new(SESSIONS_MAX / 2),
             config,
             credentials,
@@ -194,6 +197,7 @@ impl<S: Service> Sessions<S> {
                 Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", why)
             })?,
         };
+        self.exchange_group(&own);
         Ok(Session {
             own: Some(own),
             home: Arc::clone(self),
@@ -244,16 +248,36 @@ impl<S: Service> Sessions<S> {
     /// Opens a session outside the pool.
     pub async fn connect(&self) -> Result<AsyncConnection<S>, ConnectError> {
         let builder = AsyncClient::builder(&self.config).keys(self.credentials.keys());
-        AsyncConnection::connect(builder.in_process(self.in_process.clone())).await
+        let client = AsyncConnection::connect(builder.in_process(self.in_process.clone())).await?;
+        self.exchange_group(&client);
+        Ok(client)
+    }
+
+    /// Lets new and idle sessions find the cluster after all members that they know have left. Beside a replica,
+    /// each session learns the group from that replica.
+    fn exchange_group(&self, client: &AsyncConnection<S>) {
+        if self.in_process.is_some() {
+            return;
+        }
+        let mut shared = self.group.lock().unwrap_or_else(PoisonError::into_inner);
+        client.with_session(|session| {
+            if let Some(own) = session.known_group() {
+                own.share(&mut shared);
+            }
+            if let Some(newest) = &*shared {
+                session.adopt_group(newest);
+            }
+        });
     }
 
     async fn connect_for_pool(&self) -> Result<Own<S>, ConnectError> {
         let client = self.connect().await?;
         if let Some(replica) = &self.config.replica {
             // Otherwise, the subscribers here and the client's next request would wait for gossip.
-            // A reader is the first one after the members.
-            let own = ReplicaId(replica.id.min(self.config.membership().replicas));
-            client.with_session(|session| session.prefer(own));
+            // A reader is the first one after the members, and a member that has joined the only one.
+            let is_alone = replica.join.is_some() && self.in_process.is_some();
+            let own = if is_alone { 0 } else { replica.id.min(self.config.membership().replicas) };
+            client.with_session(|session| session.prefer(ReplicaId(own)));
         }
         Ok(Box::new(client))
     }
@@ -313,6 +337,7 @@ impl<S: Service> Deref for Session<S> {
 impl<S: Service> Drop for Session<S> {
     fn drop(&mut self) {
         if let Some(own) = self.own.take().filter(|_| !self.is_penalised) {
+            self.home.exchange_group(&own);
             self.home.pool().give_back(own);
         }
     }

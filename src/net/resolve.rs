@@ -3,7 +3,7 @@
 //! One lookup can take many seconds, so each name has a thread of its own. A name without an address delays
 //! no other name.
 
-use crate::protocol::{Group, Member, Membership, ReplicaId};
+use crate::protocol::{Group, Member, ReplicaId};
 use std::{
     collections::BTreeMap,
     net::{SocketAddr, ToSocketAddrs},
@@ -138,7 +138,8 @@ fn lookup_for(name: &str, is_ipv6: bool) -> Option<SocketAddr> {
 /// The result of one lookup.
 #[derive(Clone, Debug)]
 pub(crate) struct Found {
-    pub replica: ReplicaId,
+    /// The number that the session has for the name.
+    pub number: u16,
     pub name: String,
     pub address: Option<SocketAddr>,
 }
@@ -146,9 +147,11 @@ pub(crate) struct Found {
 /// The lookups of one client.
 #[derive(Debug)]
 pub(crate) struct Lookups {
-    /// Names that are not literal addresses. During a lookup, the name moves to the lookup's thread.
-    names: Vec<(ReplicaId, String)>,
-    running: usize,
+    /// The configured names that are not literal addresses, each with its number.
+    configured: Vec<(u16, String)>,
+    /// The names of further members.
+    learnt: Vec<(u16, String)>,
+    running: Vec<(u16, String)>,
     channel: (Sender<Found>, Receiver<Found>),
     /// Can the socket send to IPv6 addresses?
     pub is_ipv6: bool,
@@ -157,21 +160,16 @@ pub(crate) struct Lookups {
 }
 
 impl Lookups {
-    /// Begins to look up the names of all members. With `only_loopback`, other addresses are ignored.
-    pub fn new(
-        membership: Membership,
-        names: &[String],
-        only_loopback: bool,
-    ) -> (Self, Vec<Found>) {
-        let places = membership.places().zip(names.iter().cloned());
-        let members = places.filter(|(replica, _)| membership.is_member(*replica));
-        let (literal, names): (Vec<_>, Vec<_>) =
-            members.partition(|(_, name)| name.parse::<SocketAddr>().is_ok());
-        let found = literal.into_iter().map(|(replica, name)| {
+    /// Begins to look up these names. With `only_loopback`, other addresses are ignored.
+    pub fn new(names: &[String], only_loopback: bool) -> (Self, Vec<Found>) {
+        let numbered = (0..).zip(names.iter().cloned());
+        let (literal, configured): (Vec<_>, Vec<_>) =
+            numbered.partition(|(_, name)| name.parse::<SocketAddr>().is_ok());
+        let found = literal.into_iter().map(|(number, name)| {
             let address = name.parse().ok();
-            Found { replica, name, address }
+            Found { number, name, address }
         });
-        let mut lookups = Self { names, only_loopback, ..Self::none() };
+        let mut lookups = Self { configured, only_loopback, ..Self::none() };
         lookups.begin(Duration::ZERO);
         (lookups, found.collect())
     }
@@ -179,12 +177,21 @@ impl Lookups {
     /// No names.
     pub fn none() -> Self {
         Self {
-            names: Vec::new(),
-            running: 0,
+            configured: Vec::new(),
+            learnt: Vec::new(),
+            running: Vec::new(),
             channel: channel(),
             is_ipv6: true,
             only_loopback: false,
             next_at: Duration::ZERO,
+        }
+    }
+
+    /// Replaces the names of further members, and begins to look up the new ones.
+    pub fn set_learnt(&mut self, names: Vec<(u16, String)>) {
+        let earlier = std::mem::replace(&mut self.learnt, names.clone());
+        for name in names.into_iter().filter(|name| !earlier.contains(name)) {
+            self.look_up(name);
         }
     }
 
@@ -195,28 +202,33 @@ impl Lookups {
             return;
         }
         self.next_at = now + RESOLVE_SILENT_INTERVAL;
-        for (replica, name) in std::mem::take(&mut self.names) {
-            let sender = self.channel.0.clone();
-            let is_ipv6 = self.is_ipv6;
-            let looked_up = name.clone();
-            let started = thread::Builder::new().name("lookup".into()).spawn(move || {
-                let address = lookup_for(&looked_up, is_ipv6);
-                // The client may have ended.
-                let _ = sender.send(Found { replica, name: looked_up, address });
-            });
-            match started {
-                Ok(_) => self.running += 1,
-                // No thread is left. The name is looked up next time.
-                Err(_) => self.names.push((replica, name)),
-            }
+        for name in [&self.configured[..], &self.learnt].concat() {
+            self.look_up(name);
         }
+    }
+
+    fn look_up(&mut self, numbered: (u16, String)) {
+        if self.running.contains(&numbered) {
+            return;
+        }
+        let sender = self.channel.0.clone();
+        let is_ipv6 = self.is_ipv6;
+        let (number, name) = numbered.clone();
+        let started = thread::Builder::new().name("lookup".into()).spawn(move || {
+            let address = lookup_for(&name, is_ipv6);
+            // The client may have ended.
+            let _ = sender.send(Found { number, name, address });
+        });
+        // If no thread is left, the name is looked up next time.
+        self.running.extend(started.is_ok().then_some(numbered));
     }
 
     /// Returns the results of the finished lookups.
     pub fn take(&mut self) -> Vec<Found> {
         let all: Vec<_> = self.channel.1.try_iter().collect();
-        self.running -= all.len();
-        self.names.extend(all.iter().map(|found| (found.replica, found.name.clone())));
+        for found in &all {
+            self.running.retain(|(number, name)| (*number, name) != (found.number, &found.name));
+        }
         all
     }
 
@@ -228,13 +240,14 @@ impl Lookups {
     /// Must a new client wait for more results, after this time and with the results `found` so far?
     pub fn must_wait(&self, found: &[Found], waited: Duration) -> bool {
         let has_one = found.iter().any(|found| found.address.is_some());
-        self.running > 0 && !(has_one && waited >= FURTHER_NAMES_TIMEOUT)
+        !self.running.is_empty() && !(has_one && waited >= FURTHER_NAMES_TIMEOUT)
     }
 
     /// Returns when to begin or to take results, if the caller would otherwise wait until `end`.
     pub fn wake_at(&self, now: Duration, must_begin: bool, end: Duration) -> Duration {
-        match self.running {
-            0 if must_begin && !self.names.is_empty() => end.min(self.next_at.max(now)),
+        let has_names = !self.configured.is_empty() || !self.learnt.is_empty();
+        match self.running.len() {
+            0 if must_begin && has_names => end.min(self.next_at.max(now)),
             0 => end,
             _ => end.min(now + LOOKUP_POLL),
         }

@@ -225,7 +225,9 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
             "the request would wait for a stored update on which the service has panicked. `chinwag doctor` \
              shows that update"
         }
-        Refusal::ReadOnly => "a read-only replica takes no updates",
+        Refusal::ReadOnly => {
+            "the replica takes no updates, because it is a reader or leaves the cluster"
+        }
         Refusal::MissingDependency => {
             "this session has seen an update that the replica lacks: the replica lost data, or \
              the session belongs to another cluster"
@@ -245,7 +247,8 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
         }
         Refusal::Restored => {
             "this session has seen updates that are lost, because the cluster was restored from an older \
-             backup. Start a new session: on the command line, with another file for `--session`"
+             backup, or their only replica was removed as lost. Start a new session: on the command line, with \
+             another file for `--session`"
         }
     };
     text.into()

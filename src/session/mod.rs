@@ -4,7 +4,8 @@
 //! | Part | Owns |
 //! |---|---|
 //! | `Requests` | for each operation: catch-up, attempts, deadline and result; the protocol's client |
-//! | `Replicas` | addresses, response times, status, and the selection of a replica |
+//! | `Roster` | addresses, the group, and the replica behind each address |
+//! | `Replicas` | response times, status, and the selection of a replica |
 //! | `Subscription` | the position of the subscription, and its poll |
 //! | `Trust` | the secret and the timeline of the cluster, and the tokens that are not verified yet |
 
@@ -15,6 +16,7 @@ mod error;
 mod operation;
 mod replicas;
 mod requests;
+mod roster;
 mod subscription;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -26,10 +28,12 @@ pub use operation::{
 };
 pub use replicas::{PROBE_INTERVAL, Route};
 pub use requests::{HEDGE_ONE_IN, HEDGES_AT_ONCE};
+pub use roster::{KnownGroup, KnownReplica};
 
 use self::{
     replicas::Replicas,
     requests::{Requests, Scope},
+    roster::{Contact, Roster, Sighting},
     subscription::Subscription,
     trust::{Issuer, Trust, Verdict},
 };
@@ -38,12 +42,12 @@ use crate::{
     encoding,
     net::Link,
     protocol::{
-        ClientId, FrontEndState, Message, Refusal, ReplicaId, Request, RequestId, Sender, Service,
-        ServiceTypes, Timestamp,
+        ClientId, FrontEndState, MemberName, Membership, Message, Refusal, ReplicaId, Request,
+        RequestId, Sender, Service, ServiceTypes, Timestamp,
     },
     wire::{
-        Codec, DecodeError, Evidence, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Readiness,
-        SessionError, SessionToken, Since, Status, SubscribeError, Unreadable,
+        Codec, Evidence, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Readiness, SessionError,
+        SessionToken, Since, Status, SubscribeError, Unreadable, description,
     },
 };
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
@@ -65,7 +69,8 @@ pub struct ClientSetup {
     pub incarnation: u32,
     /// The encoding of the cluster's messages.
     pub codec: Codec,
-    /// The address of each replica, or `None` if it is unknown.
+    /// The addresses to start from, or `None` before their lookup: one for each place in the membership of `codec`.
+    /// The session learns the present members by itself.
     pub replicas: Vec<Option<SocketAddr>>,
     /// How long to wait for a reply before asking another replica.
     pub retry_after: Duration,
@@ -100,7 +105,6 @@ pub struct Transmit {
 ///     front_end: ClientId(1),
 ///     incarnation: 0,
 ///     codec: Codec::new(ClusterId(7), membership),
-///     earlier: Vec::new(),
 ///     replicas: (0..3).map(|id| Some(([127, 0, 0, 1], 7400 + id).into())).collect(),
 ///     retry_after: Duration::from_millis(200),
 ///     give_up_after: Duration::from_secs(10),
@@ -127,6 +131,8 @@ pub struct Session<S: Service> {
     trust: Trust,
     outbox: VecDeque<Transmit>,
     next_operation: u64,
+    /// The version of the roster for which the requests and the subscription have their receivers.
+    roster_version: u64,
 }
 
 /// The time, and the parts that both requests and the subscription use.
@@ -154,11 +160,12 @@ impl<S: Service> Session<S> {
         setup.codec = setup.codec.of_service::<S>();
         Self {
             requests: Requests::new(&setup, seen),
-            replicas: Replicas::new(setup.codec.membership, &setup.replicas, setup.front_end),
+            replicas: Replicas::new(&setup),
             subscription: Subscription::default(),
             trust: Trust::default(),
             outbox: VecDeque::new(),
             next_operation: 0,
+            roster_version: 0,
             setup,
         }
     }
@@ -213,7 +220,10 @@ impl<S: Service> Session<S> {
             Operation::Synchronize => requests.submit_synchronize(&cx, id)?,
             Operation::Flush => requests.submit_flush(&cx, id)?,
             Operation::Status { replicas, wait } => {
-                requests.submit_status(id, replicas, now.saturating_add(wait))?;
+                requests.submit_status(id, Some(replicas), now.saturating_add(wait))?;
+            }
+            Operation::StatusOfAll { wait } => {
+                requests.submit_status(id, None, now.saturating_add(wait))?;
             }
             Operation::AwaitNotification => subscription.add_waiter(id),
         }
@@ -248,12 +258,12 @@ impl<S: Service> Session<S> {
 
     fn on_bytes(&mut self, now: Duration, from: Option<SocketAddr>, bytes: &[u8]) {
         match self.setup.codec.decode(bytes) {
-            Ok((named, packet)) => {
-                if let Ok(sender) = self.numbered(named, from) {
-                    self.on_packet(now, (sender, sender != named), packet, bytes);
-                }
-            }
-            Err(_) => self.on_unreadable(bytes),
+            Ok((Sender::Replica(id), packet)) => self.on_packet(now, (id, from), packet, bytes),
+            Ok((Sender::FrontEnd(_), _)) => {}
+            Err(_) => match description::read_reply(bytes) {
+                Some(description) => self.replicas.on_description(from, description),
+                None => self.on_unreadable(bytes),
+            },
         }
         self.advance(now);
     }
@@ -346,7 +356,11 @@ impl<S: Service> Session<S> {
         let seen = &dispatcher.state().ts;
         if context.issuer.is_none_or(|issuer| self.trust.adopt(issuer, &context.seen, seen)) {
             dispatcher.observe(&context.seen);
-            self.replicas.set_first_choice(context.replica.or(self.replicas.first_choice()));
+            if let Some(group) = &context.group {
+                self.replicas.adopt_group(group);
+            }
+            let theirs = context.replica.and_then(|at| self.replicas.roster().contact_at(at));
+            self.replicas.set_first_choice(theirs.or(self.replicas.first_choice()));
         }
     }
 
@@ -402,6 +416,29 @@ impl<S: Service> Session<S> {
         self.subscription.take_notification()
     }
 
+    // ---- members ----
+
+    /// Returns the members and the configured readers, as far as the replies so far have shown them.
+    pub fn known_replicas(&self) -> Vec<KnownReplica> {
+        self.replicas.roster().list()
+    }
+
+    /// Returns the numbers of [`Session::known_replicas`].
+    pub fn membership(&self) -> Membership {
+        self.replicas.roster().membership()
+    }
+
+    /// Returns the group, if the session has had to learn it.
+    pub fn known_group(&self) -> Option<&KnownGroup> {
+        self.replicas.roster().known_group()
+    }
+
+    /// Takes over the group of another session if it is newer. So a session that was idle finds the cluster,
+    /// even if all members that it knew have left.
+    pub fn adopt_group(&mut self, group: &KnownGroup) {
+        self.replicas.adopt_group(group);
+    }
+
     // ---- settings and addresses ----
 
     /// Selects the replicas for all further requests, and for repetitions.
@@ -451,42 +488,51 @@ impl<S: Service> Session<S> {
         self.replicas.needs_lookup()
     }
 
-    /// Handles the result of the lookup of a replica's name. Requests in flight go to a new address at once.
+    /// Returns the host names of the members that the configuration lacks, if they have changed since the last
+    /// call. The caller looks them up, and passes each with its number to [`Session::handle_lookup`].
+    pub fn take_names(&mut self) -> Option<Vec<(u16, String)>> {
+        let names = self.replicas.take_names()?;
+        Some(names.into_iter().map(|(contact, name)| (contact.0, name)).collect())
+    }
+
+    /// Handles the result of the lookup of a name. `number` is its place in [`ClientSetup::replicas`], or comes
+    /// from [`Session::take_names`]. Requests in flight go to a new address at once.
     pub fn handle_lookup(
         &mut self,
         now: Duration,
-        replica: ReplicaId,
+        number: u16,
         name: String,
         address: Option<SocketAddr>,
     ) {
         let (requests, _, mut cx) = self.split(now);
-        match address {
-            None => cx.replicas.set_unresolved(replica, name),
-            Some(address) => {
-                if cx.replicas.set_address(replica, address) {
-                    requests.dispatcher_mut().on_new_address(&mut cx, replica);
-                }
-            }
+        if cx.replicas.on_lookup(Contact(number), name, address) {
+            requests.dispatcher_mut().on_new_address(&mut cx, Contact(number));
         }
         self.advance(now);
     }
 
     // ---- for `client/`, whose background sender and tools have messages of their own ----
 
-    /// Returns the settings, with the present client identifier and addresses.
+    /// Returns the settings, with the present client identifier and the present addresses of their names.
     pub(crate) fn setup(&self) -> ClientSetup {
         let places = self.setup.codec.membership.places();
-        let replicas = places.map(|replica| self.replicas.address(replica)).collect();
+        let replicas = places.map(|place| self.replicas.address(Contact(place.0))).collect();
         let front_end = self.requests.dispatcher().client_id();
         ClientSetup { front_end, replicas, ..self.setup.clone() }
+    }
+
+    pub(crate) fn address_of(&self, replica: ReplicaId) -> Option<SocketAddr> {
+        self.replicas.address(self.replicas.roster().contact_of(replica)?)
     }
 
     pub(crate) fn route(&self) -> Route {
         self.replicas.route()
     }
 
+    /// Returns the place of the preferred replica in [`ClientSetup::replicas`].
     pub(crate) fn preferred(&self) -> Option<ReplicaId> {
-        self.replicas.preferred()
+        let is_configured = |contact: &Contact| self.replicas.roster().is_configured(*contact);
+        self.replicas.preferred().filter(is_configured).map(|contact| ReplicaId(contact.0))
     }
 
     /// Checks an update as [`Session::submit`] does. Returns whether it would catch up first.
@@ -500,35 +546,46 @@ impl<S: Service> Session<S> {
 
     // ---- arriving packets ----
 
-    /// Decodes a message, and gives a reader the number that its address has in this session.
-    pub(crate) fn decode(
-        &self,
-        from: Option<SocketAddr>,
-        bytes: &[u8],
-    ) -> Result<(Sender, Packet<S>), DecodeError> {
-        let (sender, packet) = self.setup.codec.decode(bytes)?;
-        Ok((self.numbered(sender, from)?, packet))
-    }
-
-    fn numbered(&self, sender: Sender, from: Option<SocketAddr>) -> Result<Sender, DecodeError> {
-        if sender != Sender::Replica(ReplicaId::READER) {
-            return Ok(sender);
-        }
-        let reader = from.and_then(|address| self.replicas.reader_at(address));
-        reader.map(Sender::Replica).ok_or(DecodeError::Sender)
+    /// Decodes a reply for a tool. Its sender has the number that its address has in this session.
+    pub(crate) fn decode(&self, from: SocketAddr, bytes: &[u8]) -> Option<(ReplicaId, Packet<S>)> {
+        let (Sender::Replica(id), packet) = self.setup.codec.decode(bytes).ok()? else {
+            return None;
+        };
+        let generation = self.setup.codec.evidence_in(bytes).standing.generation;
+        let roster = self.replicas.roster();
+        Some((roster.id_of(roster.sender(MemberName { id, generation }, Some(from))?)?, packet))
     }
 
     fn on_packet(
         &mut self,
         now: Duration,
-        (sender, is_reader): (Sender, bool),
+        (id, from): (ReplicaId, Option<SocketAddr>),
         packet: Packet<S>,
         bytes: &[u8],
     ) {
+        let Evidence { secret, timeline, standing, .. } = self.setup.codec.evidence_in(bytes);
+        let name = MemberName { id, generation: standing.generation };
+        let Some(sender) = self.replicas.roster().sender(name, from) else { return };
         if let Packet::Restores(restores) = &packet {
             self.trust.on_restores(restores);
         }
-        let is_usable = match (self.verify(now, (sender, is_reader), bytes), &packet) {
+        let is_reader = id == ReplicaId::READER;
+        let issuer = secret.map(|secret| Issuer { secret, timeline });
+        let was_verified = self.trust.is_verified();
+        let verdict = self.verify(now, (sender, is_reader), issuer);
+        if !matches!(verdict, Verdict::Outdated | Verdict::Refuted(Refusal::UnknownSession)) {
+            let entries = entries_in(&packet, self.setup.codec).filter(|_| !is_reader);
+            self.on_sighting(
+                now,
+                sender,
+                Sighting { name, epoch: standing.epoch, issuer, entries },
+            );
+        }
+        if !was_verified && issuer.is_some() && !(verdict == Verdict::Outdated && is_reader) {
+            let (requests, _, mut cx) = self.split(now);
+            requests.dispatcher_mut().release_held(&mut cx, sender);
+        }
+        let is_usable = match (verdict, &packet) {
             (Verdict::Accepted, _) => true,
             (Verdict::Outdated, _) if is_reader => false,
             // The timestamps of another cluster mean nothing to this session, but its refusals end requests.
@@ -542,18 +599,14 @@ impl<S: Service> Session<S> {
         }
         let (requests, subscription, mut cx) = self.split(now);
         let dispatcher = requests.dispatcher_mut();
-        match (sender, packet) {
-            (_, Packet::Message(message)) => dispatcher.on_message(&mut cx, sender, message),
-            (_, Packet::Declined { id, ts, reason }) => {
+        match packet {
+            Packet::Message(message) => dispatcher.on_message(&mut cx, sender, message),
+            Packet::Declined { id, ts, reason } => {
                 dispatcher.on_declined(&mut cx, sender, (id, ts), reason);
             }
-            (_, Packet::AnswerTooLarge { id, bytes }) => dispatcher.on_oversized_reply(id, bytes),
-            (Sender::Replica(replica), Packet::PollReply { id, result }) => {
-                subscription.on_reply(replica, id, result);
-            }
-            (Sender::Replica(replica), Packet::Status(round, status)) => {
-                self.on_status(now, replica, round, status);
-            }
+            Packet::AnswerTooLarge { id, bytes } => dispatcher.on_oversized_reply(id, bytes),
+            Packet::PollReply { id, result } => subscription.on_reply(sender, id, result),
+            Packet::Status(round, status) => self.on_status(now, sender, round, status),
             // All other packets are for replicas or for tools.
             _ => {}
         }
@@ -563,41 +616,41 @@ impl<S: Service> Session<S> {
     fn verify(
         &mut self,
         now: Duration,
-        (sender, is_reader): (Sender, bool),
-        reply: &[u8],
+        (sender, is_reader): (Contact, bool),
+        issuer: Option<Issuer>,
     ) -> Verdict {
-        let Evidence { secret, timeline, .. } = self.setup.codec.evidence_in(reply);
-        let (Some(secret), Sender::Replica(replica)) = (secret, sender) else {
-            return Verdict::Accepted;
-        };
-        let issuer = Issuer { secret, timeline };
-        let (requests, _, mut cx) = self.split(now);
-        let dispatcher = requests.dispatcher_mut();
-        let was_verified = cx.trust.is_verified();
-        let known = cx.trust.issuer();
+        let Some(issuer) = issuer else { return Verdict::Accepted };
+        let known = self.trust.issuer();
         let on_reply = if is_reader { Trust::on_reader_reply } else { Trust::on_reply };
-        let verdict = on_reply(cx.trust, now, issuer, &dispatcher.state().ts);
-        if known.is_some() && known != cx.trust.issuer() {
-            cx.replicas.forget_statuses();
-        }
-        let is_ignored = verdict == Verdict::Outdated && is_reader;
-        if !was_verified && !is_ignored {
-            dispatcher.release_held(&mut cx, replica);
+        let verdict =
+            on_reply(&mut self.trust, now, issuer, &self.requests.dispatcher().state().ts);
+        if known.is_some() && known != self.trust.issuer() {
+            self.replicas.forget_statuses();
         }
         if verdict == Verdict::NeedsRestores
-            && let Some(address) = self.replicas.address(replica)
+            && let Some(address) = self.replicas.address(sender)
         {
             self.send(self.setup.codec, address, &Packet::RestoresRequest);
         }
         verdict
     }
 
-    fn on_status(&mut self, now: Duration, replica: ReplicaId, round: u32, status: Status) {
+    /// Asks the sender of a reply for the group, if the reply shows that the session lacks it.
+    fn on_sighting(&mut self, now: Duration, sender: Contact, sighting: Sighting) {
+        if self.replicas.on_reply(now, sender, sighting, self.setup.retry_after)
+            && let Some(to) = self.replicas.address(sender)
+        {
+            let bytes = description::request(self.requests.dispatcher().client_id());
+            self.outbox.push_back(Transmit { to, bytes });
+        }
+    }
+
+    fn on_status(&mut self, now: Duration, replica: Contact, round: u32, status: Status) {
         let (requests, subscription, mut cx) = self.split(now);
         // Without an operation nobody reads the messages, so it is unknown how long this one has waited.
         let is_prompt = requests.count() + subscription.waiter_count() > 0;
         let dispatcher = requests.dispatcher_mut();
-        let is_writable = cx.replicas.membership().is_writable(replica);
+        let is_writable = cx.replicas.roster().takes_updates(replica);
         if is_writable && status.readiness() == Readiness::Ready {
             dispatcher.on_replica_ready(&mut cx, replica);
         }
@@ -620,7 +673,13 @@ impl<S: Service> Session<S> {
 
     /// Lets every part do what it can do now, and encodes the packets that the parts ask for.
     fn advance(&mut self, now: Duration) {
+        let version = self.replicas.roster().version();
+        let has_other_members = std::mem::replace(&mut self.roster_version, version) != version;
         let (requests, subscription, mut cx) = self.split(now);
+        if has_other_members {
+            requests.dispatcher_mut().on_members_changed(&mut cx);
+            subscription.on_members_changed(cx.replicas);
+        }
         requests.advance(&mut cx);
         let poll = subscription
             .advance(&mut cx, |cx, token| requests.merge_token(cx.setup, cx.trust, token));
@@ -649,5 +708,17 @@ impl<S: Service> Session<S> {
     fn split(&mut self, now: Duration) -> (&mut Requests<S>, &mut Subscription<S>, Context<'_>) {
         let Self { setup, requests, replicas, subscription, trust, outbox, .. } = self;
         (requests, subscription, Context { now, setup, replicas, trust, outbox })
+    }
+}
+
+/// Returns the number of entries in the group of a member, or a lower bound above the number of configured
+/// members, if its reply shows one.
+fn entries_in<S: Service>(packet: &Packet<S>, codec: Codec) -> Option<usize> {
+    match packet {
+        Packet::Status(_, status) => Some(status.lag.len()).filter(|count| *count > 0),
+        Packet::Message(Message::UpdateReply { ts, .. } | Message::QueryReply { ts, .. }) => {
+            Some(ts.len()).filter(|count| *count > codec.membership.writable.into())
+        }
+        _ => None,
     }
 }

@@ -1,6 +1,6 @@
 //! The operations that a caller submits to a session, and their results.
 
-use super::trust::Issuer;
+use super::{roster::KnownGroup, trust::Issuer};
 use crate::{
     protocol::{ClientId, Order, ReplicaId, RequestId, Service, Timestamp},
     session::ClientError,
@@ -56,6 +56,12 @@ pub enum Operation<S: Service> {
         /// How long to wait for them.
         wait: Duration,
     },
+    /// Asks all members and readers for their status, also those that the session learns of meanwhile. Ends
+    /// with [`Output::Statuses`].
+    StatusOfAll {
+        /// How long to wait for them.
+        wait: Duration,
+    },
     /// Waits until [`Session::take_notification`](super::Session::take_notification) has a notification, or
     /// the session has no subscription. Ends with [`Output::Done`], also after a cancellation.
     AwaitNotification,
@@ -77,7 +83,7 @@ pub enum Output<S: Service> {
     },
     /// The session has caught up.
     CaughtUp(CausalContext),
-    /// The status of each replica, or `None` for those that have not answered.
+    /// The status of each replica by its number. `None` if it has not answered, or no replica has the number.
     Statuses(Vec<Option<Status>>),
     /// The operation has no further result.
     Done,
@@ -116,8 +122,9 @@ pub struct Acknowledged {
 #[derive(Clone, Debug)]
 pub struct CausalContext {
     pub(super) seen: Timestamp,
-    /// A replica that has applied these updates, if one is known.
-    pub(super) replica: Option<ReplicaId>,
+    /// The address of a replica that has applied these updates, if one is known.
+    pub(super) replica: Option<SocketAddr>,
+    pub(super) group: Option<KnownGroup>,
     pub(super) issuer: Option<Issuer>,
 }
 
@@ -154,7 +161,7 @@ impl IdempotencyKey {
         if crate::testing::seeded::SeededBug::KeyOmitsDependencies.is_active() {
             return RequestId::of_key(self.client_id(), self.number, digest.finalize().into());
         }
-        // The replacement of a replica adds a zero, which must not change the identifier.
+        // A new member adds a zero, which must not change the identifier.
         for (origin, count) in prev.entries().filter(|(_, count)| *count > 0) {
             digest.update(origin.0.to_be_bytes());
             digest.update(count.to_be_bytes());

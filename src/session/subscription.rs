@@ -3,8 +3,8 @@
 
 use crate::{
     encoding,
-    protocol::{Refusal, ReplicaId, RequestId, Service},
-    session::{ClientError, Completion, Context, OperationId, Output, Route},
+    protocol::{Refusal, RequestId, Service},
+    session::{ClientError, Completion, Contact, Context, OperationId, Output, Replicas, Route},
     wire::{
         Notification, NotificationKind, POLL_HELD_FOR, PROGRESS_INTERVAL_MIN, Poll, PollError,
         PollResult, SessionError, SessionToken,
@@ -39,11 +39,11 @@ struct State {
     /// reply for each position counts.
     poll: Poll,
     /// The replica that got the poll last, if any has an address, and the deadline for its reply.
-    sent: Option<(Option<ReplicaId>, Duration)>,
+    sent: Option<(Option<Contact>, Duration)>,
     /// Whether the poll waits for the first status, which shows the nearest replica.
     is_held: bool,
     /// The encoded reply, until an operation waits for it.
-    reply: Option<(ReplicaId, Vec<u8>)>,
+    reply: Option<(Contact, Vec<u8>)>,
     /// The number of polls without a notification since the last notification or error.
     failures: u32,
     refusal: Option<Refusal>,
@@ -106,9 +106,17 @@ impl<S: Service> Subscription<S> {
         Some(state.sent.map_or(Duration::ZERO, |(_, deadline)| deadline))
     }
 
-    pub fn on_reply(&mut self, replica: ReplicaId, id: RequestId, reply: Vec<u8>) {
+    pub fn on_reply(&mut self, replica: Contact, id: RequestId, reply: Vec<u8>) {
         if let Some(state) = self.state.as_mut().filter(|state| state.poll.id == id) {
             state.reply = Some((replica, reply));
+        }
+    }
+
+    /// Makes the poll due if its replica has left, or if it had none.
+    pub fn on_members_changed(&mut self, replicas: &Replicas) {
+        let is_useful = |to| replicas.is_on_route(to) && replicas.address(to).is_some();
+        if let Some(state) = &mut self.state {
+            state.sent.take_if(|(replica, _)| !replica.is_some_and(is_useful));
         }
     }
 
@@ -225,15 +233,16 @@ impl<S: Service> Subscription<S> {
         }
         // A poll has no effect, so it need not wait for the verification of its dependencies.
         state.is_held = cx.replicas.is_searching();
-        if !cx.trust.is_verified() || state.is_held {
+        let is_unknown = cx.replicas.route() != Route::Fastest && cx.replicas.only().is_none();
+        if !cx.trust.is_verified() || state.is_held || is_unknown {
             cx.replicas.request_all_statuses();
         }
-        let address = |replica: ReplicaId| cx.replicas.address(replica);
+        let address = |replica: Contact| cx.replicas.address(replica);
         let replica = match cx.replicas.route() {
-            Route::Only(only) => Some(only),
+            Route::Only(_) => cx.replicas.only(),
             Route::Fastest if state.is_held => None,
             Route::Fastest => {
-                let members = cx.replicas.membership().members();
+                let members = cx.replicas.roster().in_use();
                 cx.replicas.fastest(members.filter(|replica| address(*replica).is_some()))
             }
         };

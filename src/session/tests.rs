@@ -73,7 +73,7 @@ fn open_request_follows_a_new_address_at_once() {
     transmits(&mut session);
 
     for port in [1, 2] {
-        session.handle_lookup(START, ReplicaId(0), "rm0:7400".into(), Some(address(port)));
+        session.handle_lookup(START, 0, "rm0:7400".into(), Some(address(port)));
     }
 
     let receivers: Vec<_> = transmits(&mut session).iter().map(|transmit| transmit.to).collect();
@@ -110,7 +110,7 @@ fn request_fails_at_once_without_any_address() {
     session.submit(START, Operation::Query(())).unwrap();
     assert!(session.poll_completion().is_none(), "the lookup is in progress");
 
-    session.handle_lookup(START, ReplicaId(0), "rm0:7400".into(), None);
+    session.handle_lookup(START, 0, "rm0:7400".into(), None);
 
     assert!(matches!(error(&mut session), ClientError::NoAddress(names) if names == ["rm0:7400"]));
 }
@@ -124,7 +124,7 @@ fn session_sleeps_after_no_replica_had_room() {
 
     reply(&mut session, Message::Refused { id, reason: Refusal::LogFull });
     // This copy makes the outcome unknown, so the update stays in progress.
-    session.handle_lookup(START, ReplicaId(0), "rm0:7400".into(), Some(address(2)));
+    session.handle_lookup(START, 0, "rm0:7400".into(), Some(address(2)));
 
     for _ in 0..10 {
         let now = session.next_deadline().unwrap();

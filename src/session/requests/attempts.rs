@@ -3,8 +3,8 @@
 
 use crate::{
     encoding::DataError,
-    protocol::{Membership, Refusal, ReplicaId, RequestId},
-    session::{ClientError, Context, Replicas, UnavailableDependencies},
+    protocol::{Refusal, RequestId},
+    session::{ClientError, Contact, Context, Replicas, Roster, UnavailableDependencies},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,11 +20,11 @@ pub(super) struct Attempts {
     /// The encoded request. Each repetition sends the same bytes.
     bytes: Vec<u8>,
     /// The replicas that got the request.
-    sent: BTreeMap<ReplicaId, Copies>,
+    sent: BTreeMap<Contact, Copies>,
     /// The addresses to which the request was sent.
     addresses: BTreeSet<SocketAddr>,
     /// The replicas that were selected since the last timeout, and have not refused.
-    round: Vec<ReplicaId>,
+    round: Vec<Contact>,
     rounds: u32,
     refusals: u32,
     last_refusal: Option<Refusal>,
@@ -52,6 +52,8 @@ struct Copies {
     last_sent_at: Duration,
     sent: u32,
     refused: u32,
+    /// Whether a copy went to a member, or to a replica that can have become one.
+    may_record: bool,
 }
 
 /// The search for a replica that accepts updates, after a refusal because of a full log.
@@ -87,17 +89,23 @@ impl Attempts {
     // ---- sending ----
 
     /// Records a further copy, and returns its bytes.
-    pub fn send(&mut self, now: Duration, replica: ReplicaId, address: SocketAddr) -> Vec<u8> {
+    pub fn send(
+        &mut self,
+        now: Duration,
+        (replica, address): (Contact, SocketAddr),
+        is_reader: bool,
+    ) -> Vec<u8> {
         self.addresses.insert(address);
         self.round.push(replica);
         let copies = self.sent.entry(replica).or_default();
         copies.last_sent_at = now;
         copies.sent += 1;
+        copies.may_record |= !is_reader;
         self.bytes.clone()
     }
 
     /// Returns the replicas that got the request.
-    pub fn receivers(&self) -> Vec<ReplicaId> {
+    pub fn receivers(&self) -> Vec<Contact> {
         self.sent.keys().copied().collect()
     }
 
@@ -109,13 +117,25 @@ impl Attempts {
         self.sent.is_empty()
     }
 
+    /// Ends the round if none of its replicas can answer any more, or none was asked. Returns whether it has.
+    pub fn end_useless_round(&mut self, is_useful: impl Fn(Contact) -> bool) -> bool {
+        let is_useless = matches!(self.last_refusal, None | Some(Refusal::ReadOnly))
+            && (self.is_unsent() || !self.round.iter().copied().any(is_useful));
+        if is_useless {
+            self.round.clear();
+            // The next receiver has not been slow, so it gets no back-off.
+            self.rounds = self.rounds.min(1);
+        }
+        is_useless
+    }
+
     /// Notes the selected replica of a request that waits for the verification of its dependencies.
-    pub fn hold_for(&mut self, replica: ReplicaId) {
+    pub fn hold_for(&mut self, replica: Contact) {
         self.round.push(replica);
     }
 
     /// Returns the replicas of [`Attempts::hold_for`], and restarts the timer.
-    pub fn release(&mut self, retry_at: Duration) -> Vec<ReplicaId> {
+    pub fn release(&mut self, retry_at: Duration) -> Vec<Contact> {
         self.retry_at = Some(retry_at);
         self.allowance = Duration::ZERO;
         std::mem::take(&mut self.round)
@@ -147,7 +167,7 @@ impl Attempts {
     }
 
     /// Ends the round if its time is over, and returns the replicas that were silent in it.
-    pub fn poll_retry(&mut self, now: Duration) -> Option<Vec<ReplicaId>> {
+    pub fn poll_retry(&mut self, now: Duration) -> Option<Vec<Contact>> {
         self.retry_at.take_if(|at| *at <= now)?;
         Some(std::mem::take(&mut self.round))
     }
@@ -191,7 +211,7 @@ impl Attempts {
     // ---- replies ----
 
     /// Updates the response time of the sender, and of the replicas that have not answered yet.
-    pub fn on_answer(&self, now: Duration, sender: ReplicaId, replicas: &mut Replicas) {
+    pub fn on_answer(&self, now: Duration, sender: Contact, replicas: &mut Replicas) {
         if self.is_abandoned {
             return;
         }
@@ -210,7 +230,7 @@ impl Attempts {
         }
     }
 
-    pub fn on_refusal(&mut self, replica: ReplicaId, reason: Refusal) {
+    pub fn on_refusal(&mut self, replica: Contact, reason: Refusal) {
         self.refusals += 1;
         self.last_refusal = Some(reason);
         self.round.retain(|selected| *selected != replica);
@@ -250,7 +270,7 @@ impl Attempts {
     }
 
     /// Handles the report that a replica accepts updates. Returns whether the request has waited for it.
-    pub fn on_space(&mut self, replica: ReplicaId) -> bool {
+    pub fn on_space(&mut self, replica: Contact) -> bool {
         let ends_search =
             matches!(self.space, SpaceSearch::Until(_)) && !self.sent.contains_key(&replica);
         if ends_search {
@@ -277,12 +297,10 @@ impl Attempts {
 
     /// Returns whether waiting is useless: the session or the service refuses for good, the answer is
     /// unobtainable, or all logs are full.
-    pub fn has_timed_out(&self, now: Duration, membership: Membership) -> bool {
+    pub fn has_timed_out(&self, now: Duration, roster: &Roster) -> bool {
         let has_refused =
             |replica| self.sent.get(&replica).is_some_and(|copies| copies.refused > 0);
-        let all_refuse = || {
-            membership.members().filter(|replica| membership.is_writable(*replica)).all(has_refused)
-        };
+        let all_refuse = || roster.members().all(has_refused);
         let is_refused = match self.last_refusal {
             Some(Refusal::Encoding | Refusal::KeyReused) => true,
             Some(Refusal::DependencyFailed) => all_refuse(),
@@ -294,7 +312,7 @@ impl Attempts {
         };
         is_refused
             || self.bad_reply.is_some()
-            || self.has_found_no_space(now) && !self.may_be_recorded(membership)
+            || self.has_found_no_space(now) && !self.may_be_recorded()
     }
 
     /// Returns whether repetitions would fail forever, and block all later requests of the session.
@@ -305,16 +323,13 @@ impl Attempts {
     /// Returns whether a copy of the update was sent and not refused. It may be recorded, now or later.
     ///
     /// A refused copy is not recorded later, because a connection delivers each message at most once.
-    pub fn may_be_recorded(&self, membership: Membership) -> bool {
-        let mut sent = self.sent.iter();
-        sent.any(|(replica, copies)| {
-            membership.is_writable(*replica) && copies.refused < copies.sent
-        })
+    pub fn may_be_recorded(&self) -> bool {
+        self.sent.values().any(|copies| copies.may_record && copies.refused < copies.sent)
     }
 
     /// Returns whether the session has to repeat the update after its caller has given up.
-    pub fn must_repeat(&self, membership: Membership) -> bool {
-        self.may_be_recorded(membership) && !self.is_refused_for_good()
+    pub fn must_repeat(&self) -> bool {
+        self.may_be_recorded() && !self.is_refused_for_good()
     }
 
     pub fn abandon(&mut self) {
@@ -325,7 +340,6 @@ impl Attempts {
     pub fn update_error(
         &self,
         id: RequestId,
-        membership: Membership,
         missing: Option<UnavailableDependencies>,
     ) -> ClientError {
         match self.last_refusal {
@@ -333,7 +347,7 @@ impl Attempts {
             Some(reason) if reason.ends_session() || reason == Refusal::DecisionFailed => {
                 ClientError::Refused(reason)
             }
-            refused if self.may_be_recorded(membership) => {
+            refused if self.may_be_recorded() => {
                 ClientError::OutcomeUnknown { id, refused, missing: self.blame(missing) }
             }
             _ => self.error_without_effect(missing),
@@ -371,14 +385,14 @@ mod tests {
     fn sent_to(replicas: &[u16]) -> Attempts {
         let mut attempts = Attempts::new(Vec::new(), Duration::ZERO, Duration::MAX);
         for replica in replicas {
-            attempts.send(Duration::ZERO, ReplicaId(*replica), ([127, 0, 0, 1], 9).into());
+            attempts.send(Duration::ZERO, (Contact(*replica), ([127, 0, 0, 1], 9).into()), false);
         }
         attempts
     }
 
     fn has_no_effect(attempts: &Attempts) -> bool {
         let id = RequestId { front_end: ClientId(0), serial: Serial::default() };
-        attempts.update_error(id, Membership::of(2), None).had_no_effect()
+        attempts.update_error(id, None).had_no_effect()
     }
 
     #[test]
@@ -386,7 +400,7 @@ mod tests {
         let mut attempts = sent_to(&[0, 0, 1]);
 
         let verdicts = [1, 0, 0].map(|replica| {
-            attempts.on_refusal(ReplicaId(replica), Refusal::Overloaded);
+            attempts.on_refusal(Contact(replica), Refusal::Overloaded);
             has_no_effect(&attempts)
         });
 

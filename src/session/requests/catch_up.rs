@@ -6,7 +6,7 @@
 
 use crate::{
     protocol::{Order, ReplicaId, Timestamp},
-    session::{ClientError, Context, Replicas, Route},
+    session::{ClientError, Contact, Context, Replicas, Route},
     wire::{PanicReport, Status},
 };
 use std::time::Duration;
@@ -36,13 +36,16 @@ pub(super) struct CatchUp {
     target: Option<Timestamp>,
     /// When the catch-up began, and later when `target` was set.
     target_at: Duration,
+    /// The version of the roster whose replicas were asked.
+    version: u64,
 }
 
 impl CatchUp {
     pub fn begin(cx: &mut Context<'_>, order: Option<Order>, scope: Scope) -> Self {
         cx.replicas.forget_statuses();
         let late_at = cx.now + cx.setup.retry_after;
-        Self { order, scope, late_at, ask_at: cx.now, target: None, target_at: cx.now }
+        let version = cx.replicas.roster().version();
+        Self { order, scope, late_at, ask_at: cx.now, target: None, target_at: cx.now, version }
     }
 
     pub fn deadline(&self) -> Duration {
@@ -55,12 +58,19 @@ impl CatchUp {
     pub fn poll(
         &mut self,
         cx: &mut Context<'_>,
-    ) -> Result<Option<(ReplicaId, Timestamp)>, ClientError> {
+    ) -> Result<Option<(Contact, Timestamp)>, ClientError> {
         let replicas = &mut *cx.replicas;
-        let membership = replicas.membership();
+        let membership = replicas.roster().membership();
+        let version = replicas.roster().version();
+        // New members need their own time to answer.
+        if std::mem::replace(&mut self.version, version) != version {
+            self.late_at = self.late_at.max(cx.now + cx.setup.retry_after);
+            self.ask_at = cx.now;
+        }
         // The most distant replica may need a handshake before it can answer.
         let is_late = cx.now >= self.late_at + replicas.longest_round_trip() * 2;
-        let all_answered = !membership.members().any(|replica| is_awaited(replicas, replica));
+        let all_answered = !replicas.roster().is_outdated()
+            && !replicas.roster().in_use().any(|replica| is_awaited(replicas, replica));
         if self.scope == Scope::Nearest {
             self.target = replicas.statuses().next().map(|_| membership.zero());
         } else if self.target.is_none() && (all_answered || is_late) {
@@ -71,6 +81,7 @@ impl CatchUp {
             }
         }
         if let Some(found) = self.most_recent(replicas, is_late)
+            && !replicas.is_route_unsure()
             && (is_late || !self.awaits_nearer(cx.now, replicas, found.0))
         {
             return Ok(Some(found));
@@ -85,8 +96,10 @@ impl CatchUp {
             let has_target = self.target.is_some();
             self.ask_at =
                 cx.now + if has_target { ASK_AGAIN_INTERVAL } else { cx.setup.retry_after / 2 };
-            for replica in membership.members() {
-                let is_new = replicas.status(replica).is_none();
+            for replica in replicas.roster().in_use().collect::<Vec<_>>() {
+                // Each reply repeats a request for the group that got lost.
+                let is_new = replicas.status(replica).is_none()
+                    || is_late && replicas.roster().is_outdated();
                 // The others are asked only if the preferred replica does not answer at once.
                 let is_passed_over = self.scope == Scope::Nearest
                     && cx.now == self.target_at
@@ -101,26 +114,29 @@ impl CatchUp {
 
     /// Returns whether to ask a replica. A read-only one has no updates of its own, so it matters only if it
     /// may serve the request.
-    fn is_asked(&self, replicas: &Replicas, replica: ReplicaId) -> bool {
+    fn is_asked(&self, replicas: &Replicas, replica: Contact) -> bool {
         let is_near = || {
-            let all = replicas.membership().members();
+            let all = replicas.roster().in_use();
             replicas.late_after(replica).is_none() || replicas.fastest(all) == Some(replica)
         };
-        replicas.membership().is_writable(replica)
+        // The reader in this process knows the group, also after all founding members have left.
+        let is_own = replicas.preferred() == Some(replica) && !replicas.roster().is_heard(replica);
+        replicas.roster().is_member(replica)
+            || is_own
             || self.may_serve(replicas, replica)
                 && (replicas.route() != Route::Fastest || is_near())
     }
 
-    fn may_serve(&self, replicas: &Replicas, replica: ReplicaId) -> bool {
+    fn may_serve(&self, replicas: &Replicas, replica: Contact) -> bool {
         match replicas.route() {
-            Route::Only(only) => replica == only,
-            Route::Fastest => self.order.is_none() || replicas.membership().is_writable(replica),
+            Route::Only(_) => replicas.is_on_route(replica),
+            Route::Fastest => self.order.is_none() || replicas.roster().takes_updates(replica),
         }
     }
 
     /// Returns whether to wait until a much nearer replica than `found` has the same updates. They are on
     /// their way, because a replica sends its gossip together with its status.
-    fn awaits_nearer(&self, now: Duration, replicas: &Replicas, found: ReplicaId) -> bool {
+    fn awaits_nearer(&self, now: Duration, replicas: &Replicas, found: Contact) -> bool {
         let able = replicas.statuses().map(|(replica, _)| replica);
         let nearest = replicas.fastest(able.filter(|replica| self.may_serve(replicas, *replica)));
         let saved = replicas.cost(found).saturating_sub(replicas.cost(nearest.unwrap_or(found)));
@@ -134,11 +150,11 @@ impl CatchUp {
     /// The replica must have applied all of `target`, so that it can serve the request at once. If that
     /// takes too long, the replica that has applied most is enough: an update in `target` may wait for one
     /// that is lost, and everything that builds on it would wait as well.
-    fn most_recent(&self, replicas: &Replicas, is_late: bool) -> Option<(ReplicaId, Timestamp)> {
+    fn most_recent(&self, replicas: &Replicas, is_late: bool) -> Option<(Contact, Timestamp)> {
         let target = self.target.as_ref()?;
         let is_update = self.order.is_some();
         let is_ordered = self.order.is_some_and(|order| order != Order::Causal);
-        let rank = |(replica, status): (ReplicaId, &Status)| {
+        let rank = |(replica, status): (Contact, &Status)| {
             // A replica that is recovering drops updates.
             let is_able = self.may_serve(replicas, replica) && !(is_update && status.recovering);
             // After a panic of its service, a replica never applies all that it has received.
@@ -160,12 +176,13 @@ impl CatchUp {
 
 /// Returns whether a needed replica has not answered yet, and no other one reports that it has lost
 /// contact to it.
-fn is_awaited(replicas: &Replicas, replica: ReplicaId) -> bool {
-    let reports_lost = |status: &Status| status.lost.iter().any(|lost| lost.peer == replica);
-    let is_needed =
-        replicas.membership().is_writable(replica) || replicas.route() == Route::Only(replica);
+fn is_awaited(replicas: &Replicas, replica: Contact) -> bool {
+    let roster = replicas.roster();
+    let id = roster.id_of(replica);
+    let reports_lost = |status: &Status| status.lost.iter().any(|lost| Some(lost.peer) == id);
+    let is_needed = roster.is_member(replica) || replicas.only() == Some(replica);
     is_needed
-        && replicas.address(replica).is_some()
+        && (roster.address(replica).is_some() || roster.awaits_address(replica))
         && replicas.status(replica).is_none()
         && !replicas.statuses().any(|(_, status)| reports_lost(status))
 }
@@ -173,7 +190,10 @@ fn is_awaited(replicas: &Replicas, replica: ReplicaId) -> bool {
 /// Status requests to some replicas, repeated until each has answered.
 #[derive(Debug)]
 pub(super) struct StatusRound {
-    replicas: Vec<ReplicaId>,
+    /// `None` stands for all members and readers.
+    replicas: Option<Vec<ReplicaId>>,
+    /// The version of the roster whose replicas were asked.
+    version: u64,
     /// `None` before the first requests.
     repeat_at: Option<Duration>,
     /// The end of the wait for near replicas.
@@ -181,8 +201,8 @@ pub(super) struct StatusRound {
 }
 
 impl StatusRound {
-    pub fn new(replicas: Vec<ReplicaId>, deadline: Duration) -> Self {
-        Self { replicas, repeat_at: None, deadline }
+    pub fn new(replicas: Option<Vec<ReplicaId>>, deadline: Duration) -> Self {
+        Self { replicas, version: 0, repeat_at: None, deadline }
     }
 
     /// Returns the end of the wait, which allows the most distant replica a handshake and a round trip.
@@ -203,10 +223,15 @@ impl StatusRound {
         if silent.is_empty() {
             return true;
         }
-        if self.repeat_at.is_none_or(|at| at <= cx.now) {
-            if self.repeat_at.is_some() {
-                cx.replicas.request_lookup();
-            }
+        let is_late = self.repeat_at.is_some_and(|at| at <= cx.now);
+        if is_late {
+            cx.replicas.request_lookup();
+        }
+        let version = cx.replicas.roster().version();
+        if std::mem::replace(&mut self.version, version) != version
+            || is_late
+            || self.repeat_at.is_none()
+        {
             self.repeat_at = Some(cx.now + cx.setup.retry_after);
             for replica in silent {
                 cx.replicas.request_status(replica);
@@ -221,15 +246,22 @@ impl StatusRound {
             replicas.request_lookup();
         }
         let has_begun = self.repeat_at.is_some();
-        let status = |replica| replicas.status(replica).filter(|_| has_begun).cloned();
-        replicas.membership().places().map(status).collect()
+        let roster = replicas.roster();
+        let status = |id| replicas.status(roster.contact_of(id)?).filter(|_| has_begun).cloned();
+        roster.membership().places().map(status).collect()
     }
 
-    fn silent(&self, replicas: &Replicas) -> Vec<ReplicaId> {
-        self.replicas
-            .iter()
-            .copied()
-            .filter(|replica| replicas.status(*replica).is_none())
-            .collect()
+    /// Returns the replicas to ask. These are all as long as the session may not know the wanted ones.
+    fn silent(&self, replicas: &Replicas) -> Vec<Contact> {
+        let roster = replicas.roster();
+        let is_missing =
+            |id: &ReplicaId| roster.contact_of(*id).is_none() && !replicas.is_unknown(*id);
+        if roster.is_outdated() || self.replicas.iter().flatten().any(is_missing) {
+            return roster.in_use().collect();
+        }
+        let is_wanted = |id| self.replicas.as_ref().is_none_or(|ids| ids.contains(&id));
+        let wanted =
+            roster.in_use().filter(|replica| roster.id_of(*replica).is_some_and(is_wanted));
+        wanted.filter(|replica| replicas.status(*replica).is_none()).collect()
     }
 }

@@ -7,13 +7,13 @@ use crate::{
     config::{COPIES_MAX, Hedge},
     encoding::DataError,
     protocol::{
-        Cancel, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input, Membership,
-        Message, Order, Refusal, ReplicaId, Request, RequestId, Routing, Sender, Serial, Service,
-        Timer, Timestamp, reason_to_decline,
+        Cancel, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input, Message,
+        Order, Refusal, ReplicaId, Request, RequestId, Routing, Sender, Serial, Service, Timer,
+        Timestamp, reason_to_decline,
     },
     session::{
-        Acknowledged, ClientError, ClientSetup, Completion, Context, MissingUpdates, OperationId,
-        Output, Replicas, Route, Transmit, UnavailableDependencies,
+        Acknowledged, ClientError, ClientSetup, Completion, Contact, Context, MissingUpdates,
+        OperationId, Output, Replicas, Route, Transmit, UnavailableDependencies,
     },
 };
 use std::{
@@ -162,7 +162,7 @@ impl<S: Service> Dispatcher<S> {
     pub(super) fn hopeless(&self, cx: &Context<'_>) -> impl Iterator<Item = OperationId> {
         let has_no_alternative = cx.replicas.route() != Route::Fastest;
         let has_timed_out = move |attempts: &Attempts| {
-            attempts.has_timed_out(cx.now, self.membership())
+            attempts.has_timed_out(cx.now, cx.replicas.roster())
                 || has_no_alternative && attempts.refusals() > 0
         };
         let owners = self.owners.iter();
@@ -171,9 +171,8 @@ impl<S: Service> Dispatcher<S> {
 
     /// Returns whether the request of this operation would stay in progress after [`Dispatcher::give_up`].
     pub(super) fn must_repeat(&self, id: OperationId) -> bool {
-        self.number_of(id).is_some_and(|number| {
-            !self.is_query(number) && self.attempts[&number].must_repeat(self.membership())
-        })
+        self.number_of(id)
+            .is_some_and(|number| !self.is_query(number) && self.attempts[&number].must_repeat())
     }
 
     /// Stops waiting for the request of an operation, and returns its error. `None` if it has no request.
@@ -195,7 +194,7 @@ impl<S: Service> Dispatcher<S> {
         let error = if self.is_query(number) {
             self.attempts[&number].query_error(missing)
         } else {
-            self.attempts[&number].update_error(self.id(number), self.membership(), missing)
+            self.attempts[&number].update_error(self.id(number), missing)
         };
         let must_repeat = self.must_repeat(id);
         self.owners.remove(&number);
@@ -250,18 +249,17 @@ impl<S: Service> Dispatcher<S> {
 
     // ---- replies ----
 
-    pub fn on_message(&mut self, cx: &mut Context<'_>, sender: Sender, message: Message<S>) {
-        match (sender, &message) {
-            (
-                Sender::Replica(replica),
-                Message::UpdateReply { id, .. } | Message::QueryReply { id, .. },
-            ) => {
+    pub fn on_message(&mut self, cx: &mut Context<'_>, replica: Contact, message: Message<S>) {
+        match &message {
+            // The query is sent again when the session knows the group.
+            Message::QueryReply { .. } if cx.replicas.is_route_unsure() => return,
+            Message::UpdateReply { id, .. } | Message::QueryReply { id, .. } => {
                 let number = self.number(*id).filter(|_| self.is_awaited());
                 if let Some(attempts) = number.and_then(|number| self.attempts.get(&number)) {
                     attempts.on_answer(cx.now, replica, cx.replicas);
                 }
             }
-            (Sender::Replica(replica), &Message::Refused { id, reason }) => {
+            &Message::Refused { id, reason } => {
                 let may_try_next = self.on_refusal(cx, replica, id, reason);
                 if !may_try_next {
                     return;
@@ -269,14 +267,15 @@ impl<S: Service> Dispatcher<S> {
             }
             _ => {}
         }
-        self.step(cx, Input::Message(sender, message));
+        let sender = cx.replicas.roster().id_of(replica).unwrap_or(ReplicaId::READER);
+        self.step(cx, Input::Message(Sender::Replica(sender), message));
     }
 
     /// Handles the reply of a replica with a later version of the service, which has declined an update.
     pub fn on_declined(
         &mut self,
         cx: &mut Context<'_>,
-        sender: Sender,
+        sender: Contact,
         (id, ts): (RequestId, Timestamp),
         reason: String,
     ) {
@@ -291,11 +290,10 @@ impl<S: Service> Dispatcher<S> {
     fn on_refusal(
         &mut self,
         cx: &mut Context<'_>,
-        replica: ReplicaId,
+        replica: Contact,
         id: RequestId,
         reason: Refusal,
     ) -> bool {
-        let membership = self.membership();
         let is_abandoned = !self.owners.contains_key(&id.serial.number);
         let Some(attempts) = self.attempts_mut(id) else { return false };
         attempts.on_refusal(replica, reason);
@@ -308,14 +306,14 @@ impl<S: Service> Dispatcher<S> {
         }
         // Trying the next replica at once is a busy loop if all replicas refuse. The timer repeats the
         // request instead.
-        if attempts.refusals() > u32::from(membership.replicas)
+        if attempts.refusals() as usize > cx.replicas.roster().in_use().count()
             || cx.replicas.route() != Route::Fastest
         {
             return false;
         }
         // The logs of other replicas are probably full too, and the absent replica must not get a copy,
         // because then the outcome would be unknown. So the session first asks who accepts updates.
-        if reason == Refusal::LogFull && !attempts.may_be_recorded(membership) {
+        if reason == Refusal::LogFull && !attempts.may_be_recorded() {
             attempts.begin_space_search(cx.now, cx.setup.retry_after);
             cx.replicas.request_all_statuses();
             return false;
@@ -336,7 +334,7 @@ impl<S: Service> Dispatcher<S> {
     }
 
     /// Sends the updates that a full log has refused to this replica, which accepts updates.
-    pub fn on_replica_ready(&mut self, cx: &mut Context<'_>, replica: ReplicaId) {
+    pub fn on_replica_ready(&mut self, cx: &mut Context<'_>, replica: Contact) {
         for attempts in self.attempts.values_mut() {
             if attempts.on_space(replica) {
                 send_copy(cx, attempts, replica);
@@ -345,11 +343,11 @@ impl<S: Service> Dispatcher<S> {
     }
 
     /// Sends all requests in flight to a replica as well, because it has another address.
-    pub fn on_new_address(&mut self, cx: &mut Context<'_>, replica: ReplicaId) {
+    pub fn on_new_address(&mut self, cx: &mut Context<'_>, replica: Contact) {
         if !cx.replicas.is_on_route(replica) {
             return;
         }
-        let is_writable = self.membership().is_writable(replica);
+        let is_writable = cx.replicas.roster().is_member(replica);
         for (number, attempts) in &mut self.attempts {
             if is_writable || is_query(&self.state, *number) {
                 send_copy(cx, attempts, replica);
@@ -357,16 +355,35 @@ impl<S: Service> Dispatcher<S> {
         }
     }
 
+    /// Repeats the requests whose receivers have left, without waiting for their timeout.
+    pub fn on_members_changed(&mut self, cx: &mut Context<'_>) {
+        for number in self.attempts.keys().copied().collect::<Vec<_>>() {
+            let is_query = self.is_query(number);
+            let is_useful = |replica| {
+                cx.replicas.is_on_route(replica)
+                    && (is_query || cx.replicas.roster().is_member(replica))
+            };
+            // The answer to such a query can have been ignored.
+            let is_bound = is_query && cx.replicas.route() != Route::Fastest;
+            let attempts = self.attempts.get_mut(&number);
+            if attempts.is_some_and(|own| own.end_useless_round(|to| !is_bound && is_useful(to))) {
+                self.step(cx, Input::Timer(Timer::Retry { number }));
+            }
+        }
+    }
+
     /// Sends or refuses the requests that have waited for a reply of any replica, which `fastest` has sent.
-    pub fn release_held(&mut self, cx: &mut Context<'_>, fastest: ReplicaId) {
+    pub fn release_held(&mut self, cx: &mut Context<'_>, fastest: Contact) {
         let may_switch = cx.replicas.may_choose();
-        let is_writable = self.membership().is_writable(fastest);
+        let is_in_use = cx.replicas.roster().is_in_use(fastest);
+        let is_writable = cx.replicas.roster().takes_updates(fastest);
         for (number, held) in self.attempts.iter_mut().filter(|(_, attempts)| attempts.is_unsent())
         {
             held.set_refutation(cx.trust.refutation());
             // An update waits for the nearest replica that can take it.
-            let is_unable = may_switch && !is_writable && !is_query(&self.state, *number);
-            if !cx.trust.is_verified() || is_unable {
+            let is_unable =
+                may_switch && !(is_writable || is_in_use && is_query(&self.state, *number));
+            if !cx.trust.is_verified() || is_unable || cx.replicas.is_route_unsure() {
                 continue;
             }
             let mut selected = held.release(cx.now + cx.setup.retry_after);
@@ -411,7 +428,7 @@ impl<S: Service> Dispatcher<S> {
         cx: &mut Context<'_>,
         to: Destination,
         message: &Message<S>,
-        receivers: &mut Vec<(u64, ReplicaId)>,
+        receivers: &mut Vec<(u64, Contact)>,
     ) {
         let (number, copies) = match message {
             Message::Update(update) => (update.id.serial.number, 1),
@@ -438,7 +455,7 @@ impl<S: Service> Dispatcher<S> {
     }
 
     /// Starts the timer for the next repetition, and after the first copy also that for a hedge.
-    fn start_timer(&mut self, cx: &Context<'_>, number: u64, receivers: &[(u64, ReplicaId)]) {
+    fn start_timer(&mut self, cx: &Context<'_>, number: u64, receivers: &[(u64, Contact)]) {
         let may_hedge = match cx.setup.sending.hedge {
             Hedge::Off => false,
             Hedge::Queries => self.is_query(number),
@@ -490,10 +507,6 @@ impl<S: Service> Dispatcher<S> {
         }
     }
 
-    fn membership(&self) -> Membership {
-        self.front_end.membership
-    }
-
     /// Returns the number of a request of this incarnation. An earlier one can have used the same number.
     fn number(&self, id: RequestId) -> Option<u64> {
         Some(id.serial.number).filter(|number| self.id(*number) == id)
@@ -520,8 +533,9 @@ impl<S: Service> Dispatcher<S> {
 
 /// Sends a request to a replica, or holds it back until its dependencies are verified and the nearest replica
 /// is known.
-fn send_copy(cx: &mut Context<'_>, attempts: &mut Attempts, replica: ReplicaId) {
-    let must_wait = !cx.trust.is_verified() || cx.replicas.is_searching();
+fn send_copy(cx: &mut Context<'_>, attempts: &mut Attempts, replica: Contact) {
+    let must_wait =
+        !cx.trust.is_verified() || cx.replicas.is_searching() || cx.replicas.is_route_unsure();
     if must_wait && attempts.is_unsent() && cx.replicas.address(replica).is_some() {
         attempts.hold_for(replica);
         // Each status has the secret that verifies tokens.
@@ -530,13 +544,14 @@ fn send_copy(cx: &mut Context<'_>, attempts: &mut Attempts, replica: ReplicaId) 
     transmit(cx, attempts, replica);
 }
 
-fn transmit(cx: &mut Context<'_>, attempts: &mut Attempts, replica: ReplicaId) {
+fn transmit(cx: &mut Context<'_>, attempts: &mut Attempts, replica: Contact) {
     if let Some(to) = cx.replicas.address(replica) {
-        cx.outbox.push_back(Transmit { to, bytes: attempts.send(cx.now, replica, to) });
+        let bytes = attempts.send(cx.now, (replica, to), cx.replicas.roster().is_reader(replica));
+        cx.outbox.push_back(Transmit { to, bytes });
     }
 }
 
-fn receivers_of(number: u64, receivers: &[(u64, ReplicaId)]) -> Vec<ReplicaId> {
+fn receivers_of(number: u64, receivers: &[(u64, Contact)]) -> Vec<Contact> {
     receivers.iter().filter(|(of, _)| *of == number).map(|(_, replica)| *replica).collect()
 }
 
@@ -555,6 +570,7 @@ fn missing_dependencies(prev: &Timestamp, replicas: &Replicas) -> Option<Unavail
         (held < to).then_some(MissingUpdates { origin, from: held + 1, to })
     };
     let missing: Vec<_> = prev.entries().filter_map(missing_of).collect();
-    let answered = replicas.statuses().map(|(replica, _)| replica).collect();
+    let ids = replicas.statuses().filter_map(|(replica, _)| replicas.roster().id_of(replica));
+    let answered = ids.collect();
     (!missing.is_empty()).then_some(UnavailableDependencies { missing, answered })
 }

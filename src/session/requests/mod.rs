@@ -17,8 +17,8 @@ use self::{
 use crate::{
     encoding::check_request,
     protocol::{
-        ClientId, Message, Order, ReplicaId, Request, RequestId, Sender, Service, Timestamp,
-        Update, validate,
+        ClientId, MEMBERS_MAX, Message, Order, ReplicaId, Request, RequestId, Sender, Service,
+        Timestamp, Update, validate,
     },
     session::{
         CausalContext, ClientError, ClientSetup, Completion, Context, OperationId, Output,
@@ -133,7 +133,8 @@ impl<S: Service> Requests<S> {
     pub fn context(&self, replicas: &Replicas, trust: &Trust) -> CausalContext {
         CausalContext {
             seen: self.seen().clone(),
-            replica: replicas.first_choice(),
+            replica: replicas.first_choice().and_then(|replica| replicas.address(replica)),
+            group: replicas.roster().known_group().cloned(),
             issuer: trust.issuer(),
         }
     }
@@ -162,7 +163,7 @@ impl<S: Service> Requests<S> {
         }
         check_request::<S, _>(op).map_err(ClientError::UnencodableRequest)?;
         // The largest possible numbers give a size limit that never changes.
-        let prev = std::iter::repeat_n(COUNT_MAX, codec.membership.writable.into()).collect();
+        let prev = std::iter::repeat_n(COUNT_MAX, MEMBERS_MAX.into()).collect();
         let id = self.dispatcher.id(COUNT_MAX);
         let update = Update::<S> { id, acknowledged: id.serial, prev, op: op.clone() };
         codec.admit(&update).map_err(ClientError::TooLarge)
@@ -252,7 +253,7 @@ impl<S: Service> Requests<S> {
     pub fn submit_status(
         &mut self,
         id: OperationId,
-        replicas: Vec<ReplicaId>,
+        replicas: Option<Vec<ReplicaId>>,
         deadline: Duration,
     ) -> Result<(), ClientError> {
         self.enqueue(
@@ -501,7 +502,7 @@ impl<S: Service> Requests<S> {
             self.loans += 1;
             next.serial = crate::protocol::Serial { incarnation: 0, number: self.loans };
         }
-        self.dispatcher.restart(next, cx.replicas.membership().zero());
+        self.dispatcher.restart(next, cx.replicas.roster().membership().zero());
     }
 
     fn complete(&mut self, id: OperationId, result: Result<Output<S>, ClientError>) {
@@ -551,8 +552,7 @@ fn ordered_fence<S: Service>() -> Option<S::Op> {
 /// A service without a fence needs none if all writable replicas have just reported that no ordered update
 /// exists. Otherwise the error is [`ClientError::NoFence`].
 fn required_fence<S: Service>(replicas: &Replicas) -> Result<Option<S::Op>, ClientError> {
-    let membership = replicas.membership();
-    let mut voters = membership.members().filter(|replica| membership.is_writable(*replica));
+    let mut voters = replicas.roster().members();
     let has_no_order =
         |replica| replicas.status(replica).is_some_and(|status| status.replica_ts.ordered() == 0);
     match ordered_fence::<S>() {
