@@ -149,8 +149,14 @@ fn reply_waits_until_enough_replicas_hold_the_update() {
     let held = Timestamp::from_iter([1, 0]);
     let log = Vec::new();
     let table = Vec::new();
-    let gossip =
-        chinwag::protocol::Gossip { log, ts: held, complete: true, asks: false, table, epoch: 0 };
+    let gossip = chinwag::protocol::Gossip {
+        log,
+        ts: held,
+        complete: true,
+        asks: false,
+        table,
+        group: Default::default(),
+    };
     let packet = Packet::<Counter>::Message(Message::Gossip(gossip));
     let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
     let sent = send(&mut host, MS, &bytes).unwrap();

@@ -178,7 +178,7 @@ fn damage_names_its_file_or_changes_nothing() {
                 Ok(is_unchanged) => assert!(is_unchanged, "{path:?}"),
                 Err(why) => {
                     assert!(
-                        why.contains(path.to_str().unwrap()) && why.contains("chinwag replace"),
+                        why.contains(path.to_str().unwrap()) && why.contains("--replacing"),
                         "{why}"
                     );
                     reported += 1;

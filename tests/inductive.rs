@@ -121,8 +121,7 @@ fn sample_contains_every_kind_of_input_and_state() {
         count("waiting", !before.waiting.is_empty());
         count("owed", before.pending_acks.contains(&true));
         count("read-only", !manager.membership.is_writable(manager.id));
-        count("a member was replaced", manager.membership.epoch > 0);
-        count("newcomer", manager.membership.is_newcomer(manager.id));
+        count("an entry has no member", manager.membership.absent > 0);
         let kind = match &act {
             Act::StartAgain => "start",
             Act::Handle(Input::Message(_, message)) => message.kind(),
@@ -132,7 +131,7 @@ fn sample_contains_every_kind_of_input_and_state() {
     }
     let rare = seen.iter().filter(|(_, count)| **count < CASES / 40);
     assert_eq!(rare.count(), 0, "{seen:?}");
-    assert_eq!(seen.len(), 14, "{seen:?}");
+    assert_eq!(seen.len(), 13, "{seen:?}");
 }
 
 #[test]

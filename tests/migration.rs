@@ -8,7 +8,7 @@ use chinwag::{
     protocol::{
         ClientId, Membership, Message, Migrations, Refusal, Sender, Serial, ServiceTypes, Update,
     },
-    server::replacement,
+    server::migration,
     session::{ClientSetup, Operation, Session},
     storage::{Backup, FileStorage, StorageError, inspect, no_progress},
     wire::{DecodeError, LinkError, Packet},
@@ -106,7 +106,7 @@ fn config(directory: &Path) -> Config {
 
 fn open<S: Service>(directory: &Path, init: bool) -> Result<Host<S, FileStorage>, HostError> {
     let config = config(directory);
-    replacement::record::<S>(&config)?;
+    migration::migrate::<S>(&config)?;
     let storage = FileStorage::open(directory, &config.identity::<S>(ReplicaId(0)), init)?;
     let host = HostConfig::without_handshake(
         chinwag::host::replica_manager(&config, config.replica.as_ref().unwrap()),

@@ -702,7 +702,7 @@ fn check_values<const CORRECTED: bool>(
             let dependencies = covered(&acknowledged[id].0);
             prop_assert!(dependencies.iter().all(|earlier| applied[..place].contains(earlier)));
         }
-        prop_assert!(replica.is_sound(3));
+        prop_assert!(replica.is_sound());
     }
     Ok(())
 }

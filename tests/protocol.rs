@@ -8,11 +8,11 @@
 //! `assert_converged` checks that idle replicas are equal.
 
 mod collection;
+mod copies;
 mod duplicates;
 mod gossip;
 mod leading;
 mod limits;
 mod messages;
-mod replacing;
 mod restoring;
 mod subscribers;

@@ -117,9 +117,8 @@ fn every_observable_seeded_bug_has_a_scenario() {
     let scripts: Vec<_> = scenarios().iter().map(|(name, text)| read(name, text)).collect();
     let named: Vec<_> =
         scripts.iter().flat_map(|s| &s.mutants).map(|(mutant, _)| &**mutant).collect();
-    // The scenarios also run on hosts, and there they replace no replica and have no reader.
-    let copies =
-        |name| catalogue::find(name).is_some_and(|model| model.replaces || model.has_reader);
+    // The scenarios also run on hosts, and there they change no members and have no reader.
+    let copies = |name| catalogue::find(name).is_some_and(|model| model.has_reader);
     // `models/tests/exported.rs` makes the scenarios for the bugs of ordered updates.
     let orders = |name| catalogue::find(name).is_some_and(|model| model.service.has_order());
     // Without a line `claim`, scenarios judge states and not single steps.
@@ -169,16 +168,6 @@ fn invalid_scenario_is_rejected_with_its_line() {
         ("client c at 0\nclient c at 1", "line 2: client c at 1: there is a \"c\" already"),
         ("client rm1 at 0", "line 1: client rm1 at 0: there is a \"rm1\" already"),
         ("restore 0", "line 1: restore 0: there is no backup: use `backup` first"),
-        ("lose 0", "line 1: lose 0: the replica cannot take this step: use `replaces` first"),
-        ("replaces", "line 1: replaces: a replacement needs"),
-        (
-            "replicas 3\nreplaces\nrecord 1\nrecord 1",
-            "line 4: record 1: the replica cannot take this step: not in this state",
-        ),
-        (
-            "replicas 3\nreplaces\nlose 1",
-            "line 3: lose 1: the replica cannot take this step: not in this state",
-        ),
         ("backup 0\nrestore 0\nsettle", "line 3: settle: rm0 has an old copy"),
         ("client c at 0\nc tell 0", "line 2: c tell 0: \"0\" is not a client"),
         ("client c at 0\nretry c#1", "line 2: retry c#1: there is no such unanswered request"),
@@ -252,14 +241,4 @@ fn patient_clients_do_not_repeat_requests() {
         end("settle patiently"),
         Some(StopReason::Violated(vec!["every query is eventually answered"]))
     );
-}
-
-/// rm0 is lost after it has gossiped an update, and rm2 replaces it.
-#[test]
-fn scenario_can_replace_a_replica() {
-    let text = "replicas 3\nreplaces\nclient c at 0\n\nc update a\ngossip 0 -> 1\n\nlose 0\nrecord 1\n\n\
-                deliver tell rm1 -> 2\ncopy 1 -> 2\ndeliver tell rm2 -> 1\ndeliver tell rm1 -> 2\n\n\
-                settle\nshow 2\n";
-    let printed = printed(text);
-    assert!(printed.contains("show 2\n----\nall is quiet\nvalue <a>\n"), "{printed}");
 }

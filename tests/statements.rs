@@ -1,6 +1,6 @@
 //! The statements of the literature on the gossip architecture, numbered as in `docs/protocol.md`.
 //!
-//! Forced and immediate updates are tested in `ordered.rs`, and the replacement of a replica in `replace.rs`.
+//! Forced and immediate updates are tested in `ordered.rs`, and changes of the members in `changes.rs`.
 
 use crate::common::{self, ClusterExt};
 

@@ -98,8 +98,8 @@ proptest! {
                     prop_assert!(codec().decode::<Store>(&bytes).is_ok());
                 },
                 // The damaged message looked like a valid message of a peer. It reported updates that this
-                // replica never made, or its replacement.
-                Err(HostError::StateLost { .. } | HostError::Replaced) => host = self::host(),
+                // replica never made, or its removal.
+                Err(HostError::StateLost { .. } | HostError::Removed { .. }) => host = self::host(),
                 Err(HostError::VotesLost { .. } | HostError::NumbersReused { .. }) => host = self::host(),
                 Err(error) => return Err(TestCaseError::fail(error.to_string())),
             }
@@ -180,7 +180,7 @@ fn invalid_message_is_rejected_with_its_reason() {
         bytes[at] = byte;
         codec().decode::<Store>(&bytes).unwrap_err()
     };
-    let other = Codec::new(ClusterId::of("other", "kv", GROUP), GROUP);
+    let other = Codec::new(ClusterId::of("other", "kv"), GROUP);
 
     assert_eq!(changed(0, b'X'), DecodeError::Magic);
     assert_eq!(changed(2, 9), DecodeError::Version);
@@ -199,7 +199,14 @@ fn impossible_records_are_rejected() {
     let good = record_of_lengths(&[1, 2]);
     let refused = |log: Vec<Arc<LogRecord<Store>>>| {
         let ts = Timestamp::from_iter([2, 0, 0]);
-        let gossip = Gossip { log, ts, complete: true, asks: false, table: Vec::new(), epoch: 0 };
+        let gossip = Gossip {
+            log,
+            ts,
+            complete: true,
+            asks: false,
+            table: Vec::new(),
+            group: Default::default(),
+        };
         let packet = Packet::Message(Message::Gossip(gossip));
         let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
         codec().decode::<Store>(&bytes).unwrap_err()
@@ -229,7 +236,7 @@ fn table_beyond_the_timestamp_of_its_sender_is_rejected() {
             complete: true,
             asks: false,
             table,
-            epoch: 0,
+            group: Default::default(),
         };
         let packet = Packet::Message(Message::Gossip(gossip));
         let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
@@ -269,7 +276,14 @@ fn wire_format_is_unchanged() {
     );
     let log = record_of_lengths(&[2, 0, 1]);
     let ts = Timestamp::from_iter([3, 0, 0]);
-    let gossip = Gossip { log, ts, complete: true, asks: false, table: Vec::new(), epoch: 0 };
+    let gossip = Gossip {
+        log,
+        ts,
+        complete: true,
+        asks: false,
+        table: Vec::new(),
+        group: Default::default(),
+    };
     assert_eq!(
         hex(Sender::Replica(ReplicaId(1)), &Packet::Message(Message::Gossip(gossip))),
         "435734053f26958b871bc2b0000101000300000003400107000100000000016b027676f0000200016b00f000030001\
@@ -281,7 +295,14 @@ fn wire_format_is_unchanged() {
 fn record_with_an_invalid_reference_is_rejected() {
     let log = record_of_lengths(&[1]);
     let ts = Timestamp::from_iter([1, 0, 0]);
-    let gossip = Gossip { log, ts, complete: true, asks: false, table: Vec::new(), epoch: 0 };
+    let gossip = Gossip {
+        log,
+        ts,
+        complete: true,
+        asks: false,
+        table: Vec::new(),
+        group: Default::default(),
+    };
     let packet = Packet::Message(Message::Gossip(gossip));
     let sender = Sender::Replica(ReplicaId(1));
     let good = codec().encode(sender, &packet).unwrap();

@@ -278,7 +278,7 @@ impl Config {
         }
         self.replica
             .as_ref()
-            .and_then(|replica| replica.role_problem(self).or_else(|| replica.problem(count)))
+            .and_then(|replica| replica.role_problem(self).or_else(|| replica.problem()))
     }
 
     /// Returns the founding members of the cluster.
@@ -472,7 +472,7 @@ impl ReplicaConfig {
         Some((key, problem.into()))
     }
 
-    fn problem(&self, replicas: usize) -> Option<(String, String)> {
+    fn problem(&self) -> Option<(String, String)> {
         let found = |key: &str, problem: String| Some((format!("replica.{key}"), problem));
         if let Some(problem) = self.listen.as_deref().and_then(address_problem) {
             return found("listen", problem);
@@ -490,10 +490,9 @@ impl ReplicaConfig {
         if let Some(problem) = interval_problem(interval_ms) {
             return found("durability.interval_ms", problem);
         }
-        // The founding members say nothing about the size of a cluster that this replica joins.
-        let replicas = if self.join.is_some() { WRITABLE_MAX } else { replicas };
-        let problem = || format!("use 1 to {replicas}, not {ack_replicas}");
-        let sound = (1..=replicas).contains(&ack_replicas.into());
+        // The cluster can have grown beyond its founding members.
+        let problem = || format!("use 1 to {WRITABLE_MAX}, not {ack_replicas}");
+        let sound = (1..=WRITABLE_MAX).contains(&ack_replicas.into());
         (!sound).then(problem).and_then(|problem| found("durability.ack_replicas", problem))
     }
 }
@@ -536,21 +535,18 @@ mod tests {
             ("127.0.0.1:1", "127.0.0.1", "f.toml: replicas[0]: \"127.0.0.1\" is not `host:port`"),
             ("127.0.0.1:1", "127.0.0.1:0", "f.toml: replicas[0]: port 0"),
             ("[::1]:2", "127.0.0.1:1", "f.toml: replicas[1]: 127.0.0.1:1 is listed twice"),
+            ("[replica]", "writable_replicas = 1\n[replica]", "unknown"),
             (
-                "[replica]",
-                "writable_replicas = 3\n[replica]",
-                "f.toml: writable_replicas: use 1 to 2, not 3",
+                "id = 1",
+                "id = 1\nreplacing = 'rm0'",
+                "replica.replacing: only for a replica that joins",
             ),
-            (
-                "[replica]",
-                "writable_replicas = 0\n[replica]",
-                "f.toml: writable_replicas: use 1 to 2, not 0",
-            ),
+            ("id = 1", "join = 'a:1'", "replica.listen: missing"),
             ("[replica]", "client.update_copies = 9\n[replica]", "copies: use 1 to 8, not 9"),
             ("[replica]", "value_bytes_max = 9\n[replica]", "use 16384 to 8388608, not 9"),
             ("id = 1", "id = 2", "f.toml: replica.id: use 0 to 1"),
             ("id = 1", "id = 1\ngossip_interval_ms = 0", "f.toml: replica.gossip_interval_ms"),
-            ("id = 1", "id = 1\ndurability.ack_replicas = 3", "ack_replicas: use 1 to 2"),
+            ("id = 1", "id = 1\ndurability.ack_replicas = 17", "ack_replicas: use 1 to 16"),
             ("id = 1", "id = 1\ndurability.level = 'none'", "unknown variant"),
             ("id = 1", "id = 1\nlisten = 'x'", "f.toml: replica.listen"),
             ("id = 1", "id = 1\nhttp_listen = 'x'", "f.toml: replica.http_listen: use a port"),

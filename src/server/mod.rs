@@ -145,6 +145,13 @@ impl<S: Service> Server<S> {
             }
         }
         let id = ReplicaId(replica.id);
+        let ack_replicas = usize::from(replica.durability.ack_replicas);
+        if start.init && replica.follow.is_none() && ack_replicas > config.replicas.len() {
+            let most = config.replicas.len();
+            return Err(invalid(format!(
+                "replica.durability.ack_replicas: use 1 to {most}, not {ack_replicas}"
+            )));
+        }
         let clock = SystemClock::default();
         let mut transport = listen(&config, replica)?;
         if let Some(version) = migration::migrate::<S>(&config)? {
@@ -167,6 +174,12 @@ impl<S: Service> Server<S> {
         drop(pages);
         let observer = (telemetry, recorder::<S>(&config, replica)?);
         let host = event_loop::open_with::<S, _, _>(&config, applicant, storage, observer, &clock)?;
+        let members = host.group().members().count();
+        if replica.follow.is_none() && ack_replicas > members {
+            warn!(
+                "{id:?}: acknowledges no update, because `ack_replicas` is {ack_replicas} and the cluster has {members} members"
+            );
+        }
         let subscriptions = host.subscriptions(transport.waker());
         #[cfg(feature = "http")]
         http.start_api(&config, &subscriptions, &start.reload)?;

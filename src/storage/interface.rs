@@ -14,7 +14,8 @@ pub const FORMAT_VERSION: u16 = 6;
 
 /// The advice for a damaged data directory.
 pub(super) const REMEDY: &str = "This replica cannot run with damaged data. Give its place to a new \
-    replica with `chinwag replace`, or, if it has no peers, use `chinwag restore` with a backup. \
+    replica with `chinwag serve --join ADDRESS --replacing NAME`, \
+    or, if it has no peers, use `chinwag restore` with a backup. \
     `chinwag dump` shows the readable part of the journal";
 
 /// Durable storage of one replica.

@@ -57,7 +57,7 @@ impl Conflict {
             ),
             Self::OldCopy => format!(
                 "refuses {peer:?}, which has accepted updates with an old copy of its data directory. Put \
-                 back its newest directory, or use `chinwag replace`"
+                 back its newest directory, or use `chinwag serve --join ADDRESS --replacing NAME`"
             ),
             Self::OtherHistory => format!(
                 "exchanges no updates with {peer:?}, which has different data, because a replica has served \

@@ -3,14 +3,15 @@
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
     protocol::{
-        Ballot, ClientId, ClusterSecret, Gossip, LogRecord, Membership, Message, RecordKey,
-        Refusal, Restore, Sender, Sequencing, Serial, ServicePanic, ServiceTypes, Update, View,
+        Ballot, ClientId, ClusterSecret, Gossip, Group, GroupAction, GroupCommand, GroupReport,
+        LogRecord, Membership, Message, RecordKey, Refusal, Restore, Sender, Sequencing, Serial,
+        ServicePanic, ServiceTypes, Standing, Update, View,
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
     wire::{
-        COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, DurabilityLevel, InstanceId,
-        LinkError, LostPeer, NoDigest, Packet, PanicReport, PeerLink, PeerReport, Poll, Rejection,
-        RestoreOffer, Status, TRANSFER_ID_BYTES, ValueReport,
+        COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, DurabilityLevel, GroupReply,
+        GroupRequest, InstanceId, LinkError, LostPeer, NoDigest, Packet, PanicReport, PeerLink,
+        PeerReport, Poll, Rejection, RestoreOffer, Status, TRANSFER_ID_BYTES, ValueReport,
     },
 };
 use proptest::{collection::vec, prelude::*};
@@ -21,7 +22,7 @@ pub const GROUP: Membership = Membership::of(3).and_read_only(1);
 const TYPES: ServiceTypes = ServiceTypes { version: 3, fingerprint: 7 };
 
 pub fn codec() -> Codec {
-    Codec::new(ClusterId::of("test", "kv", GROUP), GROUP)
+    Codec::new(ClusterId::of("test", "kv"), GROUP)
 }
 
 pub fn count() -> impl Strategy<Value = u64> {
@@ -74,8 +75,8 @@ pub fn record() -> impl Strategy<Value = Arc<LogRecord<Store>>> {
 
 pub fn gossip() -> impl Strategy<Value = Gossip<Store>> {
     let table = prop_oneof![Just(Vec::new()), vec(timestamp(), 4)];
-    (vec(record(), 0..6), timestamp(), any::<bool>(), any::<bool>(), table).prop_map(
-        |(mut log, ts, complete, asks, table)| {
+    (vec(record(), 0..6), timestamp(), any::<bool>(), any::<bool>(), table, report()).prop_map(
+        |(mut log, ts, complete, asks, table, group)| {
             log.sort_by_key(|record| record.key());
             log.dedup_by_key(|record| record.key());
             let mut ts = ts;
@@ -86,9 +87,34 @@ pub fn gossip() -> impl Strategy<Value = Gossip<Store>> {
             for row in &mut table {
                 Timestamp::meet(row, &ts);
             }
-            Gossip { log, ts, complete, asks, table, epoch: 0 }
+            Gossip { log, ts, complete, asks, table, group }
         },
     )
+}
+
+fn report() -> impl Strategy<Value = GroupReport> {
+    let changed = (1..99u64, 0..3u32, any::<bool>()).prop_map(|(epoch, generation, has_record)| {
+        let group = Group { epoch, ..Group::founding(GROUP, &["a.example.org:7400".into()]) };
+        GroupReport {
+            sender: Standing { epoch, generation },
+            record: has_record.then(|| Arc::new(group)),
+        }
+    });
+    prop_oneof![Just(GroupReport::default()), changed]
+}
+
+fn command() -> impl Strategy<Value = GroupCommand> {
+    let id = || (0..16u16).prop_map(ReplicaId);
+    let action = prop_oneof![
+        ("[a-z]{1,9}:7", 1..u32::MAX)
+            .prop_map(|(address, directory)| GroupAction::Join { address, directory }),
+        (id(), vec(0..99u64, 3))
+            .prop_map(|(id, held)| GroupAction::Leave { id, held: Timestamp::from_iter(held) }),
+        id().prop_map(|id| GroupAction::RemoveLost { id }),
+        (vec(id(), 0..4), 0..1u64 << 60)
+            .prop_map(|(survivors, floor)| GroupAction::Recover { survivors, floor }),
+    ];
+    (any::<u64>(), action).prop_map(|(changes, action)| GroupCommand { changes, action })
 }
 
 fn ballot() -> impl Strategy<Value = Ballot> {
@@ -111,19 +137,19 @@ fn sequencing() -> impl Strategy<Value = Sequencing<Store>> {
                     update,
                 })
             });
-            Arc::new(chinwag::protocol::Proposal { ballot, records: records.collect() })
+            Arc::new(chinwag::protocol::Proposal {
+                ballot,
+                records: records.collect(),
+                group: None,
+            })
         })
     };
     prop_oneof![
         update().prop_map(Sequencing::Forward),
         ballot().prop_map(|ballot| Sequencing::NewView { view: ballot.view }),
-        (ballot(), proptest::option::of(proposal()), 0..99u64).prop_map(
-            |(ballot, accepted, barrier)| Sequencing::Joined {
-                view: ballot.view,
-                accepted,
-                barrier
-            }
-        ),
+        (ballot(), proptest::option::of(proposal()))
+            .prop_map(|(ballot, accepted)| Sequencing::Joined { view: ballot.view, accepted }),
+        command().prop_map(Sequencing::Command),
         proposal().prop_map(Sequencing::Propose),
         ballot().prop_map(|ballot| Sequencing::Accepted { ballot }),
         ballot().prop_map(|ballot| Sequencing::Chosen { ballot }),
@@ -251,7 +277,13 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
             let digest = Err(NoDigest::Failed(why));
             Packet::ValueReport(round, ValueReport { types: TYPES, value_ts, digest })
         }),
-        prop_oneof![Just(Packet::Replaced), Just(Packet::OfferRequest)],
+        prop_oneof![
+            instance().prop_map(|to| Packet::Removed { to, members: 3 }),
+            command().prop_map(|command| Packet::GroupRequest(GroupRequest::Submit(command))),
+            any::<u32>()
+                .prop_map(|directory| Packet::GroupReply(GroupReply::Reached { directory })),
+            Just(Packet::OfferRequest),
+        ],
         (instance(), any::<Option<(u32, u16)>>()).prop_map(|(to, other)| Packet::Rejected {
             to,
             why: Rejection::Checking,

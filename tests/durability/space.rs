@@ -36,7 +36,14 @@ fn fill(host: &mut DiskHost, now: Duration, first: u64) -> u64 {
 /// Delivers gossip of a peer with this replica timestamp and these records.
 fn gossip(host: &mut DiskHost, from: u16, held: [u64; 2], log: Vec<Arc<LogRecord<Counter>>>) {
     let ts = Timestamp::from_iter(held);
-    let gossip = Gossip { log, ts, complete: true, asks: false, table: Vec::new(), epoch: 0 };
+    let gossip = Gossip {
+        log,
+        ts,
+        complete: true,
+        asks: false,
+        table: Vec::new(),
+        group: Default::default(),
+    };
     let packet = Packet::<Counter>::Message(Message::Gossip(gossip));
     let bytes = codec().encode(Sender::Replica(ReplicaId(from)), &packet).unwrap();
     host.handle(MS, Input::Message { from: address(from).into(), bytes: &bytes }).unwrap();

@@ -4,14 +4,14 @@ use chinwag::{
     ReplicaId, RequestId, Timestamp,
     encoding::ValueDigest,
     protocol::{
-        ClientId, Gossip, LogRecord, Membership, Message, Refusal, Restore, Sender, Serial,
-        ServiceTypes, Update,
+        ClientId, Gossip, Group, GroupAction, GroupCommand, GroupReport, LogRecord, Membership,
+        Message, Refusal, Restore, Sender, Serial, ServiceTypes, Standing, Update,
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
     wire::{
-        Chunk, ChunkRequest, ClusterId, Codec, Conflict, DurabilityLevel, Flow, InstanceId,
-        LinkError, LostPeer, NoDigest, Packet, PeerLink, Rejection, RestoreOffer, Status,
-        TRANSFER_ID_BYTES, ValueReport,
+        Chunk, ChunkRequest, ClusterId, Codec, Conflict, DurabilityLevel, Flow, GroupReply,
+        GroupRequest, InstanceId, LinkError, LostPeer, NoDigest, Packet, PeerLink, Rejection,
+        RestoreOffer, Status, TRANSFER_ID_BYTES, ValueReport,
     },
 };
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub const GROUP: Membership = Membership::of(3).and_read_only(1);
 
 /// Returns the codec of this cluster.
 pub fn codec() -> Codec {
-    Codec::new(ClusterId::of("test", "kv", GROUP), GROUP)
+    Codec::new(ClusterId::of("test", "kv"), GROUP)
 }
 
 /// Returns the message with this name.
@@ -66,6 +66,9 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
     let other = Some(([10, 0, 0, 1], 4_001).into());
     let rejected = Packet::Rejected { to, why: Rejection::SecondProcess, other, timeline: 1 << 51 };
     let message = Packet::Message;
+    let command = GroupCommand { changes: 0, action: GroupAction::RemoveLost { id: ReplicaId(2) } };
+    let record = Some(Group { epoch: 1, ..Group::founding(Membership::of(3), &[]) }.into());
+    let group = GroupReport { sender: Standing { epoch: 1, generation: 0 }, record };
     vec![
         ("update", client, message(Message::Update(update(300)))),
         (
@@ -96,7 +99,10 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
         ("restore-offer", replica, Packet::Offer { to, offer: proposal }),
         ("restores-request", client, Packet::RestoresRequest),
         ("restores", replica, Packet::Restores(vec![restore])),
-        ("replaced", replica, Packet::Replaced),
+        ("removed", replica, Packet::Removed { to, members: 3 }),
+        ("group-request", replica, Packet::GroupRequest(GroupRequest::Submit(command))),
+        ("group-reply", replica, Packet::GroupReply(GroupReply::Submitted)),
+        ("gossip-group", replica, message(Message::Gossip(Gossip { group, ..gossip(1, false) }))),
         ("rejected", replica, rejected),
     ]
 }
@@ -127,7 +133,7 @@ pub fn gossip(records: u64, with_table: bool) -> Gossip<Store> {
         complete: true,
         asks: true,
         table,
-        epoch: 0,
+        group: Default::default(),
     }
 }
 

@@ -89,13 +89,13 @@ pub fn replica(mut input: &[u8]) -> bool {
         for input in [Input::Message { from: address(1).into(), bytes }, Input::Tick] {
             let output = match host.handle(now, input) {
                 Ok(output) => output,
-                // A peer can report updates or votes that this replica has lost, or its replacement.
+                // A peer can report updates or votes that this replica has lost, or its removal.
                 Err(
                     HostError::StateLost { .. }
                     | HostError::VotesLost { .. }
                     | HostError::NumbersReused { .. }
                     | HostError::Superseded { .. }
-                    | HostError::Replaced,
+                    | HostError::Removed { .. },
                 ) => return false,
                 Err(error) => panic!("a message stops the replica: {error}"),
             };

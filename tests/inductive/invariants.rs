@@ -110,9 +110,9 @@ pub static INVARIANTS: &[Invariant] = &[
         seeded_bug: "drops queries that must wait",
     },
     Invariant {
-        name: "peers that have recorded other replacements are ignored",
+        name: "removed members are ignored",
         holds: others_are_not_heard,
-        seeded_bug: "accepts every epoch",
+        seeded_bug: "hears removed members",
     },
 ];
 
@@ -122,14 +122,8 @@ pub fn peers(manager: &ReplicaManager) -> impl Iterator<Item = ReplicaId> + use<
 }
 
 /// Returns whether the replica keeps records for the peer. A read-only replica keeps none for another one.
-fn keeps_records_for(manager: &ReplicaManager, peer: ReplicaId) -> bool {
+pub fn keeps_records_for(manager: &ReplicaManager, peer: ReplicaId) -> bool {
     manager.membership.is_writable(manager.id) || manager.membership.is_writable(peer)
-}
-
-/// The peer has acknowledged the records that were discarded here. A replacement replica has them from the
-/// replica that it copied, and has not acknowledged them itself.
-pub fn has_told_of_what_is_gone(manager: &ReplicaManager, peer: ReplicaId) -> bool {
-    keeps_records_for(manager, peer) && !manager.membership.is_newcomer(peer)
 }
 
 fn has_no_holes(s: Step<'_>) -> bool {
@@ -184,7 +178,7 @@ fn nothing_known_runs_again(s: Step<'_>) -> bool {
 }
 
 fn discarded_is_known_everywhere(s: Step<'_>) -> bool {
-    let mut needy = peers(s.manager).filter(|peer| has_told_of_what_is_gone(s.manager, *peer));
+    let mut needy = peers(s.manager).filter(|peer| keeps_records_for(s.manager, *peer));
     needy.all(|peer| s.after.known_by_peer[peer.index()].covers(s.after.replica.discarded()))
 }
 
@@ -216,7 +210,7 @@ fn what_is_behind_waits(s: Step<'_>) -> bool {
 fn others_are_not_heard(s: Step<'_>) -> bool {
     match s.act {
         Some(Act::Handle(Input::Message(_, Message::Gossip(gossip)))) => {
-            gossip.epoch == s.manager.membership.epoch || s.after == s.before
+            gossip.group.sender.generation == 0 || s.after == s.before
         }
         _ => true,
     }

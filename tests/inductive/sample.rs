@@ -8,13 +8,13 @@
 //! timestamp equals its dependencies with one higher count, and a relayed row is not ahead of the relaying
 //! replica.
 
-use super::invariants::{has_told_of_what_is_gone, peers};
+use super::invariants::{keeps_records_for, peers};
 use chinwag::{
     AppliedUpdate, ReplicaId, RequestId, Service, Timestamp,
     protocol::{
-        Change, ClientId, Effects, Gossip, Input, LogRecord, ManagerState, Membership, Message,
-        Replica, ReplicaManager, Rules, Sender, Serial, Timer, Update, WaitingQuery,
-        rules::STANDARD,
+        Change, ClientId, Effects, Gossip, GroupReport, Input, LogRecord, ManagerState, Membership,
+        Message, Replica, ReplicaManager, Rules, Sender, Serial, Standing, Timer, Update,
+        WaitingQuery, rules::STANDARD,
     },
 };
 use quickcheck::{Arbitrary, Gen};
@@ -93,9 +93,10 @@ fn below(g: &mut Gen, bound: u64) -> u64 {
 
 fn manager(g: &mut Gen) -> ReplicaManager {
     let mut membership = Membership::of(2 + below(g, 2) as u16).and_read_only(below(g, 3) as u16);
-    // Sometimes, a replica was lost and replaced. This is only possible without read-only replicas.
-    if bool::arbitrary(g) {
-        membership = membership.replacing(ReplicaId(below(g, 2) as u16)).unwrap_or(membership);
+    // Sometimes, an entry has no member. This is only possible without read-only replicas.
+    if bool::arbitrary(g) && membership.writable == membership.replicas {
+        membership =
+            Membership { absent: 1 << below(g, 2), ..Membership::of(membership.replicas + 1) };
     }
     let members: Vec<_> = membership.members().collect();
     let id = *g.choose(&members).expect("there are two");
@@ -166,7 +167,7 @@ fn state(g: &mut Gen, manager: &ReplicaManager) -> ManagerState<Ran> {
     for peer in manager.membership.members() {
         let mut row = vector(g, entries);
         row.meet(state.replica.replica_ts());
-        if peer != manager.id && has_told_of_what_is_gone(manager, peer) {
+        if peer != manager.id && keeps_records_for(manager, peer) {
             row.merge(state.replica.discarded());
         }
         state.known_by_peer[peer.index()] = row;
@@ -230,7 +231,8 @@ fn gossip(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> G
     if below(g, 4) == 0 && !log.is_empty() {
         log.remove(below(g, log.len() as u64) as usize);
     }
-    // Nearly all replicas have recorded the same number of replacements.
-    let epoch = manager.membership.epoch + u16::from(below(g, 6) == 0);
-    Gossip { log, ts, complete: bool::arbitrary(g), asks: bool::arbitrary(g), table, epoch }
+    // Few senders have the name of no member.
+    let sender = Standing { epoch: 0, generation: u32::from(below(g, 6) == 0) };
+    let group = GroupReport { sender, record: None };
+    Gossip { log, ts, complete: bool::arbitrary(g), asks: bool::arbitrary(g), table, group }
 }

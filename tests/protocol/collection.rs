@@ -264,12 +264,12 @@ fn add(replica: &mut Replica<Settling>, origin: u16, prev: Timestamp, client: u6
     let records = vec![Arc::new(LogRecord::new(rm(origin), ts, update))];
     let replica_ts = replica.replica_ts().with(rm(origin), seq);
     replica.commit(&STANDARD, &Change::Log { replica_ts, records });
-    assert!(replica.is_sound(2));
+    assert!(replica.is_sound());
 }
 
 fn discard_all(replica: &mut Replica<Settling>) {
     replica.commit(&STANDARD, &Change::Discard { upto: replica.replica_ts().clone() });
-    assert!(replica.is_sound(2));
+    assert!(replica.is_sound());
 }
 
 /// Collection has passed two updates of client 1 that wait for rm0:1, and an applied one between them.
@@ -311,5 +311,5 @@ fn restore_applies_records_that_collection_has_passed() {
     let restored = with_passed_records().restored(&STANDARD, 2, true, (1, 100));
 
     assert_eq!(restored.value().0, [20, 10, 11]);
-    assert_eq!((restored.log_len(), restored.is_sound(2)), (0, true));
+    assert_eq!((restored.log_len(), restored.is_sound()), (0, true));
 }

@@ -124,7 +124,14 @@ fn replica_detects_its_lost_state_from_gossip() {
     let before = state.clone();
     let log = Vec::new();
     let table = Vec::new();
-    let gossip = Gossip { log, ts: ts([3, 1]), complete: true, asks: true, table, epoch: 0 };
+    let gossip = Gossip {
+        log,
+        ts: ts([3, 1]),
+        complete: true,
+        asks: true,
+        table,
+        group: Default::default(),
+    };
 
     party.on_gossip(&mut state, rm(1), gossip, &mut fx);
 

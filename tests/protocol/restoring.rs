@@ -28,7 +28,7 @@ fn restored<S: Service>(
     let entries = membership.writable.into();
     let mut new = saved.restored(&STANDARD, entries, same_cluster, (7, START));
     new.agree(START, true);
-    assert!(new.is_sound(entries));
+    assert!(new.is_sound());
     node(0, membership).start(new, &mut Default::default())
 }
 
@@ -229,13 +229,9 @@ fn send_after_reading(state: &mut ManagerState<Store>, client: u64, op: StoreOp)
 
 #[test]
 fn smaller_cluster_changes_keys_of_dropped_replicas() {
-    let after_replacement =
-        || node(0, Membership::of(3)).start(shrunk().replica.widened(3), &mut Default::default());
     let after_restore = |size| restored_again(&shrunk(), size);
 
-    for state in
-        [shrunk(), after_replacement(), after_restore(1), after_restore(2), after_restore(4)]
-    {
+    for state in [shrunk(), after_restore(1), after_restore(2), after_restore(4)] {
         let mut overwritten = state.clone();
         let mut deleted = state.clone();
         send_after_reading(&mut overwritten, 2, put("shut"));

@@ -3,6 +3,7 @@
 mod common;
 
 mod bench;
+mod changes;
 mod cli;
 mod comparison;
 mod connections;
@@ -16,7 +17,6 @@ mod operating;
 mod ordered;
 mod readers;
 mod reload;
-mod replace;
 mod secure;
 mod subscriptions;
 mod trace;

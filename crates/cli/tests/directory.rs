@@ -23,7 +23,7 @@ const HEADER: usize = 36;
 type DiskHost = Host<Counter, FileStorage>;
 
 fn codec() -> Codec {
-    Codec::new(ClusterId::of("test", "counter", GROUP), GROUP)
+    Codec::new(ClusterId::of("test", "counter"), GROUP)
 }
 
 fn open(directory: &Path, init: bool) -> DiskHost {

@@ -446,7 +446,7 @@ fn query_flood_stops_neither_timers_nor_clients() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn replica_that_only_its_peers_reach_is_not_replaced() {
+fn replica_that_only_its_peers_reach_is_not_removed() {
     let cluster = Cluster::start(seed(), true);
     let is_hidden = |from, to| is_client(from) && to == End::Replica(0);
     cluster
@@ -455,9 +455,9 @@ fn replica_that_only_its_peers_reach_is_not_replaced() {
     let config = cluster.path("outside.toml");
     fs::write(&config, toml_of(&cluster.as_seen_by(End::Client(0)))).unwrap();
 
-    let words = ["replace", "0", "--with", "127.0.0.1:9", "--dry-run"];
+    let words = ["remove", "rm0", "--lost", "--yes", "--config"];
     let output = chinwag().args(words).arg(&config).output().unwrap();
 
     let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("rm0 still answers its peers"), "{said}");
+    assert!(said.contains("is not lost"), "{said}");
 }

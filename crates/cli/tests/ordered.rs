@@ -216,7 +216,7 @@ fn exactly_one_client_gets_a_lock() {
 }
 
 #[test]
-fn read_only_replica_reads_fresh_and_blocks_no_immediate_update() {
+fn reader_reads_fresh_and_blocks_no_immediate_update() {
     let mut cluster = Cluster::start::<BankAccount>(1, 1);
     let mut client = cluster.client::<BankAccount>(TIMEOUT);
     client.update(BankOp::Deposit(100)).unwrap();

@@ -183,31 +183,15 @@ fn reader_follows_a_restore_and_its_reversal() {
 }
 
 #[test]
-fn reader_continues_after_the_replacement_of_its_member() {
+fn reader_continues_after_the_removal_of_its_member() {
     let mut site = Site::new(Cluster::start::<Store>(3, 0));
     let _reader = site.follow(&["--data-dir", "copy"]);
     site.assert_reader_shows_update_of(1, "a");
 
     site.cluster.kill(1);
-    let by = net::free_addresses(1).unwrap()[0].to_string();
-    text(&site.run(&[
-        "replace",
-        "1",
-        "--with",
-        &by,
-        "rm0.toml",
-        "rm2.toml",
-        "--new-config",
-        "rm3.toml",
-    ]));
-    site.cluster.config = Config { replica: None, ..Config::read(site.cluster.path(3)).unwrap() };
-    for id in [0, 2] {
-        site.cluster.terminate(id);
-        site.cluster.run(id, false);
-    }
-    site.cluster.run(3, true);
+    text(&site.run(&["remove", "rm1", "--lost", "--yes", "--config", "rm0.toml"]));
 
-    site.assert_reader_shows_update_of(3, "b");
+    site.assert_reader_shows_update_of(2, "b");
     assert_eq!(site.read("a").unwrap(), ["new"]);
 }
 

@@ -145,7 +145,7 @@ fn unsafe_key_rings_and_addresses_are_rejected() {
     let path = |name: &str| directory.path().join(name);
     assert!(chinwag().arg("keygen").arg(path("ring")).status().unwrap().success());
     assert!(!chinwag().arg("keygen").arg(path("ring")).status().unwrap().success());
-    let text = "cluster = 'c'\nservice = 'kv'\nreplicas = ['127.0.0.1:9']\nwritable_replicas = 1\n";
+    let text = "cluster = 'c'\nservice = 'kv'\nreplicas = ['127.0.0.1:9']\n";
     let replica =
         "[replica]\nid = 0\ndata_dir = 'd'\nlisten = '0.0.0.0:0'\n".replace(":0'", ":40999'");
     let refused = |config: String| {

@@ -181,7 +181,7 @@ fn session_continues_in_another_process_at_another_replica() {
     }
     let words = ["update", "--replica", "2", "put", "k", "v"];
     let refused = cluster.call(&words);
-    assert_eq!(refused.status.code(), Some(1), "a read-only replica takes no updates: {refused:?}");
+    assert_eq!(refused.status.code(), Some(1), "a reader takes no updates: {refused:?}");
 }
 
 #[test]
@@ -189,8 +189,8 @@ fn session_file_is_exclusive() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("session");
     let membership = Membership::of(2);
-    let codec = Codec::new(ClusterId::of("test", "kv", membership), membership);
-    let open = || SessionFile::open(&path, codec, &[]);
+    let codec = Codec::new(ClusterId::of("test", "kv"), membership);
+    let open = || SessionFile::open(&path, codec);
     // A process that another test has just started holds a copy of our file lock for a moment.
     let open_again = || {
         let mut opened = None;
@@ -206,11 +206,11 @@ fn session_file_is_exclusive() {
     drop(first);
     open_again();
 
-    let (_one, _) = SessionFile::open(&directory.path().join("s.1"), codec, &[]).unwrap();
-    let (_two, _) = SessionFile::open(&directory.path().join("s.2"), codec, &[]).unwrap();
+    let (_one, _) = SessionFile::open(&directory.path().join("s.1"), codec).unwrap();
+    let (_two, _) = SessionFile::open(&directory.path().join("s.2"), codec).unwrap();
 
-    let other = Codec::new(ClusterId::of("other", "kv", membership), membership);
-    let foreign = || SessionFile::open(&path, other, &[]);
+    let other = Codec::new(ClusterId::of("other", "kv"), membership);
+    let foreign = || SessionFile::open(&path, other);
     wait_until("a foreign session is refused", || {
         matches!(foreign(), Err(SessionFileError::Token(SessionError::Foreign)))
     });
@@ -369,7 +369,7 @@ fn address_of_another_cluster_harms_neither() {
 
 #[test]
 fn wiped_directory_is_refused_and_intact_one_reports_durability() {
-    let mut cluster = Cluster::start::<Counter>(2, 1);
+    let mut cluster = Cluster::start::<Counter>(3, 0);
     let mut client = cluster.client::<Counter>(TIMEOUT);
     client.update(1).unwrap();
     // Until all replicas have acknowledged the records, a replica without data is not noticed, and receives

@@ -21,6 +21,9 @@ const ASK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a majority may take to reach the address, while the reader itself hears the members.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a reader waits for the entry of a lost member, before it takes another one.
+const CLOSING_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// How often a warning about the same obstacle is repeated.
 const WARN_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -45,6 +48,8 @@ pub(in crate::host) struct Joining {
     /// The members that have reached the address, and the time of the first probe.
     reached_by: BTreeSet<ReplicaId>,
     probed_at: Option<Duration>,
+    /// When the reader began to wait for the closing of an entry.
+    open_since: Option<Duration>,
     warned: Option<(Objection, Duration)>,
     /// The member that this reader becomes when its journal is durable.
     joined: Option<MemberName>,
@@ -57,6 +62,7 @@ impl Joining {
             ask_at: now,
             reached_by: BTreeSet::new(),
             probed_at: None,
+            open_since: None,
             warned: None,
             joined: None,
         }
@@ -108,6 +114,10 @@ impl Joining {
             group.members().find(|(_, member)| member.address == address)
         {
             return Err(HostError::AddressInUse { address, member: name });
+        } else if group.membership().lost != 0
+            && now < *self.open_since.get_or_insert(now) + CLOSING_TIMEOUT
+        {
+            // Otherwise each timestamp would get a further entry.
         } else if self.is_reached(&group) {
             submit(GroupAction::Join { address, directory });
         } else if now >= *self.probed_at.get_or_insert(now) + PROBE_TIMEOUT {

@@ -120,17 +120,13 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn start<S: Service>(replicas: u16, read_only: u16) -> Self {
-        Self::start_at::<S>(replicas, read_only, DurabilityConfig::default())
+    pub fn start<S: Service>(replicas: u16, readers: u16) -> Self {
+        Self::start_at::<S>(replicas, readers, DurabilityConfig::default())
     }
 
-    pub fn start_at<S: Service>(
-        replicas: u16,
-        read_only: u16,
-        durability: DurabilityConfig,
-    ) -> Self {
-        let mut cluster = Self::of::<S>(replicas + read_only);
-        cluster.config.writable_replicas = Some(replicas);
+    pub fn start_at<S: Service>(replicas: u16, readers: u16, durability: DurabilityConfig) -> Self {
+        let mut cluster = Self::of::<S>(replicas + readers);
+        cluster.config.readers = cluster.config.replicas.split_off(replicas.into());
         cluster.launch::<S>(|replica| replica.durability = durability)
     }
 
@@ -159,6 +155,11 @@ impl Cluster {
     pub fn configure(&self, adjust: impl Fn(&mut ReplicaConfig)) {
         for id in self.ids() {
             let mut replica = ReplicaConfig::new(id, format!("rm{id}").into());
+            if let Some(own) = usize::from(id).checked_sub(self.config.replicas.len()) {
+                let listen = Some(self.config.readers[own].clone());
+                let reader = ReplicaConfig::reader(self.config.replicas[0].clone());
+                replica = ReplicaConfig { listen, data_dir: replica.data_dir, ..reader };
+            }
             adjust(&mut replica);
             let config = Config { replica: Some(replica), ..self.config.clone() };
             fs::write(self.path(id), toml_of(&config)).unwrap();
@@ -180,9 +181,9 @@ impl Cluster {
         self
     }
 
-    /// Returns the numbers of the current members.
+    /// Returns the numbers of the founding members and the readers.
     pub fn ids(&self) -> Vec<u16> {
-        self.config.membership().members().map(|id| id.0).collect()
+        self.config.membership_with_readers().members().map(|id| id.0).collect()
     }
 
     /// Returns the path of a file in the cluster's directory.

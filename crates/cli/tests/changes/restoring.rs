@@ -197,7 +197,7 @@ fn restore_keeps_all_updates_seen_before_the_backup() {
 
 #[test]
 fn second_restore_refuses_sessions_of_the_first() {
-    let mut cluster = Cluster::start::<OrSet>(2, 1);
+    let mut cluster = Cluster::start::<OrSet>(3, 0);
     let add = |cluster: &Cluster, session: &str, element: &str| {
         text(&run(
             cluster,
@@ -238,7 +238,7 @@ fn second_restore_refuses_sessions_of_the_first() {
     let (code, why) = said(&run(&cluster, &["serve", "--config", "rm1.toml"]));
     // The error depends on the first message that arrives: the peers have newer updates, or they know another
     // directory.
-    assert!(matches!(code, Some(2 | 5)) && why.contains("chinwag replace"), "{code:?}: {why}");
+    assert!(matches!(code, Some(2 | 5)) && why.contains("--replacing"), "{code:?}: {why}");
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn copy_of_a_live_directory_seeds_a_different_cluster() {
     let replicas = vec![chinwag::net::free_addresses(1).unwrap()[0].to_string()];
     let mut own = Config::read(cluster.path(0)).unwrap();
     own.replica.as_mut().unwrap().data_dir = "staging".into();
-    let config = Config { cluster: "staging".into(), replicas, writable_replicas: None, ..own };
+    let config = Config { cluster: "staging".into(), replicas, ..own };
     fs::write(cluster.directory.path().join("staging.toml"), toml_of(&config)).unwrap();
     text(&run(&cluster, &["restore", "copy", "--config", "staging.toml"]));
 
@@ -299,7 +299,7 @@ fn unsuitable_backup_is_rejected() {
         (good[..good.len() - 1].to_vec(), "its end is missing"),
         (good[..40].to_vec(), "damaged in its first lines"),
         (flipped, "damaged: the block at byte"),
-        (replaced("format = 3", "format = 2"), "format 2"),
+        (replaced("format = 4", "format = 2"), "format 2"),
         (replaced("cluster = \"test\"", "cluster = \"tent\""), "damaged in its first lines"),
         (b"something else".to_vec(), "not a backup"),
     ];

@@ -1,13 +1,13 @@
 //! A store whose rows are in the storage engine: copies of it, damage, and a full disk.
 #![cfg(target_os = "linux")]
 
-use super::{NEWCOMER, restart, run, said, take_in};
+use super::{replace_first, restart, run, said};
 use crate::{
     common::processes::{Cluster, Process, TIMEOUT, program, text, wait_until},
     failures::cluster::{in_own_namespaces, may},
 };
 use chinwag::{
-    Client, ClientError, ReplicaId, Route, net,
+    Client, ClientError, ReplicaId, Route,
     protocol::Refusal,
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
 };
@@ -81,21 +81,15 @@ fn backup_has_the_rows_on_disk_and_the_recent_changes() {
 fn new_replica_keeps_the_rows_of_its_copy() {
     let mut cluster = filled(3);
     cluster.kill(0);
-    let by = net::free_addresses(1).unwrap()[0].to_string();
-    let words = ["replace", "0", "--with", &by, "rm1.toml", "rm2.toml", "--new-config", "rm3.toml"];
-    text(&run(&cluster, &words));
-    take_in(&mut cluster);
-    restart(&mut cluster, 1);
-    restart(&mut cluster, 2);
 
-    cluster.run(NEWCOMER, true);
+    let first = replace_first(&cluster);
 
-    assert_complete(&cluster, NEWCOMER);
-    cluster.kill(NEWCOMER);
-    cluster.run(NEWCOMER, false);
-    assert_complete(&cluster, NEWCOMER);
-    let doctor = text(&run(&cluster, &["doctor", "--config", "rm3.toml"]));
-    assert!(doctor.contains("equal on rm1, rm2"), "{doctor}");
+    assert_complete(&cluster, 0);
+    drop(first);
+    let _second = replace_first(&cluster);
+    assert_complete(&cluster, 0);
+    let doctor = text(&run(&cluster, &["doctor", "--config", "rm1.toml"]));
+    assert!(doctor.contains("equal on rm0"), "{doctor}");
 }
 
 #[test]

@@ -1,0 +1,230 @@
+//! Real processes: replicas that join, replace a lost member, or recover from the loss of a majority.
+//! `members.rs` has the commands `remove` and `members`, and the clients.
+
+use crate::common::processes::{
+    Cluster, Process, TIMEOUT, chinwag, copy_directory, text, wait_until,
+};
+use chinwag::{
+    Config, net,
+    protocol::Group,
+    services::{OrSet, Store},
+};
+use std::{
+    collections::BTreeSet,
+    fs,
+    process::{Command, Output, Stdio},
+    time::Duration,
+};
+
+mod containers;
+mod restoring;
+mod tables;
+
+fn said(output: &Output) -> (Option<i32>, String) {
+    let all = [&output.stdout[..], &output.stderr[..]].concat();
+    (output.status.code(), String::from_utf8(all).unwrap())
+}
+
+/// Returns a command in the directory with the configuration files.
+fn command(cluster: &Cluster, words: &[&str]) -> Command {
+    let mut command = cluster.command(words);
+    command.current_dir(cluster.directory.path());
+    command
+}
+
+fn run(cluster: &Cluster, words: &[&str]) -> Output {
+    command(cluster, words).output().unwrap()
+}
+
+fn restart(cluster: &mut Cluster, id: u16) {
+    assert_eq!(cluster.terminate(id).code(), Some(0));
+    cluster.run(id, false);
+}
+
+fn add(cluster: &Cluster, session: &str, at: &str, element: &str) {
+    text(&run(cluster, &["update", "--session", session, "--replica", at, "add", element]));
+}
+
+fn elements(cluster: &Cluster, session: &str, at: &str) -> BTreeSet<String> {
+    let words = ["query", "--session", session, "--replica", at];
+    text(&run(cluster, &words)).lines().map(String::from).collect()
+}
+
+fn set<const N: usize>(elements: [&str; N]) -> BTreeSet<String> {
+    elements.map(String::from).into()
+}
+
+/// Returns the command of a new replica with the data directory `new`, and without a configuration file.
+fn joining(cluster: &Cluster, through: u16, address: &str) -> Command {
+    let mut command = chinwag();
+    command.current_dir(cluster.directory.path());
+    command.args(["serve", "--join", &cluster.config.replicas[usize::from(through)]]);
+    command.args(["--listen", address, "--data-dir", "new"]);
+    command.args(
+        cluster.config.key_file.iter().flat_map(|ring| ["--keys".as_ref(), ring.as_os_str()]),
+    );
+    command
+}
+
+fn spawn(command: &mut Command) -> Process {
+    Process::spawn(command.stderr(Stdio::null()))
+}
+
+fn free_address() -> String {
+    net::free_addresses(1).unwrap()[0].to_string()
+}
+
+/// Returns the group of the member at this address, if one answers.
+fn group_at(cluster: &Cluster, address: &str) -> Option<Group> {
+    Config::fetch(address, cluster.config.key_file.as_deref(), Duration::from_millis(500))
+        .ok()?
+        .group
+}
+
+/// Waits until the member at this address has these members, and no open entry.
+fn wait_for_members(cluster: &Cluster, address: &str, names: &[&str]) {
+    wait_until(&format!("{address} has the members {names:?}"), || {
+        group_at(cluster, address).is_some_and(|group| {
+            let found: Vec<_> = group.members().map(|(name, _)| name.to_string()).collect();
+            found == names && group.membership().lost == 0
+        })
+    });
+}
+
+/// Starts a new replica in the place and at the address of rm0, and waits until it is the member.
+fn replace_first(cluster: &Cluster) -> Process {
+    let address = &cluster.config.replicas[0];
+    let process = spawn(joining(cluster, 1, address).args(["--replacing", "rm0"]));
+    wait_for_members(cluster, address, &["rm0.1", "rm1", "rm2"]);
+    process
+}
+
+#[test]
+fn new_member_starts_again_without_its_peers() {
+    let mut cluster = Cluster::start_with_keys::<OrSet>(1);
+    add(&cluster, "ann", "0", "early");
+    let address = free_address();
+    let first = spawn(&mut joining(&cluster, 0, &address));
+    wait_for_members(&cluster, &address, &["rm0", "rm1"]);
+    add(&cluster, "ann", "1", "late");
+
+    cluster.kill(0);
+    drop(first);
+    let _second = spawn(&mut joining(&cluster, 0, &address));
+
+    cluster.config.replicas = vec![address];
+    cluster.configure(|_| {});
+    assert_eq!(elements(&cluster, "ann", "1"), set(["early", "late"]));
+}
+
+/// etcd-io/etcd#6420: a wrong address must not take the majority from a cluster of one.
+#[test]
+fn wrong_address_never_becomes_a_member() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    let member = &cluster.config.replicas[0];
+
+    let output =
+        joining(&cluster, 0, &free_address()).args(["--advertise", &free_address()]).output();
+
+    let (code, why) = said(&output.unwrap());
+    assert!(code == Some(1) && why.contains("[rm0] do not reach this replica"), "{why}");
+    assert_eq!(group_at(&cluster, member).unwrap().epoch, 0);
+    text(&run(&cluster, &["update", "lock", "door", "ann"]));
+}
+
+#[test]
+fn wrong_arguments_of_a_new_replica_are_explained() {
+    let mut cluster = Cluster::start::<OrSet>(3, 0);
+    cluster.kill(2);
+    let taken = &cluster.config.replicas[2];
+    let free = &free_address();
+
+    for (address, options, expected) in [
+        (taken, &[][..], "If its data directory is lost, add --replacing rm2"),
+        (free, &["--replacing", "rm7"], "never had a member rm7"),
+        (free, &["--replacing", "two"], "use a name such as rm1"),
+        (&"0.0.0.0:7400".into(), &[], "--advertise"),
+    ] {
+        let (code, why) = said(&joining(&cluster, 0, address).args(options).output().unwrap());
+        assert!(code == Some(2) && why.contains(expected), "{options:?}: {why}");
+    }
+}
+
+#[test]
+fn lost_member_is_replaced_with_one_command() {
+    let mut cluster = Cluster::start_with_keys::<OrSet>(3);
+    add(&cluster, "ann", "0", "early");
+    cluster.wait_until_all_agree::<OrSet>();
+    cluster.kill(0);
+    copy_directory(&cluster.file("rm0"), &cluster.file("old"));
+    fs::remove_dir_all(cluster.file("rm0")).unwrap();
+    let (code, why) = said(&run(&cluster, &["serve", "--init"]));
+    assert!(code == Some(5) && why.contains("--replacing"), "{why}");
+
+    let _successor = replace_first(&cluster);
+
+    add(&cluster, "ann", "0", "late");
+    cluster.wait_until_all_agree::<OrSet>();
+    assert_eq!(elements(&cluster, "bob", "2"), set(["early", "late"]));
+    // etcd-io/etcd#2676: the old directory returns.
+    let (code, why) =
+        said(&run(&cluster, &["serve", "--data-dir", "old", "--listen", &free_address()]));
+    assert!(code == Some(5) && why.contains("was removed as lost"), "{why}");
+}
+
+/// basho/riak_kv#679: the successor must not reuse a number that a session has seen.
+#[test]
+fn session_with_a_lost_update_is_refused_and_its_later_one_is_applied() {
+    let mut cluster = Cluster::start::<OrSet>(3, 0);
+    for id in [1, 2] {
+        cluster.kill(id);
+    }
+    add(&cluster, "ann", "0", "lost");
+    cluster.kill(0);
+    for id in [1, 2] {
+        cluster.run(id, false);
+    }
+    add(&cluster, "ann", "1", "orphan");
+
+    let _successor = replace_first(&cluster);
+
+    add(&cluster, "bob", "0", "new");
+    assert_eq!(elements(&cluster, "bob", "2"), set(["new", "orphan"]));
+    let (code, why) = said(&run(&cluster, &["query", "--session", "ann"]));
+    assert!(code == Some(6) && why.contains("removed"), "{why}");
+    wait_until("all logs are empty", || {
+        cluster.statuses::<OrSet>().is_some_and(|all| all.iter().all(|status| status.log == 0))
+    });
+}
+
+/// etcd-io/etcd#14009: recover, join again, and start the old majority.
+#[test]
+fn survivors_recover_from_the_loss_of_a_majority() {
+    let mut cluster = Cluster::start::<Store>(5, 0);
+    let update =
+        |cluster: &Cluster, words: &[&str]| text(&run(cluster, &[&["update"], words].concat()));
+    update(&cluster, &["lock", "door", "ann"]);
+    cluster.wait_until_all_agree::<Store>();
+    let (code, why) = said(&run(&cluster, &["recover", "--keep", "rm3", "--yes"]));
+    assert!(code == Some(1) && why.contains("a majority of the members answers"), "{why}");
+    for id in [0, 1, 2] {
+        cluster.kill(id);
+    }
+    update(&cluster, &["--session", "bob", "--replica", "4", "put", "window", "open"]);
+    let (code, why) = said(&run(&cluster, &["recover", "--keep", "rm3"]));
+    assert!(code == Some(1) && why.contains("rm0, rm1, rm2") && why.contains("--yes"), "{why}");
+
+    text(&run(&cluster, &["recover", "--keep", "rm3", "--yes"]));
+
+    let address = free_address();
+    let _new = spawn(&mut joining(&cluster, 3, &address));
+    wait_for_members(&cluster, &address, &["rm0.1", "rm3", "rm4"]);
+    update(&cluster, &["--session", "bob", "replace", "door", "ann", "bob"]);
+    let get =
+        |key| text(&run(&cluster, &["query", "--session", "bob", "--replica", "0", "get", key]));
+    assert_eq!([get("door"), get("window")], ["bob", "open"]);
+    text(&run(&cluster, &["recover", "--keep", "rm3", "--yes"]));
+    cluster.run(1, false);
+    assert_eq!(cluster.exit(1).code(), Some(5));
+    assert!(cluster.client::<Store>(TIMEOUT).synchronize().is_ok());
+}
