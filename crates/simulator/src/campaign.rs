@@ -88,8 +88,6 @@ fn named_counts(outcome: &RunResult) -> Vec<(String, u64)> {
         ("faults without a target", counts.skipped),
         ("older or empty disks put in place", counts.swapped),
         ("replicas refused for lost state", counts.refused),
-        ("copies taken by new replicas", counts.copies),
-        ("clients blocked on lost updates", counts.blocked_clients),
         ("recoveries in which power was lost", counts.recoveries_cut),
         ("events", counts.events),
     ]

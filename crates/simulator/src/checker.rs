@@ -3,7 +3,6 @@
 
 pub mod full;
 pub mod incremental;
-mod widen;
 
 use crate::{
     driver::Driver,
@@ -111,20 +110,6 @@ pub trait Checker {
     /// Compares the state with which a host was started with the states that it could have had.
     fn check_recovery(&mut self, _me: ReplicaId, _state: &ManagerState<Self::Service>) -> Recovery {
         Recovery::Complete
-    }
-
-    /// The replica is lost permanently.
-    fn lost(&mut self, _me: ReplicaId) {}
-
-    /// The replica has recorded the replacement.
-    fn recorded(&mut self, _me: ReplicaId) {}
-
-    /// A new replica has copied this state.
-    fn copied(&mut self, _me: ReplicaId, _state: &ManagerState<Self::Service>) {}
-
-    /// Returns whether the client waits for an update that was lost with a replica.
-    fn waits_for_lost_update(&self, _caller: &Self::Workload) -> bool {
-        false
     }
 
     /// Returns the violated property, if any. `vanished` clients need no answer. `checked` omits replicas

@@ -34,7 +34,6 @@ pub mod checks;
 pub mod clients;
 pub mod connections;
 pub mod faults;
-pub mod replacement;
 pub mod restarts;
 
 /// The network of the machines outside the cluster.
@@ -56,8 +55,6 @@ enum Scheduled {
     FaultEnds(ReplicaId, Kind),
     /// A client performs the operation with this index in the plan.
     Operation(usize),
-    /// A process restarts with the configuration that contains the replacement.
-    Reconfigure(replacement::Process),
     /// The session of a client checks its timers.
     Wake(u16),
 }
@@ -68,8 +65,8 @@ pub struct Cluster<C: Checker> {
     pub plan: Plan,
     /// The settings of all hosts.
     pub config: ClusterConfig,
-    /// The codecs before and after the replacement, because computing one takes longer than a step.
-    codecs: [Codec; 2],
+    /// The codec of the cluster, because computing it takes longer than a step.
+    pub(crate) codec: Codec,
     /// Microseconds since the start.
     pub now: u64,
     queue: BTreeMap<(u64, u64), Scheduled>,
@@ -114,10 +111,8 @@ impl<C: Checker> Cluster<C> {
         logs_events: bool,
         record: Option<&Path>,
     ) -> Self {
-        let Settings { replicas, writable, ack_replicas, batch, clients, fragment, .. } =
-            plan.settings;
-        let membership =
-            Membership::of(writable as u16).and_read_only((replicas - writable) as u16);
+        let Settings { replicas, ack_replicas, batch, clients, fragment, .. } = plan.settings;
+        let membership = Membership::of(replicas as u16);
         let durability = match plan.level {
             DurabilityLevel::Fsync => Durability::Fsync,
             DurabilityLevel::Interval => Durability::Interval(Duration::from_millis(50)),
@@ -126,10 +121,8 @@ impl<C: Checker> Cluster<C> {
         let ack_replicas = ack_replicas as u16;
         let batch = batch as u32;
         let fragment = fragment as usize;
-        let replaced = plan.replaced();
         let config = ClusterConfig {
             membership,
-            replaced,
             durability,
             ack_replicas,
             batch,
@@ -147,11 +140,10 @@ impl<C: Checker> Cluster<C> {
         let workload = |(number, process): (u16, &clients::ClientProcess)| {
             checker.workload(number, Driver::new(process.setup(plan, &config), &config))
         };
-        let places = config.membership(true).places();
-        let nodes = places.map(|id| Node::new(id, record.map(Path::to_owned)));
+        let nodes = membership.places().map(|id| Node::new(id, record.map(Path::to_owned)));
         let mut cluster = Self {
             config,
-            codecs: [false, true].map(|after| config.codec(after)),
+            codec: config.codec(),
             now: 0,
             queue: BTreeMap::new(),
             next: 0,
@@ -178,13 +170,11 @@ impl<C: Checker> Cluster<C> {
         cluster
     }
 
-    /// Completes all recordings, and counts the clients that still wait.
+    /// Completes all recordings, and counts the features of the network.
     pub fn finish(&mut self) {
         for node in &mut self.nodes {
             node.finish();
         }
-        let blocked_clients =
-            |c: &&C::Workload| !c.is_idle() && self.checker.waits_for_lost_update(c);
         let stats = self.network.stats;
         self.counts.features.extend([
             (Feature::LongDelay, stats.long),
@@ -193,7 +183,6 @@ impl<C: Checker> Cluster<C> {
             (Feature::Detour, stats.detour),
             (Feature::BrokenConnection, stats.broken),
         ]);
-        self.counts.blocked_clients = self.workloads.iter().filter(blocked_clients).count() as u64;
     }
 
     fn begin(&mut self) {
@@ -202,9 +191,6 @@ impl<C: Checker> Cluster<C> {
         } else {
             None
         };
-        if let Some(newcomer) = self.nodes.get_mut(usize::from(self.config.membership.replicas)) {
-            newcomer.absent = true;
-        }
         for id in self.config.membership.members() {
             let disk = SimDisk { mutation, ..SimDisk::default() };
             self.start(id, disk, Some(u64::from(id.0) + 1));
@@ -251,7 +237,6 @@ impl<C: Checker> Cluster<C> {
             Scheduled::Fault(number) => self.fault(self.plan.faults[number]),
             Scheduled::FaultEnds(id, kind) => self.over(id, kind),
             Scheduled::Operation(number) => self.operation(number),
-            Scheduled::Reconfigure(target) => self.changed(target),
             Scheduled::Wake(client) => self.wake(client),
         }
         true
@@ -334,22 +319,9 @@ impl<C: Checker> Cluster<C> {
         (self.nodes.len() + self.clients.len()) as Endpoint
     }
 
-    /// Returns the codec before or after the replacement.
-    pub(crate) fn codec(&self, after: bool) -> Codec {
-        self.codecs[usize::from(after)]
-    }
-
-    /// Returns the codec that can read this message: with a replacement, there is one from before it and one
-    /// from after it.
-    fn codec_of(&self, bytes: &[u8]) -> Codec {
-        let after = self.codec(true);
-        let is_after = self.config.replaced.is_none() || after.decode::<C::Service>(bytes).is_ok();
-        if is_after { after } else { self.codec(false) }
-    }
-
     /// Hands a message to the network.
     pub fn send(&mut self, from: SocketAddr, to: SocketAddr, mut bytes: Vec<u8>) {
-        let codec = self.codec_of(&bytes);
+        let codec = self.codec;
         if let Some(Mutation::Wire(mutation)) = self.config.mutation {
             let Some(changed) = mutations::change::<C::Service>(mutation, &codec, bytes) else {
                 return;
@@ -426,17 +398,14 @@ impl<C: Checker> Cluster<C> {
         let suspect = node.suspect.is_some();
         let Some(host) = node.host.as_mut() else { return };
         let mut inputs = Vec::new();
-        // The message that completes a copy gets a step of its own, because the checker must see the copied
-        // state.
-        let most = if node.awaits_copy { 1 } else { BATCH_INPUTS_MAX };
-        while inputs.len() < most
+        while inputs.len() < BATCH_INPUTS_MAX
             && let Some(input) = node.inbox.pop_front()
         {
             inputs.push(input);
         }
         let more = !node.inbox.is_empty();
         let mutation = self.config.mutation;
-        let codec = self.codecs[usize::from(node.is_reconfigured)];
+        let codec = self.codec;
         let mut handle = || {
             for (from, bytes) in &inputs {
                 if !is_ignored::<C::Service>(mutation, &codec, bytes)? {
@@ -452,9 +421,6 @@ impl<C: Checker> Cluster<C> {
         let done = handle();
         self.counts.steps += 1;
         self.counts.batched += u64::from(inputs.len() > 1);
-        if self.nodes[id.index()].got_copy() {
-            self.has_copy(id);
-        }
         let unreadable = self.on_step(id, done.is_err());
         self.counts.unreadable += unreadable;
         match done {
@@ -463,7 +429,7 @@ impl<C: Checker> Cluster<C> {
                     output.messages.truncate(1);
                 }
                 for (to, bytes) in output.messages {
-                    if !suspect || self.is_harmless(id, &bytes) {
+                    if !suspect || self.is_harmless(&bytes) {
                         self.send(node_address(id), to.socket, bytes);
                     }
                 }
@@ -483,8 +449,8 @@ impl<C: Checker> Cluster<C> {
 
     /// Returns whether a replica that has lost state may send this message. Its peers must not receive the
     /// updates that it accepts before it detects the loss, because its right disk will not contain them.
-    fn is_harmless(&self, id: ReplicaId, bytes: &[u8]) -> bool {
-        let read = self.codec(self.nodes[id.index()].is_reconfigured).decode::<C::Service>(bytes);
+    fn is_harmless(&self, bytes: &[u8]) -> bool {
+        let read = self.codec.decode::<C::Service>(bytes);
         let says =
             |packet: &_| matches!(packet, Packet::Heartbeat { .. } | Packet::HeartbeatReply { .. });
         read.is_ok_and(|(_, packet)| says(&packet))

@@ -88,7 +88,7 @@ impl<S: Service> Driver<S> {
         self.resume_at = None;
         self.codec = setup.codec.of_service::<S>();
         let token = self.session.token();
-        let seen = self.session.seen().widened(setup.codec.membership.writable.into());
+        let seen = self.session.seen().clone();
         if self.was_told {
             self.session = open(setup, seen, config);
         } else {

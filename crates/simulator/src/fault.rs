@@ -61,11 +61,6 @@ pub enum Kind {
     /// The process of client `target` ends, and another one continues the session with the next incarnation.
     /// The outstanding requests are abandoned.
     Renew,
-    /// `target` is lost permanently and replaced by a new replica with the highest number: within
-    /// `duration_ms`, every process restarts with the changed configuration. If `amount` is odd, the old
-    /// replica continues until it learns of its replacement. Half of `amount`, if not zero, is the step of
-    /// the disk at which power is lost while each one records it.
-    Replace,
     /// A [`Kind::Crash`] of the replica that leads the vote on ordered updates at this moment.
     CrashLeader,
     /// `target` restarts with the saved copy of its disk. Unlike with [`Kind::SwapDisk`], all faults
@@ -111,7 +106,6 @@ pub const KINDS: &[(Kind, &str)] = &[
     (Kind::CrashStart, "crash-start"),
     (Kind::FalseDependencies, "false-dependencies"),
     (Kind::Renew, "renew"),
-    (Kind::Replace, "replace"),
     (Kind::CrashLeader, "crash-leader"),
     (Kind::OldCopy, "old-copy"),
     (Kind::Backup, "backup"),
@@ -150,8 +144,7 @@ impl Kind {
     /// Returns whether the fault needs a checker that follows the state of every replica and client.
     pub fn needs_checker(self) -> bool {
         use Kind::*;
-        self.targets_client()
-            || matches!(self, Lie | SwapDisk | Wipe | Sever | FalseDependencies | Replace)
+        self.targets_client() || matches!(self, Lie | SwapDisk | Wipe | Sever | FalseDependencies)
     }
 }
 

@@ -77,16 +77,17 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
     let mut random = Random::of(&[seed, u64::from(large), 0x5cea]);
     let length = if large { LARGE_MS } else { SMALL_MS };
     let replicas = random.between(1, u64::from(REPLICAS_MAX));
-    let read_only = if random.chance(300) { random.below(replicas) } else { 0 };
-    let writable = replicas - read_only;
+    // The tests name seeds that were found when these numbers chose read-only replicas.
+    if random.chance(300) {
+        random.below(replicas);
+    }
     let clients = random.between(1, if large { u64::from(CLIENTS_MAX) } else { 5 });
     let settings = Settings {
         replicas,
-        writable,
         clients,
         copies: if random.chance(300) { random.between(1, 3) } else { 1 },
         batch: random.pick(&[0, 0, 0, 1, 4]),
-        ack_replicas: if random.chance(150) { random.between(1, writable) } else { 1 },
+        ack_replicas: if random.chance(150) { random.between(1, replicas) } else { 1 },
         faults_end_ms: length,
         loss: random.pick(&[0, 0, 20, 100, 300, 500]),
         duplicate: random.pick(&[0, 0, 50, 300]),
@@ -128,21 +129,17 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
     let mut faults = faults(&mut random, &settings, level, length);
     faults.extend(severed(seed, &settings, length));
     faults.extend(special_faults(seed, &settings, level));
-    faults.extend(replaced(seed, &settings, level));
+    faults.extend(renewals(seed, &settings));
     if serves.has_order() {
         // The vote needs a majority that can communicate, and its promises are not recovered from old copies.
         let ends_vote = [Kind::Sever, Kind::SwapDisk, Kind::Wipe, Kind::Lie];
         faults.retain(|fault| !ends_vote.contains(&fault.kind));
     }
-    if faults.iter().any(|fault| fault.kind == Kind::Replace) {
-        // A replica without data correctly waits for all others, across a severed link forever.
-        faults.retain(|fault| fault.kind != Kind::Sever);
-    }
     if random.chance(250) && faults.iter().all(|fault| fault.kind != Kind::Sever) {
         settings.log_records_max = log_limit(&mut random, &settings);
     }
     let mut plan = Plan { seed, settings, serves, level, operations, faults };
-    if !large && settings.writable >= 3 && settings.clients >= 2 && random.chance(300) {
+    if !large && settings.replicas >= 3 && settings.clients >= 2 && random.chance(300) {
         add_burst(&mut random, &mut plan);
     }
     plan.faults.sort_by_key(|fault| fault.at_ms);
@@ -199,7 +196,7 @@ fn add_burst(random: &mut Random, plan: &mut Plan) {
     }
     // A query would wait for the end of the delay, and the later updates of its client with it.
     plan.operations.retain(|operation| operation.action != Action::Query || random.chance(100));
-    let target = random.below(plan.settings.writable) as u16;
+    let target = random.below(plan.settings.replicas) as u16;
     for amount in 0..plan.settings.replicas {
         plan.faults.push(Fault { at_ms, kind: Kind::Clog, target, amount, duration_ms: 2_000 });
     }
@@ -209,7 +206,7 @@ fn add_burst(random: &mut Random, plan: &mut Plan) {
 /// these may fill only half of a log.
 fn log_limit(random: &mut Random, settings: &Settings) -> u64 {
     let factors = if settings.large == 1 { [8, 64] } else { [1, 2] };
-    2 * settings.writable * random.pick(&factors)
+    2 * settings.replicas * random.pick(&factors)
 }
 
 /// In some runs, a fragment of gossip carries few records. So even a few updates need several fragments, and
@@ -221,14 +218,13 @@ fn with_fragments(seed: u64, settings: Settings) -> Settings {
         return settings;
     }
     let replicas = random.pick(&[3, 3, 3, 4, 5]);
-    let writable = replicas;
     let ack_replicas = 1;
     let fragment = random.pick(&[1, 1, 1, 2, 3]);
     let copies = random.between(2, 3);
     let loss = random.pick(&[100, 300, 500]);
     let outlier = random.pick(&[20, 200]);
     let delay_ms = random.pick(&[5, 20, 100]);
-    let several = Settings { replicas, writable, ack_replicas, ..settings };
+    let several = Settings { replicas, ack_replicas, ..settings };
     Settings { fragment, copies, loss, outlier, delay_ms, ..several }
 }
 
@@ -292,23 +288,19 @@ fn faults(
     faults
 }
 
-/// Links that are severed permanently. A line through all writable replicas remains, and a link from there to
-/// each read-only replica, because read-only replicas forward nothing. They have their own random numbers, so
-/// that the rest of a seed's plan does not change.
+/// Links that are severed permanently. A line through all replicas remains. They have their own random
+/// numbers, so that the rest of a seed's plan does not change.
 fn severed(seed: u64, settings: &Settings, length: u64) -> Vec<Fault> {
     let mut random = Random::of(&[seed, settings.large, 0x5e7e]);
     // An update that several replicas must hold could wait for a replica that its receiver cannot hear.
     if settings.replicas < 3 || settings.ack_replicas > 1 || !random.chance(150) {
         return Vec::new();
     }
-    let mut line: Vec<_> = (0..settings.writable).collect();
+    let mut line: Vec<_> = (0..settings.replicas).collect();
     for last in (1..line.len()).rev() {
         line.swap(last, random.below(last as u64 + 1) as usize);
     }
-    let mut stay: Vec<_> = line.windows(2).map(|pair| [pair[0], pair[1]]).collect();
-    stay.extend(
-        (settings.writable..settings.replicas).map(|last| [random.below(settings.writable), last]),
-    );
+    let stay: Vec<_> = line.windows(2).map(|pair| [pair[0], pair[1]]).collect();
     let mut faults = Vec::new();
     for (target, amount) in (0..settings.replicas).flat_map(|b| (0..b).map(move |a| (a, b))) {
         let goes = !stay.contains(&[target, amount]) && !stay.contains(&[amount, target]);
@@ -358,10 +350,9 @@ fn special_faults(seed: u64, settings: &Settings, level: DurabilityLevel) -> Vec
     faults
 }
 
-/// In a quarter of the suitable runs, a replica is replaced, and further faults affect the new replica and
-/// the others meanwhile. In some runs, clients continue their sessions in other processes. All this has its
-/// own random numbers, so that the rest of a seed's plan does not change.
-fn replaced(seed: u64, settings: &Settings, level: DurabilityLevel) -> Vec<Fault> {
+/// In a quarter of the runs, clients continue their sessions in other processes. This has its own random
+/// numbers, so that the rest of a seed's plan does not change.
+fn renewals(seed: u64, settings: &Settings) -> Vec<Fault> {
     let mut random = Random::of(&[seed, settings.large, 0x4e91]);
     let mut faults = Vec::new();
     if random.chance(250) {
@@ -370,34 +361,6 @@ fn replaced(seed: u64, settings: &Settings, level: DurabilityLevel) -> Vec<Fault
             let target = random.below(settings.clients) as u16;
             faults.push(Fault { at_ms, kind: Kind::Renew, target, amount: 0, duration_ms: 0 });
         }
-    }
-    let may =
-        settings.replicas > 1 && settings.writable == settings.replicas && settings.large == 0;
-    if !may || !random.chance(250) {
-        return faults;
-    }
-    let at_ms = random.between(1_000, settings.faults_end_ms);
-    let target = random.below(settings.replicas) as u16;
-    let runs_on = random.below(2);
-    let cut = level == DurabilityLevel::Fsync && random.chance(300);
-    let amount = runs_on + if cut { 2 * random.between(1, 30) } else { 0 };
-    let duration_ms = random.pick(&[100, 1_000, 5_000]);
-    faults.push(Fault { at_ms, kind: Kind::Replace, target, amount, duration_ms });
-    for _ in 0..random.below(4) {
-        let kind =
-            random.pick(&[Kind::Kill, Kind::Crash, Kind::CrashStart, Kind::Pause, Kind::Full]);
-        let target =
-            if random.chance(600) { settings.replicas } else { random.below(settings.replicas) };
-        let at_ms = at_ms + random.between(1, duration_ms + 2_000);
-        let amount = if kind == Kind::Full { random.below(500) } else { random.between(1, 8) };
-        let fault = Fault {
-            at_ms,
-            kind,
-            target: target as u16,
-            amount,
-            duration_ms: random.between(1, 500),
-        };
-        faults.extend(is_covered(kind, level).then_some(fault));
     }
     faults
 }

@@ -13,7 +13,7 @@ use chinwag::{
     config::{Config, MissingDependencies, ReplicaConfig},
     host::{DropReason, Host, HostConfig, HostError, Observer},
     protocol::{Destination, Event, Membership, Message, Sender},
-    server::replacement,
+    server::migration,
     storage::{Durability, DurabilityConfig, FileStorage, Identity, StorageError},
     telemetry::{Recorder, TraceHeader},
     wire::{ClusterId, Codec, LostPeer, Schema},
@@ -105,8 +105,6 @@ pub type SimHost<S> = Host<S, SimStorage<S>, (MessageObserver<S>, Option<Recorde
 pub struct ClusterConfig {
     /// The members of the cluster at the beginning.
     pub membership: Membership,
-    /// The replica that is replaced, if any.
-    pub replaced: Option<ReplicaId>,
     /// The durability of acknowledged updates.
     pub durability: Durability,
     /// The number of replicas that must hold an update before its client gets the reply.
@@ -124,42 +122,35 @@ pub struct ClusterConfig {
 }
 
 impl ClusterConfig {
-    /// Returns the members of the cluster before or after the replacement. The group after it has a place for
-    /// every replica that ever takes part.
-    pub fn membership(&self, after: bool) -> Membership {
-        let old = self.replaced.filter(|_| after);
-        old.and_then(|old| self.membership.replacing(old)).unwrap_or(self.membership)
-    }
-
     /// Returns the seeded bug of the clients' sessions, if any.
     pub fn client_mutation(&self) -> Option<ClientMutation> {
         if let Some(Mutation::Client(mutation)) = self.mutation { Some(mutation) } else { None }
     }
 
-    /// Returns the codec before or after the replacement.
-    pub fn codec(&self, after: bool) -> Codec {
-        let membership = self.membership(after);
-        let codec = Codec::new(ClusterId::of("simulated", "any", membership), membership);
+    /// Returns the codec of the cluster.
+    pub fn codec(&self) -> Codec {
+        let membership = self.membership;
+        let codec = Codec::new(ClusterId::of("simulated", "any"), membership);
         if self.fragment == 0 { codec } else { codec.with_records_max(self.fragment) }
     }
 
-    /// Returns the identity in the data directory of a replica, before or after the replacement.
-    pub fn identity(&self, replica: ReplicaId, after: bool) -> Identity {
+    /// Returns the identity in the data directory of a replica.
+    pub fn identity(&self, replica: ReplicaId) -> Identity {
         let cluster = "simulated".to_owned();
         let service = "any".to_owned();
-        let cluster_id = self.codec(after).cluster;
-        let membership = self.membership(after);
+        let cluster_id = self.codec().cluster;
+        let membership = self.membership;
         Identity { cluster, service, cluster_id, membership, replica, types: Schema::default() }
     }
 
     /// Returns the identity with the types of a service, as the running version has them.
-    pub fn identity_of<S: Service>(&self, replica: ReplicaId, after: bool) -> Identity {
-        Identity { types: Schema::of::<S>(), ..self.identity(replica, after) }
+    pub fn identity_of<S: Service>(&self, replica: ReplicaId) -> Identity {
+        Identity { types: Schema::of::<S>(), ..self.identity(replica) }
     }
 
-    /// Returns the configuration file of a replica, before or after the replacement.
-    pub fn config(&self, id: ReplicaId, after: bool) -> Config {
-        let membership = self.membership(after);
+    /// Returns the configuration file of a replica.
+    pub fn config(&self, id: ReplicaId) -> Config {
+        let membership = self.membership;
         let mut durability = DurabilityConfig {
             level: self.durability.level(),
             ack_replicas: self.ack_replicas,
@@ -178,8 +169,7 @@ impl ClusterConfig {
             cluster: "simulated".into(),
             service: "any".into(),
             replicas: membership.places().map(|id| node_address(id).to_string()).collect(),
-            writable_replicas: Some(membership.writable),
-            replaced: self.replaced.filter(|_| after).map(|old| old.0).into_iter().collect(),
+            group: None,
             key_file: None,
             value_bytes_max: None,
             congestion_control: None,
@@ -190,11 +180,10 @@ impl ClusterConfig {
 
     /// Derives the settings of a host as the program does, and then adds the seeded bug. The time of a start
     /// is unique, so it serves as the random numbers of the process.
-    fn host_config(&self, id: ReplicaId, after: bool, now: u64) -> HostConfig {
+    fn host_config(&self, id: ReplicaId, now: u64) -> HostConfig {
         let mut secret = [1; 24];
         secret[..8].copy_from_slice(&(!now).to_le_bytes());
-        let mut config =
-            HostConfig::new(&self.config(id, after), (now ^ (now >> 16)) as u16, secret);
+        let mut config = HostConfig::new(&self.config(id), (now ^ (now >> 16)) as u16, secret);
         config.checkpoint_bytes_min = CHECKPOINT_BYTES;
         if self.fragment > 0 {
             config.codec = config.codec.with_records_max(self.fragment);
@@ -253,12 +242,6 @@ pub struct Node<S: Service> {
     pub start_fails: Option<u64>,
     /// Whether the replica has run before.
     pub was_up: bool,
-    /// Whether it is not a member of the cluster: not yet, or not any more.
-    pub absent: bool,
-    /// Whether its configuration contains the replacement.
-    pub is_reconfigured: bool,
-    /// Whether this is a replacement replica that waits for its copy.
-    pub awaits_copy: bool,
     /// The version of the service in its program.
     pub version: u32,
     clock: Clock,
@@ -294,9 +277,6 @@ impl<S: Service> Node<S> {
             down_ms: 0,
             start_fails: None,
             was_up: false,
-            absent: false,
-            is_reconfigured: false,
-            awaits_copy: false,
             version: 1,
             clock: Clock { at: 0, shows: 0, permille: 1_000 },
         }
@@ -320,7 +300,7 @@ impl<S: Service> Node<S> {
         // Each process has its own monotonic clock, which begins at zero.
         self.clock = Clock { at: now, shows: 0, permille: self.clock.permille };
         let disk = if first.is_none() { self.convert_directory(cluster, disk)? } else { disk };
-        let identity = cluster.identity_of::<S>(self.id, self.is_reconfigured);
+        let identity = cluster.identity_of::<S>(self.id);
         let file = FileStorage::on(disk, &identity, first)?.with_extent(EXTENT);
         let mutation = if let Some(Mutation::Storage(mutation)) = cluster.mutation {
             Some(mutation)
@@ -330,7 +310,7 @@ impl<S: Service> Node<S> {
         let storage = SimStorage {
             file,
             mutation,
-            me: (self.id, cluster.membership(self.is_reconfigured)),
+            me: (self.id, cluster.membership),
             written: Rc::clone(&self.written),
             late: None,
             random: Random::of(&[now, self.id.0.into()]),
@@ -338,20 +318,18 @@ impl<S: Service> Node<S> {
             service: PhantomData,
         };
         let watch = MessageObserver(Rc::clone(&self.messages));
-        let config = cluster.host_config(self.id, self.is_reconfigured, now);
+        let config = cluster.host_config(self.id, now);
         let membership = config.node.membership;
         let observer = (watch, self.recorder(&config)?);
         let mut host = Host::open(config, storage, observer, self.time(now))?;
         for peer in membership.members() {
             host.set_peer(peer, address(peer));
         }
-        self.awaits_copy = host.awaits_data();
         self.host = Some(host);
         Ok(())
     }
 
-    /// Records the replacement in the data directory, or migrates its data, if its identity is the earlier
-    /// one. The program does so at each start.
+    /// Migrates the data if they belong to the earlier version. The program does so at each start.
     fn convert_directory(
         &self,
         cluster: &ClusterConfig,
@@ -359,25 +337,18 @@ impl<S: Service> Node<S> {
     ) -> Result<SimDisk, HostError> {
         let earlier = {
             let _program = version::enter(1);
-            cluster.identity_of::<S>(self.id, false)
+            cluster.identity_of::<S>(self.id)
         };
-        let next = cluster.identity_of::<S>(self.id, self.is_reconfigured);
+        let next = cluster.identity_of::<S>(self.id);
         let open = || FileStorage::on(SimDisk { left: None, ..disk.clone() }, &earlier, None);
         let is_earlier = next != earlier && open().is_ok();
         if !is_earlier {
             return Ok(disk);
         }
-        let node = cluster.host_config(self.id, false, 0).node;
-        if next.types != earlier.types {
-            self.messages.borrow_mut().features.push(Feature::Migration);
-        }
+        let node = cluster.host_config(self.id, 0).node;
+        self.messages.borrow_mut().features.push(Feature::Migration);
         let storage = FileStorage::on(disk, &earlier, None)?.with_extent(EXTENT);
-        replacement::record_in::<S, _>(storage, &node, &next)
-    }
-
-    /// Returns whether the new replica has received the copy for which it waited.
-    pub fn got_copy(&self) -> bool {
-        self.awaits_copy && self.host.as_ref().is_some_and(|host| !host.awaits_data())
+        migration::migrate_in::<S, _>(storage, &node, &next)
     }
 
     fn recorder(&self, config: &HostConfig) -> Result<Option<Recorder>, HostError> {

@@ -84,12 +84,10 @@ pub struct Counts {
     pub swapped: u64,
     /// Replicas that correctly refused to serve, because they had lost state.
     pub refused: u64,
-    /// Copies that new replicas received.
-    pub copies: u64,
-    /// Clients that waited at the end for updates which were lost with a replica.
-    pub blocked_clients: u64,
     /// Recoveries that were interrupted by a power loss.
     pub recoveries_cut: u64,
+    /// The events of a run with changes of the members, by their description.
+    pub changes: BTreeMap<&'static str, u64>,
     /// The uses of each feature.
     pub features: BTreeMap<Feature, u64>,
 }

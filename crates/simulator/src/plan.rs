@@ -4,7 +4,7 @@
 mod text;
 
 use crate::fault::{Fault, Kind};
-use chinwag::{ReplicaId, wire::DurabilityLevel};
+use chinwag::wire::DurabilityLevel;
 use chinwag_models::model::ServiceKind;
 
 /// The largest number of lines in the text of a plan.
@@ -68,8 +68,6 @@ macro_rules! settings {
 settings! {
     /// The number of replicas.
     replicas: 1..=9;
-    /// The number of replicas that accept updates.
-    writable: 1..=9;
     /// The number of clients.
     clients: 1..=12;
     /// The number of replicas to which a client sends each update at once.
@@ -110,6 +108,9 @@ settings! {
     gateways: 0..=3;
     /// The number of subscribers in an end-to-end run.
     subscribers: 0..=3;
+    /// The number of changes of the members. If it is not zero, the seed determines these changes, the
+    /// requests and the faults, and the plan lists none.
+    changes: 0..=1000;
 }
 
 /// An operation of a client at a given time.
@@ -169,19 +170,11 @@ impl Plan {
         self.settings.gateways > 0
     }
 
-    /// Returns the replaced replica, if any.
-    pub fn replaced(&self) -> Option<ReplicaId> {
-        let fault = self.faults.iter().find(|fault| fault.kind == Kind::Replace);
-        fault.map(|fault| ReplicaId(fault.target))
-    }
-
     /// Checks the constraints between several lines.
     pub(crate) fn validate(&self) -> Result<(), String> {
-        let Settings { replicas, writable, clients, ack_replicas, large, .. } = self.settings;
-        if writable > replicas || ack_replicas > writable {
-            return Err("writable must not exceed replicas, and ack_replicas must not exceed \
-                 writable"
-                .into());
+        let Settings { replicas, clients, ack_replicas, large, .. } = self.settings;
+        if ack_replicas > replicas {
+            return Err("ack_replicas must not exceed replicas".into());
         }
         let stranger = |e: &Operation| {
             let told = if let Action::Tell(to) = e.action { to } else { 0 };
@@ -191,12 +184,11 @@ impl Plan {
             return Err(format!("there are {clients} clients, from 0"));
         }
         let away = |f: &Fault| {
-            let newcomers = u64::from(self.replaced().is_some() && f.kind != Kind::Replace);
             let bound = match f.kind {
                 // These numbers count modulo the number of their processes.
                 Kind::KillGateway | Kind::Resubscribe => u64::MAX,
                 kind if kind.targets_client() => clients,
-                _ => replicas + newcomers,
+                _ => replicas,
             };
             let other =
                 matches!(f.kind, Kind::OneWay | Kind::Clog | Kind::Sever) && f.amount >= replicas;
@@ -217,7 +209,6 @@ impl Plan {
             );
         }
         self.fits_its_checks()?;
-        self.can_be_replaced()?;
         self.is_connected()?;
         let few = chinwag_models::application::TAGS_MAX;
         if large == 0 && !self.is_end_to_end() && self.updates() > few {
@@ -253,30 +244,8 @@ impl Plan {
         Ok(())
     }
 
-    /// Checks the conditions of a replacement: there is at most one, and all other replicas can be reached
-    /// and checked.
-    fn can_be_replaced(&self) -> Result<(), String> {
-        let count = |kind| self.faults.iter().filter(|fault| fault.kind == kind).count();
-        let Settings { replicas, writable, large, .. } = self.settings;
-        let wrong = match count(Kind::Replace) {
-            0 => return Ok(()),
-            2.. => "only one replica is replaced in a run: leave out a `fault .. replace`",
-            1 if replicas != writable => {
-                "read-only replicas rule out a replacement: set writable to replicas"
-            }
-            1 if replicas < 2 => "a new replica copies the data of a peer: set replicas to 2",
-            1 if large == 1 => "a large run supports no replacement: set large to 0",
-            1 if count(Kind::Sever) > 0 => {
-                "a new replica waits for all others: leave out `fault .. sever`, or `fault .. \
-                 replace`"
-            }
-            _ => return Ok(()),
-        };
-        Err(wrong.into())
-    }
-
     /// Links may be severed only if updates still reach all replicas, and the replicas that must acknowledge
-    /// them. Read-only replicas forward nothing.
+    /// them.
     fn is_connected(&self) -> Result<(), String> {
         let severed: Vec<_> = self.faults.iter().filter(|f| f.kind == Kind::Sever).collect();
         if severed.is_empty() {
@@ -298,11 +267,9 @@ impl Plan {
         let mut next = 0;
         while let Some(&from) = reached.get(next) {
             next += 1;
-            if u64::from(from) < self.settings.writable {
-                let new = (0..replicas).filter(|to| hear(from, *to) && !reached.contains(to));
-                let new: Vec<_> = new.collect();
-                reached.extend(new);
-            }
+            let new = (0..replicas).filter(|to| hear(from, *to) && !reached.contains(to));
+            let new: Vec<_> = new.collect();
+            reached.extend(new);
         }
         if reached.len() == usize::from(replicas) {
             Ok(())

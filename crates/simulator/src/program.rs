@@ -258,11 +258,6 @@ fn fresh(directory: &Path, plan: &Plan) -> Result<(), Failure> {
             "an end-to-end run is not recorded, because the model has no restores and upgrades";
         return Err(wrong(why.into()));
     }
-    if plan.replaced().is_some() {
-        let why = "a run with a replacement is not recorded, because `check conformance` cannot check \
-             it; leave out the `fault .. replace`";
-        return Err(wrong(why.into()));
-    }
     std::fs::create_dir_all(directory).map_err(|error| wrong(error.to_string()))?;
     let mut files = std::fs::read_dir(directory).map_err(|error| wrong(error.to_string()))?;
     match files.next() {

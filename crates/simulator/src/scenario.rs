@@ -56,7 +56,7 @@ impl SystemUnderTest for &mut Followers {
         let cluster = cluster_config(node);
         let config = HostConfig {
             gossip_interval: GOSSIP_INTERVAL,
-            ..HostConfig::without_handshake(node.clone(), cluster.codec(false))
+            ..HostConfig::without_handshake(node.clone(), cluster.codec())
         };
         let first = Some(u64::from(node.id.0) + 1);
         let host = self.open(&config, SimDisk::default(), first)?;
@@ -121,8 +121,8 @@ impl Followers {
         let id = config.node.id;
         let membership = config.node.membership;
         let cluster = cluster_config(&config.node);
-        let file = FileStorage::on(disk, &cluster.identity(id, false), first)
-            .map_err(context("a disk"))?;
+        let file =
+            FileStorage::on(disk, &cluster.identity(id), first).map_err(context("a disk"))?;
         let storage = SimStorage {
             file: file.with_extent(EXTENT),
             mutation: self.mutation,
@@ -188,10 +188,8 @@ fn cluster_config(node: &ReplicaManager) -> ClusterConfig {
     let membership = node.membership;
     let batch = node.batch;
     let durability = Durability::Fsync;
-    let replaced = None;
     ClusterConfig {
         membership,
-        replaced,
         durability,
         ack_replicas: 1,
         batch,

@@ -127,15 +127,8 @@ impl Shrinker {
         let mut fewer = self.best.clone();
         fewer.seed = seed.unwrap_or(fewer.seed);
         fewer.settings.replicas = last;
-        fewer.settings.writable = fewer.settings.writable.min(last);
-        fewer.settings.ack_replicas = fewer.settings.ack_replicas.min(fewer.settings.writable);
-        // The new replica has the highest number, so its number changes with the size of the cluster.
-        for fault in fewer.faults.iter_mut().filter(|fault| !fault.kind.targets_client()) {
-            let is_newcomer = u64::from(fault.target) == self.best.settings.replicas;
-            fault.target = if is_newcomer { last as u16 } else { fault.target };
-        }
-        let most = if fewer.replaced().is_some() { last } else { last - 1 };
-        fewer.faults.retain(|fault| fault.kind.targets_client() || u64::from(fault.target) <= most);
+        fewer.settings.ack_replicas = fewer.settings.ack_replicas.min(last);
+        fewer.faults.retain(|fault| fault.kind.targets_client() || u64::from(fault.target) < last);
         self.tries(fewer)
     }
 

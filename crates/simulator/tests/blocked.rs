@@ -12,9 +12,9 @@ const MS: Duration = Duration::from_millis(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
 const LOG_RECORDS_MAX: u64 = 60;
 
-/// Three replicas that take updates and a read-only one, with short logs.
+/// Four replicas with short logs.
 fn cluster() -> Shared<Counter> {
-    let cluster = Shared::starting(4, 3);
+    let cluster = Shared::starting(4);
     cluster.pass(1_000 * MS);
     for replica in 0..4 {
         cluster.host(replica).set_log_records_max(LOG_RECORDS_MAX);
@@ -25,7 +25,7 @@ fn cluster() -> Shared<Counter> {
 /// An update that adds 1,000, and depends on the first updates of rm0.
 fn after_rm0(client: u64, count: u64) -> Update<Counter> {
     let id = RequestId { front_end: ClientId(1_000 + client), serial: Serial::default() };
-    Update { id, acknowledged: id.serial, prev: Timestamp::from_iter([count, 0, 0]), op: 1_000 }
+    Update { id, acknowledged: id.serial, prev: Timestamp::from_iter([count, 0, 0, 0]), op: 1_000 }
 }
 
 /// Adds 1 at rm1, five times as often as the log has room.
@@ -44,7 +44,7 @@ fn contents(cluster: &Shared<Counter>) -> [(i128, usize, usize); 4] {
         let value = cluster.client_of(id, TIMEOUT).query(()).unwrap();
         let host = cluster.host(id);
         let replica = &host.state().replica;
-        assert!(replica.is_sound(3));
+        assert!(replica.is_sound());
         (value, replica.log_len(), replica.executed().len())
     })
 }
@@ -64,7 +64,7 @@ fn logs_drain_and_gossip_ends_behind_a_blocked_record() {
     for id in 0..4 {
         let host = cluster.host(id);
         assert!(host.status().lag.iter().all(|lag| *lag == 0), "no peer lacks anything");
-        let node = ReplicaManager::new(ReplicaId(id), Membership::of(3).and_read_only(1));
+        let node = ReplicaManager::new(ReplicaId(id), Membership::of(4));
         let mut peers = (0..4).filter(|peer| *peer != id).map(ReplicaId);
         assert!(peers.all(|peer| !node.has_reason(host.state(), peer)), "rm{id} sends gossip");
     }
@@ -104,7 +104,7 @@ fn blocked_records_leave_room_for_other_updates() {
         cluster.send_update(
             (client % 3) as u16,
             Update {
-                prev: Timestamp::zero(3).with(ReplicaId(((client + 1) % 3) as u16), 1 << 40),
+                prev: Timestamp::zero(4).with(ReplicaId(((client + 1) % 3) as u16), 1 << 40),
                 ..after_rm0(client, 0)
             },
         );

@@ -10,7 +10,6 @@ mod majority;
 mod ordered;
 mod program;
 mod recovery;
-mod replacement;
 mod scenarios;
 mod simulation;
 mod tokens;

@@ -6,7 +6,7 @@ use std::path::Path;
 
 fn three_replicas(rest: &str) -> Plan {
     let text = format!(
-        "seed 7\ndurability fsync\nreplicas 3\nwritable 3\nclients 1\ncopies 1\nbatch 0\n\
+        "seed 7\ndurability fsync\nreplicas 3\nclients 1\ncopies 1\nbatch 0\n\
          ack_replicas 1\nfragment 0\nfaults_end_ms 6000\nloss 0\nduplicate 0\nlate 0\ncorrupt 0\noutlier 0\n\
          delay_ms 1\nlarge 0\n{rest}\n"
     );
@@ -16,7 +16,7 @@ fn three_replicas(rest: &str) -> Plan {
 #[test]
 fn voter_with_a_full_disk_keeps_running() {
     let plan = three_replicas(
-        "service bank\nreplicas 7\nwritable 7\nseed 203833375457394\ndo 2029 0 update\ndo 5236 0 update\n\
+        "service bank\nreplicas 7\nseed 203833375457394\ndo 2029 0 update\ndo 5236 0 update\n\
          fault 747 partition 6 114 4627\nfault 2258 full 4 0 4389",
     );
 

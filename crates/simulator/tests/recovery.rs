@@ -10,9 +10,9 @@ const ROUND: Duration = Duration::from_millis(100);
 
 type Cluster = Shared<Counter>;
 
-/// Starts two replicas that take updates, and a read-only one.
+/// Starts three replicas.
 fn cluster() -> Cluster {
-    let cluster = Cluster::starting(3, 2);
+    let cluster = Cluster::starting(3);
     cluster.pass(4 * ROUND);
     cluster
 }
@@ -45,7 +45,7 @@ fn restarted_replica_waits_before_it_gossips() {
 
 #[test]
 fn first_start_waits_for_every_peer() {
-    let cluster = Cluster::starting(3, 2);
+    let cluster = Cluster::starting(3);
     cluster.isolate(&[2]);
     cluster.pass(20 * ROUND);
     assert!(!takes_update(&cluster, 0), "rm2 may know more of rm0 than rm0 does");
@@ -56,7 +56,7 @@ fn first_start_waits_for_every_peer() {
     assert!(takes_update(&cluster, 0));
 }
 
-/// A read-only replica has no updates of its own, but its peers no longer keep the records that it needs.
+/// rm2 has no updates of its own, but its peers no longer keep the records that it needs.
 #[test]
 fn wiped_replica_stops_when_its_peers_return() {
     for wiped in [0, 2] {

@@ -71,15 +71,6 @@ fn crashes_reveal_a_host_that_never_syncs() {
 }
 
 #[test]
-fn hosts_reject_a_scenario_with_a_replacement() {
-    let script = Script::read("replicas 3\nreplaces\n").expect("it can be read");
-
-    let why = script.run(PROTOCOL, &mut Followers::default()).expect_err("only the model replaces");
-
-    assert_eq!(why, "line 2: replaces: scenarios on real hosts do not support replacement");
-}
-
-#[test]
 fn host_that_differs_from_the_model_is_found() {
     let node = ReplicaManager::new(ReplicaId(0), Membership::of(2));
     let empty = || node.start(Replica::empty(2), &mut Effects::default());

@@ -64,7 +64,6 @@ const FINDS: &[(&str, u64, &str)] = &[
     ("disk: does not sync directories", 10, "written data can be read back"),
     ("host: stops at an invalid message", 4, "a replica runs as long as its disk works"),
     ("sends only its own records", 5, "idle replicas are equal"),
-    ("accepts updates although read-only", 11, "a read-only replica records no updates"),
     (
         "ignores other clients' timestamps",
         136,
@@ -74,16 +73,11 @@ const FINDS: &[(&str, u64, &str)] = &[
     ("host: starts without a grace period", 845, "every replica restarts"),
     ("host: sends only the first message", 194, "every request is eventually answered"),
     ("wire: every fragment is complete", 1_222, "a late duplicate is never recorded again"),
-    (
-        "assumes that the replacement has all records",
-        4,
-        "a replica without data loss is never refused",
-    ),
 ];
 
 /// The purpose of the special kinds of faults: the kind, the bug, the seed at which the search begins, and
 /// the violated property.
-const SPECIAL: [(Kind, &str, u64, &str); 5] = [
+const SPECIAL: [(Kind, &str, u64, &str); 4] = [
     (Kind::CrashStart, "storage: recovers by rewriting", 22, "written data can be read back"),
     (Kind::Return, "client: reuses request numbers", 14, "every request"),
     (Kind::FalseDependencies, "accepts any dependencies", 10, "the log has no gaps"),
@@ -93,12 +87,6 @@ const SPECIAL: [(Kind, &str, u64, &str); 5] = [
         25,
         "updates are applied after everything their clients had seen",
     ),
-    (
-        Kind::Replace,
-        "discards records that the replacement lacks",
-        65,
-        "a log record is discarded only after every replica has it",
-    ),
 ];
 
 #[test]
@@ -107,11 +95,7 @@ fn each_special_fault_finds_a_bug_of_its_own() {
     for (kind, name, hint, property) in SPECIAL {
         for seed in (0..12).chain([find(name, hint, property).seed]) {
             let mut without = Plan::of_seed(seed, false);
-            // A replacement also restarts the client processes.
-            let ends = |other| kind == Kind::Renew && other == Kind::Replace;
-            without.faults.retain(|fault| fault.kind != kind && !ends(fault.kind));
-            let there = |target: u16| u64::from(target) < without.settings.replicas;
-            without.faults.retain(|fault| fault.kind.targets_client() || there(fault.target));
+            without.faults.retain(|fault| fault.kind != kind);
             assert_eq!(violation(&without, name), None, "{name}, seed {seed} without {kind:?}");
         }
     }
@@ -150,11 +134,9 @@ fn a_plan_that_makes_no_sense_is_refused() {
         ("service shop", "`shop` is none of transcript, counter, set, registers, board, bank"),
         ("fault 5 flood 0 0 0", "there is no fault `flood`"),
         ("clients 1\ndo 5 1 update", "there are 1 clients, from 0"),
-        ("replicas 2\nwritable 2\nack_replicas 1\nfault 5 crash 2 0 0", "no valid target"),
-        ("replicas 2\nwritable 2\nack_replicas 1\nfault 5 sever 0 1 0", "leave one of them"),
-        // rm2 is read-only, so it does not forward the records of rm0 to rm1.
-        ("replicas 3\nwritable 2\nack_replicas 1\nfault 5 sever 0 1 0", "leave one of them"),
-        ("replicas 3\nwritable 3\nack_replicas 2\nfault 5 sever 0 1 0", "ack_replicas to 1"),
+        ("replicas 2\nack_replicas 1\nfault 5 crash 2 0 0", "no valid target"),
+        ("replicas 2\nack_replicas 1\nfault 5 sever 0 1 0", "leave one of them"),
+        ("replicas 3\nack_replicas 2\nfault 5 sever 0 1 0", "ack_replicas to 1"),
     ];
     for (text, why) in cases {
         let refused = Plan::parse(text).expect_err(text);
@@ -173,7 +155,7 @@ fn failure_report_can_be_read_as_a_plan() {
 
 fn counter_of_three(rest: &str) -> Plan {
     let text = format!(
-        "seed 7\nservice counter\ndurability fsync\nreplicas 3\nwritable 3\nclients 1\ncopies 1\n\
+        "seed 7\nservice counter\ndurability fsync\nreplicas 3\nclients 1\ncopies 1\n\
          batch 0\nack_replicas 1\nfragment 0\nfaults_end_ms 6000\nloss 0\nduplicate 0\nlate 0\ncorrupt 0\n\
          outlier 0\n\
          delay_ms 5\nlarge 0\n{rest}\n"
@@ -234,10 +216,10 @@ fn replica_with_lost_state_refuses_to_serve() {
     }
 }
 
-/// Returns the random plans that the model can repeat: it has no disks that lose confirmed data, no exchanged
-/// disks and no replacement.
+/// Returns the random plans that the model can repeat: it has no disks that lose confirmed data, and no
+/// exchanged disks.
 fn recordable() -> impl Iterator<Item = Plan> {
-    let unknown = [Kind::Lie, Kind::SwapDisk, Kind::Wipe, Kind::Replace];
+    let unknown = [Kind::Lie, Kind::SwapDisk, Kind::Wipe];
     (0..).map(|seed| Plan::of_seed(seed, false)).filter(move |plan| {
         let is_small = (2..=5).contains(&plan.settings.replicas) && plan.updates() >= 8;
         is_small

@@ -89,14 +89,6 @@ impl Service for Cinema {
     }
 }
 
-/// Whether a replica is replaced during a run, and whose promises the new one takes over.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Replaces {
-    Nobody,
-    WithVotesOfAll,
-    WithVotesOfOne,
-}
-
 type Cluster = TestCluster<Cinema, Outcomes>;
 
 /// The outcomes that the clients received.
@@ -131,30 +123,6 @@ impl Hook<Cinema> for Outcomes {
             }
         }
     }
-}
-
-/// Replaces a replica. All others record this at once, and its clients begin new sessions.
-fn replace(cluster: &mut Cluster, old: ReplicaId, source: usize, replaces: Replaces) {
-    let membership = cluster.membership.replacing(old).unwrap();
-    let rules = cluster.replicas[0].node.rules();
-    let wide =
-        |replica: &TestReplica<Cinema>| replica.durable().widened(membership.writable.into());
-    let mut disks: Vec<_> = cluster.replicas.iter().map(wide).collect();
-    let mut copy = disks[source].clone();
-    if replaces == Replaces::WithVotesOfAll {
-        let others = disks.iter().enumerate().filter(|(id, _)| *id != old.index());
-        copy.add_votes(others.map(|(_, disk)| disk.votes()));
-    }
-    disks.push(copy);
-    let replica =
-        |(id, disk)| TestReplica::new(ReplicaManager::new(id, membership).with_rules(rules), disk);
-    cluster.replicas = membership.places().zip(disks).map(replica).collect();
-    cluster.membership = membership;
-    cluster.network.clear();
-    for client in 0..cluster.clients.len() {
-        cluster.restart_client(client);
-    }
-    cluster.recover_all();
 }
 
 fn step(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus, faults: bool) {
@@ -227,7 +195,7 @@ fn check(cluster: &Cluster) -> Result<(), &'static str> {
         outcomes.get(id).is_none_or(|outcome| outcome == ticket)
     };
     require(sales().flatten().all(was_told), "one outcome")?;
-    require(disks().all(|disk| disk.is_sound(cluster.replicas.len())), "sound")
+    require(disks().all(|disk| disk.is_sound()), "sound")
 }
 
 fn is_idle(cluster: &Cluster) -> bool {
@@ -240,33 +208,14 @@ fn is_idle(cluster: &Cluster) -> bool {
 /// Runs one schedule with faults, and then without faults until all updates are complete. Returns the
 /// violated property, if any.
 fn run(seed: u64, replicas: u16, rules: &'static Rules) -> Result<usize, &'static str> {
-    run_replacing(seed, replicas, rules, Replaces::Nobody)
-}
-
-fn run_replacing(
-    seed: u64,
-    replicas: u16,
-    rules: &'static Rules,
-    replaces: Replaces,
-) -> Result<usize, &'static str> {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
     let mut cluster = Cluster::new(Membership::of(replicas), rules, Outcomes::default(), |_| ());
     for _ in 0..3 {
         cluster.client_with(Routing::Any, |_| ());
     }
-    for number in 0..500 {
-        if number == 250 && replaces != Replaces::Nobody {
-            let old = rng.random_range(0..replicas);
-            let source = (old + rng.random_range(1..replicas)) % replicas;
-            replace(&mut cluster, ReplicaId(old), source.into(), replaces);
-        }
+    for _ in 0..500 {
         step(&mut cluster, &mut rng, true);
         check(&cluster)?;
-    }
-    if replaces != Replaces::Nobody {
-        // Updates that depend on lost ones of the old replica wait forever, so the cluster never becomes
-        // idle.
-        return Ok(cluster.hook.0.len());
     }
     for _ in 0..50_000 {
         step(&mut cluster, &mut rng, false);
@@ -310,20 +259,6 @@ fn without_any_of_its_rules_the_vote_fails() {
         let (seed, broken) = found.unwrap_or_else(|| panic!("{bug}: not found"));
         println!("{bug}: seed {seed} violates {broken:?}");
     }
-}
-
-/// The replaced replica can have accepted a chosen proposal that only one other replica has accepted.
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn replacement_inherits_the_votes_of_all_members() {
-    for replicas in [2, 3, 5] {
-        let run = |seed| run_replacing(seed, replicas, &STANDARD, Replaces::WithVotesOfAll);
-        let told = (0..2_000).map(run).sum::<Result<usize, _>>();
-        assert!(told.unwrap_or_else(|broken| panic!("{replicas} replicas: {broken}")) > 1_000);
-    }
-    let found = (0..20_000)
-        .find_map(|seed| run_replacing(seed, 3, &STANDARD, Replaces::WithVotesOfOne).err());
-    assert!(found.is_some(), "the votes of one member are enough");
 }
 
 /// An ordered update whose dependencies never arrive does not delay others. A replica also votes for no
@@ -370,7 +305,7 @@ fn missing_dependencies_delay_nothing_else() {
     let update = Update { id, acknowledged: id.serial, prev, op: Ticket::Buy(2) };
     let ts = update.prev.with(ReplicaId::SEQUENCER, 2);
     let record = Arc::new(LogRecord::new(ReplicaId::SEQUENCER, ts, update));
-    let proposal = Arc::new(Proposal { ballot, records: vec![record] });
+    let proposal = Arc::new(Proposal { group: None, ballot, records: vec![record] });
     let mut fx = Effects::default();
     let propose = Message::Sequencing(Sequencing::Propose(proposal));
     voter.handle(&mut votes, Input::Message(from(&leader), propose), &mut fx);

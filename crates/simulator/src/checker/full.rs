@@ -2,7 +2,6 @@
 //! model checker.
 
 use crate::{
-    checker::widen::{self, Wide},
     checker::{Checker, HostStep, Phase, Recovery},
     driver::Driver,
     mutations::Mutation,
@@ -11,9 +10,7 @@ use crate::{
 };
 use chinwag::{
     Order, ReplicaId, Service, Timestamp,
-    protocol::{
-        Change, Effects, ManagerState, Message, Replica, ReplicaManager, Rules, rules::STANDARD,
-    },
+    protocol::{Effects, ManagerState, Message, Replica, ReplicaManager, Rules, rules::STANDARD},
     storage::Durability,
 };
 use chinwag_models::{
@@ -28,7 +25,6 @@ use chinwag_models::{
 use std::collections::BTreeSet;
 
 mod client;
-mod membership;
 pub use client::FullClient;
 use client::operation;
 
@@ -39,8 +35,6 @@ struct Snapshot(ReplicaNodeState);
 /// Checks a run by every property.
 pub struct FullChecker {
     setting: Constants,
-    /// Whether a replica is replaced. Then all timestamps are widened to the group after the replacement.
-    is_wide: bool,
     config: ClusterConfig,
     locals: Vec<ReplicaNodeState>,
     /// For each replica, the states that may remain after power loss, oldest first: the last synced one, and
@@ -59,17 +53,15 @@ impl Checker for FullChecker {
     type Workload = FullClient;
 
     fn new(plan: &Plan, config: &ClusterConfig) -> Self {
-        let membership = config.membership(true);
+        let membership = config.membership;
         let lawful = !matches!(plan.serves, ServiceKind::Transcript | ServiceKind::User(_));
         let asked = Tags::default();
-        let replaced = config.replaced;
         let setting = Constants {
             membership,
             honest_clients: true,
             connected: true,
             commutative: lawful,
             updates: asked,
-            replaced,
             step_properties: false,
             outage: false,
         };
@@ -81,7 +73,7 @@ impl Checker for FullChecker {
                 disk: empty,
                 unwritten: Vec::new(),
                 crashes: 0,
-                member_state: membership::initial_state(config, id),
+                member_state: MemberState::Up,
                 backup: None,
                 gossiped_to: 0,
                 received: Default::default(),
@@ -100,7 +92,6 @@ impl Checker for FullChecker {
         let locals: Vec<_> = membership.places().map(local).collect();
         Self {
             setting,
-            is_wide: config.replaced.is_some(),
             config: *config,
             snapshots: locals.iter().map(|local| vec![Snapshot(local.clone())]).collect(),
             told: locals.iter().map(|_| membership.zero()).collect(),
@@ -120,11 +111,6 @@ impl Checker for FullChecker {
     }
 
     fn on_step(&mut self, step: HostStep<'_, Application>) {
-        let wide = self.is_wide.then(|| Wide::of(&step, self.setting.membership));
-        let step = match &wide {
-            Some(wide) => wide.step(&step),
-            None => step,
-        };
         let me = step.me.index();
         let messages = step.messages;
         let idle =
@@ -184,28 +170,7 @@ impl Checker for FullChecker {
         self.locals[me] = next;
     }
 
-    fn lost(&mut self, me: ReplicaId) {
-        self.locals[me.index()].member_state = MemberState::Lost;
-    }
-
-    fn recorded(&mut self, me: ReplicaId) {
-        self.locals[me.index()].member_state = MemberState::Reconfigured;
-        for Snapshot(snapshot) in &mut self.snapshots[me.index()] {
-            snapshot.member_state = MemberState::Reconfigured;
-        }
-    }
-
-    fn copied(&mut self, me: ReplicaId, state: &ManagerState<Application>) {
-        self.take_copy(me, state);
-    }
-
-    fn waits_for_lost_update(&self, workload: &FullClient) -> bool {
-        self.view(&[], |_| true).waits_for_lost(&workload.shown().state.ts)
-    }
-
     fn check_recovery(&mut self, me: ReplicaId, state: &ManagerState<Application>) -> Recovery {
-        let wide = self.is_wide.then(|| widen::state(state, self.setting.membership));
-        let state = wide.as_ref().unwrap_or(state);
         let snapshots = &mut self.snapshots[me.index()];
         let is_it = |Snapshot(s): &Snapshot| s.disk == state.replica;
         let Some(at) = snapshots.iter().rposition(is_it) else {
@@ -233,22 +198,14 @@ impl Checker for FullChecker {
             return self.changed(workloads, checked);
         }
         let ran = self.locals.iter().fold(Tags::default(), |ran, local| ran.union(local.applied()));
-        let view = self.view(&[], |_| true);
         let asked = workloads.iter().zip(vanished).map(|(workload, gone)| {
             let local = &workload.local;
-            let required = if *gone {
-                0
-            } else if view.waits_for_lost(&local.state.ts) {
-                // Hosts accept only a limited number of blocked updates.
-                local.own.0 & local.acknowledged.0
-            } else {
-                local.own.0
-            };
+            let required = if *gone { 0 } else { local.own.0 };
             required | (local.own.0 | workload.abandoned.0) & ran.0
         });
         self.setting.updates = Tags(asked.fold(0, |all, one| all | one));
         self.checks += 1;
-        let all = workloads.iter().map(FullClient::shown);
+        let all = workloads.iter().map(|workload| &workload.local);
         let here = all.clone().zip(vanished).filter(|(_, gone)| !**gone).map(|(local, _)| local);
         let here: Vec<_> = here.collect();
         let view = self.view(&here, |_| true);
@@ -270,9 +227,7 @@ impl Checker for FullChecker {
         let seen = sessions::all(&histories::history(&view));
         let seen = seen.map_err(|violation| format!("{CAUSAL}: {violation}")).err();
         let view = View { clients, ..view };
-        first_violation(&view, &[Scope::Node, Scope::Pair])
-            .or(seen)
-            .or(self.lost_despite_copies(workloads))
+        first_violation(&view, &[Scope::Node, Scope::Pair]).or(seen)
     }
 
     fn checks(&self) -> u64 {
@@ -322,19 +277,34 @@ impl FullChecker {
                 look(&[*a, *b], &[]);
             }
             for workload in workloads.iter() {
-                look(&[*a], &[workload.shown()]);
+                look(&[*a], &[&workload.local]);
             }
         }
         for workload in workloads.iter().filter(|workload| workload.is_new.take()) {
             checks += 1;
-            look(&[], &[workload.shown()]);
+            look(&[], &[&workload.local]);
             for a in old.iter() {
-                look(&[*a], &[workload.shown()]);
+                look(&[*a], &[&workload.local]);
             }
         }
         self.checks += checks;
         self.new.clear();
         broken
+    }
+
+    /// Returns a view of these clients and of the chosen replicas.
+    fn view<'a>(
+        &'a self,
+        clients: &[&'a ClientNodeState],
+        which: impl Fn(ReplicaId) -> bool,
+    ) -> View<'a> {
+        let places = self.setting.membership.places().zip(&self.locals);
+        View {
+            constants: &self.setting,
+            replicas: places.filter(|(id, _)| which(*id)).collect(),
+            lost: Vec::new(),
+            clients: clients.to_vec(),
+        }
     }
 
     fn rules(&self) -> &'static Rules {
@@ -373,19 +343,6 @@ impl FullChecker {
                 }
                 _ => {}
             }
-        }
-        let came = |key| {
-            step.messages.received.iter().any(|(_, message)| match message {
-                Message::Gossip(gossip) => gossip.log.iter().any(|r| r.key() == key),
-                _ => false,
-            })
-        };
-        let made = step.written.iter().flatten().any(|change| match change {
-            Change::Log { records, .. } => records.iter().any(|r| !came(r.key())),
-            _ => false,
-        });
-        if made && !self.setting.membership.is_writable(step.me) {
-            found |= violation::READ_ONLY;
         }
         let unanswered = |(_, message): &(_, Message<Application>)| !serves(before, step, message);
         if alone && step.messages.received.iter().any(unanswered) {

@@ -250,14 +250,12 @@ impl IncrementalChecker {
     }
 
     fn check_pairs(&mut self, me: usize) {
-        let membership = self.config.membership;
         let mine = &self.known[me];
         let mut true_of = true;
         let mut everywhere = true;
         for (j, theirs) in self.known.iter().enumerate().filter(|(j, _)| *j != me) {
             true_of &= theirs.replica_ts.covers(&mine.table[j]);
-            let matters = [me, j].iter().any(|i| membership.is_writable(ReplicaId(*i as u16)));
-            everywhere &= !matters || theirs.replica_ts.covers(&mine.discarded);
+            everywhere &= theirs.replica_ts.covers(&mine.discarded);
         }
         self.must(true_of, "a replica never overestimates the data of a peer");
         self.must(everywhere, "a log record is discarded only after every replica has it");

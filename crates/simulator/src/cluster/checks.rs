@@ -12,7 +12,7 @@ impl<C: Checker> Cluster<C> {
         for feature in &messages.features {
             self.counts.add(*feature);
         }
-        if node.suspect.is_some() || node.awaits_copy {
+        if node.suspect.is_some() {
             return unreadable;
         }
         let written = node.written.take();
@@ -72,16 +72,12 @@ impl<C: Checker> Cluster<C> {
         if self.network.is_severed() && self.nodes.iter().any(joins) {
             return None;
         }
-        let is_up = |node: &Node<_>| {
-            node.absent || node.host.is_some() && node.suspect.is_none() && !node.awaits_copy
-        };
+        let is_up = |node: &Node<_>| node.host.is_some() && node.suspect.is_none();
         if !self.nodes.iter().all(is_up) {
             return Some("every replica restarts".into());
         }
         let mut workloads = self.workloads.iter().zip(&self.vanished);
-        if workloads
-            .any(|(c, gone)| !gone && !c.is_idle() && !self.checker.waits_for_lost_update(c))
-        {
+        if workloads.any(|(c, gone)| !gone && !c.is_idle()) {
             return Some("every request is eventually answered".into());
         }
         let checked = vec![true; self.nodes.len()];

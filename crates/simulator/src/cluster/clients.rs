@@ -28,8 +28,6 @@ pub struct ClientProcess {
     moves: u16,
     /// The incarnation of the session, one for each process.
     incarnation: u32,
-    /// Whether its configuration contains the replacement.
-    is_reconfigured: bool,
     /// The time at which the session next checks its timers.
     due: Option<u64>,
     random: Random,
@@ -43,7 +41,6 @@ impl ClientProcess {
             client,
             moves: 0,
             incarnation: 0,
-            is_reconfigured: false,
             due: None,
             random: Random::of(&[client.into(), 0xc11e]),
         }
@@ -57,14 +54,13 @@ impl ClientProcess {
 
     /// Returns the settings of its session.
     pub fn setup(&self, plan: &Plan, config: &ClusterConfig) -> ClientSetup {
-        let membership = config.membership(self.is_reconfigured);
+        let membership = config.membership;
         let address = |id| membership.is_member(id).then(|| node_address(id));
         let hedge = [Hedge::Queries, Hedge::All, Hedge::Off][usize::from(self.client) % 3];
         ClientSetup {
             front_end: ClientId(self.client.into()),
             incarnation: self.incarnation,
-            codec: config.codec(self.is_reconfigured),
-            earlier: self.is_reconfigured.then(|| config.codec(false)).into_iter().collect(),
+            codec: config.codec(),
             replicas: membership.places().map(address).collect(),
             retry_after: RETRY_AFTER,
             give_up_after: TIMEOUTS[usize::from(self.client) % TIMEOUTS.len()],
@@ -104,7 +100,7 @@ impl<C: Checker> Cluster<C> {
             return;
         }
         let process = &mut self.clients[client];
-        let route = process.route(self.config.membership(process.is_reconfigured));
+        let route = process.route(self.config.membership);
         self.workloads[client].driver().set_route(route);
         let sent = self.workloads[client].driver().state().next;
         self.workloads[client].ask(now, operation.action);
@@ -138,11 +134,10 @@ impl<C: Checker> Cluster<C> {
     }
 
     /// Ends the process of a client. Another process continues the session from another port.
-    pub(super) fn renew(&mut self, client: u16, is_reconfigured: bool) {
+    pub(super) fn renew(&mut self, client: u16) {
         self.network.disconnect_all(self.now, self.nodes.len() as Endpoint + client);
         let process = &mut self.clients[usize::from(client)];
         process.roam();
-        process.is_reconfigured |= is_reconfigured;
         let keeps = self.config.client_mutation() == Some(ClientMutation::ReusesIncarnation);
         process.incarnation += u32::from(!keeps);
         self.log(|| format!("client {client} continues in another process"));
@@ -163,13 +158,13 @@ impl<C: Checker> Cluster<C> {
     /// Sends the messages of a client's session, and schedules its next check of the timers.
     pub(super) fn send_from_client(&mut self, client: usize) {
         let me = Sender::FrontEnd(ClientId(client as u64));
-        let ClientProcess { address: from, is_reconfigured, .. } = self.clients[client];
+        let from = self.clients[client].address;
         let driver = self.workloads[client].driver();
         let mut messages = driver.take_transmits();
         let told = driver.take_told();
         let wake_at = driver.wake_at().map(|at| at.as_micros() as u64);
         for (ClientId(other), message) in told {
-            let Ok(encoded) = self.codec(is_reconfigured).encode_message(me, &message) else {
+            let Ok(encoded) = self.codec.encode_message(me, &message) else {
                 return self.fail("every message to a client can be sent");
             };
             let to = self.clients[other as usize].address;
@@ -188,8 +183,7 @@ impl<C: Checker> Cluster<C> {
         if self.story.is_none() {
             return;
         }
-        let codec = self.codec(self.clients[client].is_reconfigured);
-        if let Ok((_, Packet::Message(message))) = codec.decode::<C::Service>(bytes) {
+        if let Ok((_, Packet::Message(message))) = self.codec.decode::<C::Service>(bytes) {
             self.log(|| format!("client {client} {does} {message:?}"));
         }
     }
@@ -210,8 +204,7 @@ impl<C: Checker> Cluster<C> {
             return;
         }
         self.log_message(index, "receives", bytes);
-        let codec = self.codec(self.clients[index].is_reconfigured);
-        match codec.decode::<C::Service>(bytes) {
+        match self.codec.decode::<C::Service>(bytes) {
             Err(_) => self.counts.unreadable += 1,
             Ok((Sender::FrontEnd(from), Packet::Message(Message::Tell { body, .. }))) => {
                 self.workloads[index].hear(now, from, &body, bytes);

@@ -19,11 +19,11 @@ impl<C: Checker> Cluster<C> {
             return self.client_fault(fault);
         }
         if kind == Kind::Sever {
-            let awaits_copy = |id: u16| {
+            let is_recovering = |id: u16| {
                 let host = self.nodes[usize::from(id)].host.as_ref();
                 host.is_none_or(|host| host.status().recovering)
             };
-            if awaits_copy(target) || awaits_copy(amount as u16) {
+            if is_recovering(target) || is_recovering(amount as u16) {
                 // A replica with an empty disk would correctly wait for the other one forever.
                 self.counts.skipped += 1;
                 return;
@@ -62,7 +62,6 @@ impl<C: Checker> Cluster<C> {
                 self.nodes[id.index()].start_fails = Some(amount);
             }
             Kind::FalseDependencies => self.claim_false_dependencies(id, amount),
-            Kind::Replace => self.replace(fault),
             Kind::SyncFails => {
                 node.may_stop = true;
                 if let Some(disk) = node.disk() {
@@ -125,7 +124,7 @@ impl<C: Checker> Cluster<C> {
         *self.counts.faults.entry(fault.kind).or_default() += 1;
         match fault.kind {
             Kind::Roam => self.clients[client].roam(),
-            Kind::Renew => self.renew(fault.target, false),
+            Kind::Renew => self.renew(fault.target),
             Kind::Return => {
                 self.vanished[client] = false;
                 let mutation = Some(ClientMutation::ReusesRequestNumbers);
@@ -153,13 +152,8 @@ impl<C: Checker> Cluster<C> {
     /// Sends an update with false dependencies from an unknown client, without the simulated network. The
     /// replica must reject it and not change.
     fn claim_false_dependencies(&mut self, id: ReplicaId, more: u64) {
-        let is_reconfigured = self.nodes[id.index()].is_reconfigured;
-        let membership = self.config.membership(is_reconfigured);
-        let codec = self.codec(is_reconfigured);
+        let membership = self.config.membership;
         let Some(host) = self.nodes[id.index()].host.as_ref() else { return };
-        if !membership.is_writable(id) {
-            return;
-        }
         let front_end = ClientId(u64::MAX - self.counts.events);
         let serial = Serial::default();
         let Some(op) = self.checker.any_op() else { return };
@@ -170,7 +164,7 @@ impl<C: Checker> Cluster<C> {
         let request = RequestId { front_end, serial };
         let update = Update::<C::Service> { id: request, acknowledged: serial, prev, op };
         let packet = Packet::Message(Message::Update(update));
-        let Ok(bytes) = codec.encode(Sender::FrontEnd(front_end), &packet) else { return };
+        let Ok(bytes) = self.codec.encode(Sender::FrontEnd(front_end), &packet) else { return };
         let to = node_address(id);
         let from = ([10, 2, 0, 1], 6_000).into();
         self.at(self.now, Scheduled::Message { to, from, bytes });
@@ -266,12 +260,6 @@ impl<C: Checker> Cluster<C> {
         self.log(|| "the faults end".into());
         self.network.heal();
         let now = self.now;
-        // The operator stops a replaced replica that is still running.
-        let has_come = self.nodes.last().is_some_and(|node| !node.absent);
-        let old = self.config.replaced.filter(|_| has_come);
-        if let Some(old) = old.filter(|old| !self.nodes[old.index()].absent) {
-            self.leave(old);
-        }
         for index in 0..self.nodes.len() {
             let node = &mut self.nodes[index];
             node.slow = (0, 0);

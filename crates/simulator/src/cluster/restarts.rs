@@ -26,7 +26,6 @@ impl<C: Checker> Cluster<C> {
             (_, None) if is_loss => {
                 self.fail("a replica without data loss is never refused");
             }
-            (HostError::Replaced, _) if self.config.replaced == Some(id) => self.leave(id),
             (HostError::Storage(_), _) if node.may_stop => self.lose_power(id),
             (error, _) => self.fail(format!("a replica runs as long as its disk works: {error}")),
         }
@@ -109,7 +108,6 @@ impl<C: Checker> Cluster<C> {
         let has_faked_sync = disk.has_faked_sync;
         let kept = disk.clone();
         let node = &mut self.nodes[id.index()];
-        let waited = node.awaits_copy;
         let mut opened = node.open(&config, (disk, first), now, node_address);
         let nothing =
             matches!(&opened, Err(HostError::Storage(StorageError::Uninitialised { .. })));
@@ -132,19 +130,8 @@ impl<C: Checker> Cluster<C> {
             return;
         }
         node.was_up = true;
-        let awaits_copy = node.awaits_copy;
-        let is_sound = node.suspect.is_none();
-        let is_newcomer = config.membership(true).is_newcomer(id);
-        if first.is_none() && !waited {
-            if is_sound {
-                if self.nodes[id.index()].is_reconfigured && !is_newcomer {
-                    self.checker.recorded(id);
-                }
-                self.check_recovery(id, has_faked_sync);
-            }
-        } else if is_newcomer && !awaits_copy {
-            // With this seeded bug, the new replica does not wait for a copy at its first start.
-            self.has_copy(id);
+        if first.is_none() && node.suspect.is_none() {
+            self.check_recovery(id, has_faked_sync);
         }
         self.due(id, now);
     }
@@ -195,10 +182,8 @@ impl<C: Checker> Cluster<C> {
             node.host.as_ref().map_or(0, |host| host.state().replica.count_of(id))
         };
         let own = count(&self.nodes[id.index()]);
-        let is_reconfigured = self.nodes[id.index()].is_reconfigured;
-        let peers = self.nodes.iter().filter(|node| node.id != id && node.idle_until <= self.now);
-        let peers =
-            peers.filter(|node| node.is_reconfigured == is_reconfigured && !node.awaits_copy);
-        self.config.membership.is_writable(id) && peers.into_iter().any(|peer| count(peer) > own)
+        let mut peers =
+            self.nodes.iter().filter(|node| node.id != id && node.idle_until <= self.now);
+        peers.any(|peer| count(peer) > own)
     }
 }

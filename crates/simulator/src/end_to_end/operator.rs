@@ -171,7 +171,7 @@ impl Operator {
 
     fn begin_backup(&mut self, cluster: &mut Replicas, source: ReplicaId) {
         let (client, address) = cluster.open_socket(0);
-        let identity = cluster.config.identity_of::<Ledger>(source, false);
+        let identity = cluster.config.identity_of::<Ledger>(source);
         self.download = Some(Download {
             source,
             client,
@@ -218,7 +218,7 @@ impl Operator {
         let _program = version::enter(newest);
         for id in cluster.config.membership.members() {
             let after_ms = self.random.between(1, within_ms.max(1));
-            let identity = cluster.config.identity_of::<Ledger>(id, false);
+            let identity = cluster.config.identity_of::<Ledger>(id);
             let directory = self.random.below(u64::MAX);
             let start = EPOCH + cluster.now + u64::from(id.0);
             let disk =
@@ -242,7 +242,7 @@ impl Download {
     /// Handles the chunks that have arrived, and asks for more. Returns whether the backup is complete.
     fn poll(&mut self, cluster: &mut Replicas) -> bool {
         let now = Duration::from_micros(cluster.now);
-        let codec = cluster.codec(false).of_service::<Ledger>();
+        let codec = cluster.codec.of_service::<Ledger>();
         while let Some(bytes) = cluster.receive(self.address) {
             if let Ok((_, Packet::BackupChunk(chunk))) = codec.decode::<Ledger>(&bytes)
                 && self.transfer.take(now, &chunk)
@@ -309,7 +309,7 @@ fn send_blocked_update(cluster: &mut Replicas, oracle: &mut Oracle, id: ReplicaI
         prev: membership.zero().with(other, 2 * EPOCH),
         op: oracle.new_blocked_update(),
     };
-    let codec = cluster.codec(false).of_service::<Ledger>();
+    let codec = cluster.codec.of_service::<Ledger>();
     let bytes =
         codec.encode(Sender::FrontEnd(front_end), &Packet::Message(Message::Update(update)));
     cluster.send(address, node_address(id), bytes.expect("the update is short"));

@@ -12,14 +12,16 @@ use chinwag_models::model::ServiceKind;
 pub(super) fn plan(seed: u64) -> Plan {
     let random = &mut Random::of(&[seed, 0xe2e]);
     let replicas = random.pick(&[1, 2, 2, 3, 3, 3, 3, 4, 5]);
-    let writable = if replicas > 2 && random.chance(150) { replicas - 1 } else { replicas };
+    // The tests name seeds that were found when this number chose a read-only replica.
+    if replicas > 2 {
+        random.chance(150);
+    }
     let mut settings = Settings {
         replicas,
-        writable,
         clients: random.between(2, 5),
         copies: random.pick(&[1, 1, 1, 2]),
         batch: random.pick(&[0, 0, 0, 1, 4]),
-        ack_replicas: if random.chance(100) { random.between(1, writable) } else { 1 },
+        ack_replicas: if random.chance(100) { random.between(1, replicas) } else { 1 },
         faults_end_ms: SMALL_MS,
         loss: random.pick(&[0, 0, 20, 100, 300]),
         duplicate: random.pick(&[0, 0, 50, 300]),

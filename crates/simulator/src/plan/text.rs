@@ -45,7 +45,6 @@ impl Plan {
     pub fn parse(text: &str) -> Result<Self, String> {
         let settings = Settings {
             replicas: 3,
-            writable: 3,
             clients: 1,
             copies: 1,
             ack_replicas: 1,

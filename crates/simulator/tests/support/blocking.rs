@@ -50,7 +50,7 @@ impl<S: Service> Clone for Shared<S> {
 impl<S: Service> Shared<S> {
     /// Replicas that have started and know each other.
     pub fn new(replicas: u16) -> Self {
-        let shared = Self::starting(replicas, replicas);
+        let shared = Self::starting(replicas);
         shared.pass(Duration::from_secs(1));
         shared
     }
@@ -58,7 +58,7 @@ impl<S: Service> Shared<S> {
     /// Three replicas that know each other, on connections with this rate in kB/s and this round trip. The
     /// clients are near to all of them.
     pub fn connected(rate: u64, round_trip_ms: u64) -> Self {
-        let shared = Self::starting(3, 3);
+        let shared = Self::starting(3);
         shared.network().settings.rate = rate;
         for replica in 0..3 {
             shared.set_round_trip((replica, (replica + 1) % 3), round_trip_ms);
@@ -68,11 +68,10 @@ impl<S: Service> Shared<S> {
         shared
     }
 
-    /// Replicas that have sent nothing yet. The first ones take updates.
-    pub fn starting(replicas: u16, writable: u16) -> Self {
+    /// Replicas that have sent nothing yet.
+    pub fn starting(replicas: u16) -> Self {
         let settings = Settings {
             replicas: replicas.into(),
-            writable: writable.into(),
             ack_replicas: 1,
             delay_ms: 1,
             ..Settings::default()
@@ -193,7 +192,7 @@ impl<S: Service> Shared<S> {
         let from = ClientProcess::new(client.0 as u16).address;
         cluster.external_clients.entry(from).or_default();
         let packet = Packet::Message(Message::Update(update));
-        let bytes = cluster.config.codec(false).encode(Sender::FrontEnd(client), &packet).unwrap();
+        let bytes = cluster.config.codec().encode(Sender::FrontEnd(client), &packet).unwrap();
         cluster.send(from, node_address(ReplicaId(replica)), bytes);
     }
 
@@ -249,7 +248,7 @@ impl<S: Service> Clock for Shared<S> {
 impl<S: Service> Transport for Socket<S> {
     fn send(&mut self, to: Address, bytes: Vec<u8>) -> io::Result<()> {
         let World { cluster, sent } = &mut *self.0.0.borrow_mut();
-        let codec = cluster.config.codec(false);
+        let codec = cluster.config.codec();
         let kind = match codec.decode::<S>(&bytes).expect("a client sends valid messages").1 {
             Packet::Message(Message::Update(_)) => Some(0),
             Packet::Message(Message::Query { .. }) => Some(1),

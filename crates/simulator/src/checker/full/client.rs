@@ -32,9 +32,6 @@ pub struct FullClient {
     held: VecDeque<(ClientId, Vec<u8>, Vec<u8>)>,
     /// Updates without a reply when the client's process ended. Each may or may not take effect.
     pub(super) abandoned: Tags,
-    /// In a run with a replacement: the length of timestamps after it, and the client's state with such
-    /// timestamps.
-    wide: Option<(usize, ClientNodeState)>,
 }
 
 impl Workload<Application> for FullClient {
@@ -70,15 +67,11 @@ impl Workload<Application> for FullClient {
     }
 
     fn renew(&mut self, now: Duration, setup: ClientSetup, config: &ClusterConfig) {
-        let entries = setup.codec.membership.writable.into();
         let left = self.driver.renew(setup, config);
         for request in left.iter().rev() {
             self.abandon(request);
         }
         self.local.state = self.driver.state().clone();
-        if let Some(seen) = &mut self.local.last_answer {
-            seen.ts = seen.ts.widened(entries);
-        }
         self.local.required = None;
         self.held.clear();
         self.set_local(self.local.clone());
@@ -121,29 +114,13 @@ impl FullClient {
         let (local, _) = client.start();
         let tags = tags.collect();
         let held = VecDeque::new();
-        let entries = config.replaced.map(|_| usize::from(config.membership(true).writable));
-        let wide = entries.map(|entries| (entries, local.clone()));
         let is_new = Cell::new(true);
         let abandoned = Tags::default();
-        let mut workload = Self { client, driver, local, tags, is_new, held, abandoned, wide };
-        workload.set_local(workload.local.clone());
-        workload
-    }
-
-    /// Returns the client's state for the checker.
-    pub(super) fn shown(&self) -> &ClientNodeState {
-        self.wide.as_ref().map_or(&self.local, |(_, wide)| wide)
+        Self { client, driver, local, tags, is_new, held, abandoned }
     }
 
     fn set_local(&mut self, next: ClientNodeState) {
         self.is_new.set(true);
-        if let Some((entries, wide)) = &mut self.wide {
-            *wide = next.clone();
-            wide.state.ts = next.state.ts.widened(*entries);
-            if let Some(seen) = &mut wide.last_answer {
-                seen.ts = seen.ts.widened(*entries);
-            }
-        }
         self.local = next;
     }
 
