@@ -2,7 +2,7 @@
 
 use crate::{
     CliError, backup, call, cluster, directory, error::EXIT_CODES, gateway, generate, health, keys,
-    members, output, serve, status, top,
+    members, output, recover, serve, status, top,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::process::{ExitCode, Termination};
@@ -72,6 +72,9 @@ commands! {
     /// Remove a member from a cluster.
     #[command(after_help = members::ABOUT)]
     Remove(members::RemoveArgs) => members::remove;
+    /// Continue with the members that answer, after a majority is lost for good.
+    #[command(after_help = recover::ABOUT)]
+    Recover(recover::RecoverArgs) => recover::recover;
     /// Find the problems of a cluster, and print their remedies.
     Doctor(health::DoctorArgs) => health::doctor;
     /// Verify the models of the service, and more: see `check --help`.

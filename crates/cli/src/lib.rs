@@ -38,6 +38,7 @@ mod logs;
 mod members;
 mod output;
 mod progress;
+mod recover;
 mod serve;
 mod services;
 mod status;

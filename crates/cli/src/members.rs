@@ -27,10 +27,10 @@ member had are lost.
 The command needs the key ring of the replicas. It can be interrupted and repeated.";
 
 /// Members notice within this time that a peer has stopped or has returned, also over long links.
-const MEMBERS_NOTICE_WITHIN: Duration = Duration::from_secs(12);
+pub const MEMBERS_NOTICE_WITHIN: Duration = Duration::from_secs(12);
 
 /// The pause between two checks whether a change has taken effect.
-const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+pub const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a step can take before the command says that it waits for it.
 const QUIET_FOR: Duration = Duration::from_millis(500);
@@ -119,7 +119,7 @@ pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
 }
 
 /// Returns the present or former member with this name or address.
-fn find(survey: &Survey, text: &str) -> Result<MemberName, CliError> {
+pub fn find(survey: &Survey, text: &str) -> Result<MemberName, CliError> {
     let group = &survey.group;
     let answers_there = names(group).into_iter().find(|name| survey.address_of(*name) == text);
     let named = text.parse().ok().filter(|name| group.has_had(*name));
@@ -149,18 +149,26 @@ fn check(survey: &Survey, name: MemberName, args: &RemoveArgs) -> Result<(), Cli
                  are safe, and so are those that several replicas have acknowledged \
                  (`durability.ack_replicas`)."
             );
-            if args.yes {
-                return Ok(());
-            }
-            if !io::stdin().is_terminal() {
-                return refused("add --yes to accept this loss".into());
-            }
-            eprintln!("Remove {name}? [yes/no]");
-            let mut answer = String::new();
-            let is_read = io::stdin().read_line(&mut answer).is_ok();
-            let is_accepted = is_read && ["y", "yes"].contains(&answer.trim());
-            if is_accepted { Ok(()) } else { refused("the answer was not `yes`".into()) }
+            confirm(&format!("Remove {name}?"), args.yes).or_else(|why| refused(why.into()))
         }
+    }
+}
+
+/// Asks the operator to accept a loss of data, unless `is_accepted` already. Errors: the reason for a refusal.
+pub fn confirm(question: &str, is_accepted: bool) -> Result<(), &'static str> {
+    if is_accepted {
+        return Ok(());
+    }
+    if !io::stdin().is_terminal() {
+        return Err("add --yes to accept this loss");
+    }
+    eprintln!("{question} [yes/no]");
+    let mut answer = String::new();
+    let is_read = io::stdin().read_line(&mut answer).is_ok();
+    if is_read && ["y", "yes"].contains(&answer.trim()) {
+        Ok(())
+    } else {
+        Err("the answer was not `yes`")
     }
 }
 
@@ -263,6 +271,8 @@ impl Removal {
             Objection::NoMember
             | Objection::LastMember
             | Objection::NoFreeEntry
+            | Objection::HasMajority
+            | Objection::OtherSurvivors
             | Objection::InUse(_)
             | Objection::TooFew(_) => false,
         };
@@ -305,13 +315,13 @@ impl Removal {
 }
 
 /// A socket with the key of the replicas.
-struct Link {
+pub struct Link {
     transport: ReplicaTransport,
     codec: Codec,
 }
 
 impl Link {
-    fn open(settings: &Config, to: SocketAddr) -> io::Result<Self> {
+    pub fn open(settings: &Config, to: SocketAddr) -> io::Result<Self> {
         // The messages are the same for every service, so any one will do.
         services::ready_made_table(Counter::NAME).install();
         let own: IpAddr = match to.ip() {
@@ -329,7 +339,7 @@ impl Link {
         own.is_ipv6() == to.is_ipv6() && own.ip().is_loopback() == to.ip().is_loopback()
     }
 
-    fn ask(
+    pub fn ask(
         &mut self,
         to: SocketAddr,
         command: &GroupCommand,
@@ -359,20 +369,20 @@ fn closing(waits_for: &[MemberName]) -> String {
     }
 }
 
-fn names(group: &Group) -> Vec<MemberName> {
+pub fn names(group: &Group) -> Vec<MemberName> {
     group.members().map(|(name, _)| name).collect()
 }
 
-fn answering(survey: &Survey) -> Vec<MemberName> {
+pub fn answering(survey: &Survey) -> Vec<MemberName> {
     names(&survey.group).into_iter().filter(|name| survey.answer_of(*name).is_some()).collect()
 }
 
-fn texts(names: &[MemberName]) -> Vec<String> {
+pub fn texts(names: &[MemberName]) -> Vec<String> {
     names.iter().map(MemberName::to_string).collect()
 }
 
 /// Returns `rm0 at a:7400, rm1 at b:7400 (does not answer)`.
-fn listed(survey: &Survey) -> String {
+pub fn listed(survey: &Survey) -> String {
     let entry = |name: MemberName| {
         let silence = if survey.answer_of(name).is_some() { "" } else { " (does not answer)" };
         format!("{name} at {}{silence}", survey.address_of(name))
