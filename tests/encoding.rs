@@ -185,7 +185,6 @@ impl Pair {
             front_end: ClientId(2),
             incarnation: 0,
             codec: hosts::codec(GROUP),
-            earlier: Vec::new(),
             replicas: vec![Some(address(0)), None],
             retry_after: Duration::from_secs(1),
             give_up_after: Duration::from_secs(10),

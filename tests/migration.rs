@@ -322,7 +322,6 @@ fn old_client_learns_the_decision_of_a_new_replica() {
         front_end: ClientId(5),
         incarnation: 0,
         codec: config.codec(),
-        earlier: Vec::new(),
         replicas: vec![Some(([127, 0, 0, 1], 9).into())],
         retry_after: Duration::from_secs(1),
         give_up_after: Duration::from_secs(1),

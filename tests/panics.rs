@@ -235,7 +235,6 @@ impl Cluster {
             front_end: ClientId(number),
             incarnation: 0,
             codec: hosts::codec(membership),
-            earlier: Vec::new(),
             replicas: (0..membership.replicas).map(|id| Some(address(id))).collect(),
             retry_after: Duration::from_millis(200),
             give_up_after: Duration::from_secs(60),

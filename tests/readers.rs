@@ -307,7 +307,7 @@ fn idle_readers_cause_little_traffic() {
 #[test]
 fn member_holds_a_limited_number_of_polls() {
     let mut network = Network::new(RECENT_BYTES_MAX, 0);
-    let progress = ReaderProgress { held: GROUP.zero(), discarded: GROUP.zero() };
+    let progress = ReaderProgress { held: GROUP.zero(), discarded: GROUP.zero(), epoch: 0 };
     let poll = Packet::<Counter>::ReaderPoll(ReaderPoll { progress, pace: Pace::Round });
     let bytes = codec(GROUP).encode(Sender::Replica(ReplicaId::READER), &poll).unwrap();
     let member = network.hosts.get_mut(&1).unwrap();

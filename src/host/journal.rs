@@ -636,10 +636,10 @@ mod tests {
     }
 
     #[test]
-    fn copy_from_a_cluster_of_another_size_is_not_stored() {
+    fn unsound_copy_is_not_stored() {
         let mut journal = Parts::new(&config()).journal;
 
-        let end = journal.begin_checkpoint_of_copy(&mut Replica::empty(3), 2).unwrap();
+        let end = journal.begin_checkpoint_of_copy(&mut Replica::empty(17)).unwrap();
 
         assert!(matches!(end, Some(CheckpointEnd::Unencodable(_))), "{end:?}");
         assert_eq!(journal.reload().unwrap().snapshot, None);

@@ -224,7 +224,9 @@ mod tests {
                 .messages_mut()
                 .push((Destination::Replica(PEER), Message::Pull { replica_ts: MEMBERS.zero() }));
         }));
-        assert!(needs_sync(|outbox| outbox.queue_packet(PEER, Packet::Replaced)));
-        assert!(needs_sync(|outbox| outbox.queue_addressed(address(1).into(), &Packet::Replaced)));
+        assert!(needs_sync(|outbox| outbox.queue_packet(PEER, Packet::OfferRequest)));
+        assert!(needs_sync(
+            |outbox| outbox.queue_addressed(address(1).into(), &Packet::OfferRequest)
+        ));
     }
 }

@@ -273,7 +273,7 @@ mod tests {
                 .to_string()
                 .parse()
                 .unwrap();
-            assert_eq!(token.claims(codec, &[]).unwrap(), [Claim::new(None, &ts)]);
+            assert_eq!(token.claims(codec).unwrap(), [Claim::new(None, &ts)]);
         }
     }
 

@@ -153,6 +153,9 @@ impl Hook<Transcript> for Ghost {
             match change {
                 Change::Log { records, .. } => self.logged(me, records),
                 Change::Discard { upto } => self.discarded(me, upto, &after.replica),
+                Change::PassGap { .. } | Change::Enter { .. } | Change::Leave { .. } => {
+                    unreachable!("the members are fixed")
+                }
                 Change::Join { .. } | Change::Accept { .. } | Change::RaiseBarrier { .. } => {}
             }
         }

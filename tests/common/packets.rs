@@ -154,8 +154,11 @@ fn sequencing() -> impl Strategy<Value = Sequencing<Store>> {
         ballot().prop_map(|ballot| Sequencing::Accepted { ballot }),
         ballot().prop_map(|ballot| Sequencing::Chosen { ballot }),
         (0..99u64).prop_map(|position| Sequencing::RaiseBarrier { position }),
-        (0..99u64, timestamp())
-            .prop_map(|(position, replica_ts)| Sequencing::BarrierRaised { position, replica_ts }),
+        (0..99u64, timestamp()).prop_map(|(position, replica_ts)| Sequencing::BarrierRaised {
+            position,
+            replica_ts,
+            epoch: position
+        }),
     ]
 }
 

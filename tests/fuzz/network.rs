@@ -149,7 +149,6 @@ fn session() -> Session<Store> {
         front_end: ClientId(7),
         incarnation: 0,
         codec: codec(),
-        earlier: Vec::new(),
         replicas: GROUP.members().map(|id| Some(address(id.0))).collect(),
         retry_after: Duration::from_secs(1),
         give_up_after: Duration::from_secs(1),

@@ -112,7 +112,7 @@ pub fn snapshot(bytes: &[u8]) -> bool {
     let Ok(replica) = bounded(bytes, || decode(bytes)) else { return false };
     let written = encoding::encode::<Store, _>(&replica).expect("a decoded state can be encoded");
     assert_eq!(decode(&written).ok().as_ref(), Some(&replica));
-    replica.is_sound(GROUP.writable.into())
+    replica.is_sound()
 }
 
 pub fn snapshot_seeds() -> Vec<Vec<u8>> {

@@ -21,7 +21,7 @@ impl Leader {
     fn elected_for(op: BankOp) -> Self {
         let mut leader = Self(Self::node().start(Replica::empty(3), &mut Effects::default()));
         leader.update(request(1), op);
-        leader.hears(Sequencing::Joined { view: VIEW, accepted: None, barrier: 0 });
+        leader.hears(Sequencing::Joined { view: VIEW, accepted: None });
         leader
     }
 
@@ -87,13 +87,14 @@ fn candidate_stops_waiting_for_a_failed_voter() {
         |from, vote| Input::Message(Sender::Replica(ReplicaId(from)), Message::Sequencing(vote));
     let old = View { round: 1, leader: ReplicaId(4) };
     let view = View { round: 2, ..VIEW };
-    let joins = |from, accepted| says(from, Sequencing::Joined { view, accepted, barrier: 0 });
+    let joins = |from, accepted| says(from, Sequencing::Joined { view, accepted });
     let withdrawal =
         |id: RequestId, prev| Update { id, acknowledged: id.serial, prev, op: BankOp::Withdraw(0) };
     let update = withdrawal(request(1), membership.zero().with(old.leader, 1));
     let ts = update.prev.with(ReplicaId::SEQUENCER, 1);
     let records = vec![Arc::new(LogRecord::new(ReplicaId::SEQUENCER, ts, update))];
-    let accepted = Arc::new(Proposal { ballot: Ballot { view: old, count: 1 }, records });
+    let accepted =
+        Arc::new(Proposal { ballot: Ballot { view: old, count: 1 }, records, group: None });
     step(says(4, Sequencing::NewView { view: old }));
     let update = Message::Update(withdrawal(request(2), membership.zero()));
     step(Input::Message(Sender::FrontEnd(request(2).front_end), update));

@@ -4,8 +4,9 @@ use crate::common::*;
 use chinwag::{
     ReplicaId, RequestId, Service, Timestamp,
     protocol::{
-        Change, ClientId, Input, Limits, LogRecord, ManagerState, Membership, Message,
-        RESTORES_MAX, Replica, ReplicaManager, Sender, Serial, Update, rules::STANDARD,
+        Change, ClientId, GroupAction, GroupCommand, Input, Limits, LogRecord, ManagerState,
+        Membership, Message, RESTORES_MAX, Replica, ReplicaManager, Sender, Sequencing, Serial,
+        Update, rules::STANDARD,
     },
     services::{OrSet, OrSetOp, Store, StoreOp, StoreQuery},
 };
@@ -181,10 +182,22 @@ fn many_restores_are_remembered_in_bounded_space() {
 }
 
 #[test]
-fn member_that_joins_after_a_restore_counts_from_one() {
-    let state = restored(&fresh::<OrSet>(Membership::of(2)).replica, Membership::of(2), true);
-    let wide = state.replica.widened(3);
-    assert!(!wide.has_lost(&ts([START, START, 1])) && wide.has_lost(&ts([START, 1, 1])));
+fn member_that_joins_after_a_restore_skips_the_lost_numbers() {
+    let membership = Membership::of(1);
+    let mut state = restored(&fresh::<OrSet>(membership).replica, membership, true);
+    let action = GroupAction::Join { address: "new:1".into(), directory: 7 };
+    let join = Message::Sequencing(Sequencing::Command(GroupCommand { changes: 0, action }));
+
+    node(0, membership).handle(
+        &mut state,
+        Input::Message(Sender::Replica(ReplicaId(0)), join),
+        &mut Default::default(),
+    );
+
+    assert_eq!(state.replica.value_ts().counts().collect::<Vec<_>>(), [START, START]);
+    assert!(
+        state.replica.has_lost(&ts([START, 1])) && !state.replica.has_lost(&ts([START, START + 1]))
+    );
 }
 
 #[test]

@@ -36,11 +36,6 @@ fn run(cluster: &Cluster, words: &[&str]) -> Output {
     command(cluster, words).output().unwrap()
 }
 
-fn restart(cluster: &mut Cluster, id: u16) {
-    assert_eq!(cluster.terminate(id).code(), Some(0));
-    cluster.run(id, false);
-}
-
 fn add(cluster: &Cluster, session: &str, at: &str, element: &str) {
     text(&run(cluster, &["update", "--session", session, "--replica", at, "add", element]));
 }

@@ -437,8 +437,7 @@ mod tests {
         pub fn new() -> Self {
             let codec = Codec::new(ClusterId(7), crate::protocol::Membership::of(1));
             let feed = Feed::starting_at(&STANDARD, &codec.membership.zero());
-            let subscribers =
-                Subscribers::new(feed, &crate::protocol::Replica::empty(1), codec, Vec::new());
+            let subscribers = Subscribers::new(feed, &crate::protocol::Replica::empty(1), codec);
             let queue = subscribers.handle(std::task::Waker::noop().clone());
             Self { subscribers, queue, codec, now: Duration::ZERO }
         }

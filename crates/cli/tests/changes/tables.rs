@@ -1,7 +1,7 @@
 //! A store whose rows are in the storage engine: copies of it, damage, and a full disk.
 #![cfg(target_os = "linux")]
 
-use super::{replace_first, restart, run, said};
+use super::{replace_first, run, said};
 use crate::{
     common::processes::{Cluster, Process, TIMEOUT, program, text, wait_until},
     failures::cluster::{in_own_namespaces, may},
