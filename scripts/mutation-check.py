@@ -27,7 +27,7 @@ ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 OUTSIDE = "outside the models"
 PARTS = [
     (OUTSIDE, r"failures|restoring|lineage|is_held_back|migrated|with_value|::map|with_op|is_sound|is_stamped"
-              r"|Refusal::|Membership::replaced| Node::|Feed<S>::(bytes|note_within_limit)"
+              r"|Refusal::| Node::|Feed<S>::(bytes|note_within_limit)"
               r"|Pending::(hold|release)|decide_storable|is_void|answer_bytes"),
     ("handshake", r"handshake\.rs"),
     ("feed, settled, held replies", r"feed\.rs|held_replies|Replica<S>::settle"),

@@ -283,9 +283,6 @@ def a_path_is_saved_as_a_scenario_and_opened_again(page, explorer, program):
             assert status == 400 and "already names a seeded bug" in why, (status, why)
         finally:
             again.close()
-    # A run with a replacement can be exported, too.
-    file = explorer.post("/api/export", {"place": {"model": "replace", "path": [0]}, "format": "scenario.txt"})
-    assert "\nreplaces\n" in file["text"], file
 
 
 def every_example_run_leads_where_it_says(explorer):

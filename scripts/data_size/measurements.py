@@ -7,6 +7,7 @@ import socket
 import statistics
 import subprocess
 import time
+import tomllib
 
 from .servers import MIB, Chinwag, free_port, peak_memory, start_all
 
@@ -49,12 +50,11 @@ def large(bench, kind, options):
     if kind is not Chinwag:
         yield size, "restore", server.restore()
         return
-    source, lost = Chinwag.configure(bench, 2, "restored")
+    [source] = Chinwag.configure(bench, 1, "restored")
     yield size, "restore", source.restore()
-    lost.restore()
-    start_all([source, lost])
+    start_all([source])
     check_values(source, size)
-    yield size, "copy", replace(bench, source, lost)
+    yield size, "copy", join(bench, source)
 
 
 def limit(bench, _, options):
@@ -176,16 +176,12 @@ def delete_all(server, size):
     return {"returned_percent": 100 - 100 * server.disk_mib() / before_mib, "seconds": time.monotonic() - begun}
 
 
-def replace(bench, source, lost):
-    lost.kill()
-    source.kill()
-    shutil.rmtree(lost.data)
+def join(bench, source):
     new = Chinwag(bench, "new")
-    bench.run(bench.chinwag, "replace", 1, "--with", f"127.0.0.1:{free_port()}", "--new-config", new.address,
-              "--data-dir", new.data, "--timeout-ms", 100, source.address)
-    start_all([source])
     with source.observed() as figures:
-        new.start("--init")
+        shutil.copy(source.address, new.address)
+        member = tomllib.loads(source.address.read_text())["replicas"][0]
+        new.start("--join", member, "--listen", f"127.0.0.1:{free_port()}", "--data-dir", new.data)
         with peak_memory(new.process) as receiver:
             new.wait_until(new.is_ready, pause_s=0.05)
     return larger_peaks(figures, receiver)
