@@ -84,7 +84,9 @@ impl From<ClientError> for Problem {
             ClientError::PostFailed { .. } | ClientError::Forked => (unavailable, "no_cluster"),
             ClientError::QueueFull => (unavailable, "overloaded"),
             ClientError::NoFence => (StatusCode::UNPROCESSABLE_ENTITY, "no_fence"),
-            ClientError::NoAddress(_) => (unavailable, "no_address"),
+            ClientError::NoAddress(_) | ClientError::NoSuchReplica(_) => {
+                (unavailable, "no_address")
+            }
             ClientError::EarlierUpdatePending | ClientError::TimedOut | ClientError::NoMajority => {
                 (StatusCode::GATEWAY_TIMEOUT, "timeout")
             }

@@ -83,6 +83,9 @@ pub enum ClientError {
         no_address(.0)
     )]
     NoAddress(Vec<String>),
+    /// The client is bound to a replica that has left, or that the cluster never had.
+    #[error("the cluster has no replica with the number {}; see `chinwag members`", .0.0)]
+    NoSuchReplica(ReplicaId),
     /// Nothing was sent: an earlier request of this session, which must come first, is not answered yet.
     #[error("not sent: an earlier request of this session is not answered yet")]
     EarlierUpdatePending,

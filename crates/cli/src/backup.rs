@@ -4,6 +4,7 @@ use crate::{CliError, config_with, contents, progress::Bar, read_config, service
 use chinwag::encoding::erased::ErasedService;
 use chinwag::{
     ReplicaId,
+    session::KnownReplica,
     storage::{Backup, BackupError, BackupFile, BackupWriter, is_empty, restore_start},
     wire::{Readiness, Status},
 };
@@ -74,12 +75,11 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
     let wait = Duration::from_millis(args.timeout_ms);
     let mut client = status::data_client(&config, wait)?;
     let at = match args.at {
-        Some(at) if at < config.membership_with_readers().replicas => ReplicaId(at),
-        Some(at) => {
-            let most = config.membership_with_readers().replicas - 1;
-            return Err(CliError::usage(format!("--replica: use 0 to {most}, not {at}")));
+        Some(at) => status::find_replica(&mut client, at, wait / 10)?,
+        None => {
+            let statuses = status::ask_all(&mut client, wait / 10);
+            most_advanced(&status::with_replicas(&client, &statuses))?
         }
-        None => most_advanced(&status::ask_all(&mut client, wait / 10)[..config.replicas.len()])?,
     };
     let bar = Bar::new();
     bar.begin(format!("backup of {at:?}"), 0);
@@ -117,9 +117,9 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
 }
 
 /// Returns the ready member that holds the most updates.
-fn most_advanced(statuses: &[Option<Status>]) -> Result<ReplicaId, CliError> {
-    let found = (0..).map(ReplicaId).zip(statuses);
-    let found = found.filter_map(|(id, status)| Some((id, status.as_ref()?)));
+fn most_advanced(statuses: &[(KnownReplica, Option<Status>)]) -> Result<ReplicaId, CliError> {
+    let found = statuses.iter().filter(|(replica, _)| !replica.is_reader);
+    let found = found.filter_map(|(replica, status)| Some((replica.name.id, status.as_ref()?)));
     let ready = found.filter(|(_, status)| status.readiness() != Readiness::Recovering);
     let most = ready.max_by_key(|(_, status)| status.replica_ts.weight());
     most.map(|(id, _)| id)

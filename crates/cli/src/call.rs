@@ -31,6 +31,9 @@ const INPUT_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64;
 /// How often to look whether another process has released a session file.
 const SESSION_POLL: Duration = Duration::from_millis(5);
 
+/// How long to look for a replica that the configuration does not list.
+const FIND_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Options of `chinwag update`, `query` and `watch`.
 #[derive(Args)]
 pub struct CallArgs {
@@ -159,7 +162,7 @@ fn read(options: &QueryArgs, since: Option<Since>) -> Result<(), CliError> {
     let query = (service.parse_query)(&words).map_err(CliError::usage)?;
     let (mut client, session) = session(args, &config)?;
     if options.fresh {
-        // The selected replica may be read-only, so any replica can take the fence.
+        // The selected replica may be a reader, so any replica can take the fence.
         client.set_route(Route::Fastest);
         client.synchronize().map_err(|error| to_cli_error(&error))?;
         client.set_route(args.at.map_or(Route::Fastest, |at| Route::Only(ReplicaId(at))));
@@ -336,8 +339,7 @@ fn session(
     }
     if let Some(at) = args.at {
         if at >= config.membership_with_readers().replicas {
-            let most = config.membership_with_readers().replicas - 1;
-            return Err(CliError::usage(format!("--replica: use 0 to {most}, not {at}")));
+            crate::status::find_replica(&mut client, at, timeout.unwrap_or(FIND_TIMEOUT))?;
         }
         client.set_route(Route::Only(ReplicaId(at)));
     }

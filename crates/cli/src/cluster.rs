@@ -1,11 +1,13 @@
 //! A cluster on this machine, each replica a process.
 
-use crate::{CliError, keys, live, output::program_name, read_config, reload_flag, stop_flag};
+use crate::{
+    CliError, keys, live, output::program_name, read_config, reload_flag, stop_flag, survey::Survey,
+};
 use chinwag::{
     Config, ReplicaId,
     config::{REPLICAS_MAX, ReplicaConfig},
     net::{self, Clock, SystemClock},
-    protocol::Membership,
+    protocol::{MemberName, Membership},
     storage::{create_private_directory, replace_file},
     wire::WRITABLE_MAX,
 };
@@ -31,16 +33,22 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// reach it.
 const KEYS: &str = "keys.toml";
 
+/// The extension of an empty file beside the configuration of a member that has left.
+const LEFT_EXTENSION: &str = "left";
+
+/// How long to wait for the others after a member has ended.
+const SURVEY_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// Replicas of a new cluster by default.
 const REPLICAS: u16 = 3;
 
 /// Options of `chinwag cluster`.
 #[derive(Args)]
 pub struct ClusterArgs {
-    /// Number of replicas that accept updates. The default is 3, or the number in an existing cluster.
+    /// Number of founding members. The default is 3, or the number in an existing cluster.
     #[arg(long)]
     replicas: Option<u16>,
-    /// Number of additional read-only replicas.
+    /// Number of readers, which answer only queries.
     #[arg(long)]
     read_only: Option<u16>,
     /// The service, if this program has several. The default is that of an existing cluster, or the
@@ -77,11 +85,11 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
         let mut command = Command::new(&program);
         // The pipe closes when this process ends for any reason, and the replica then stops, too.
         command.args(["serve", "--stop-on-eof", "--config"]).arg(path).stdin(Stdio::piped());
-        let data = read_config(path)?.replica.map(|replica| replica.data_dir);
-        if !data.unwrap_or_default().join("identity").exists() {
+        let member = read_config(path)?.replica.filter(|replica| replica.follow.is_none());
+        if member.as_ref().is_some_and(|member| !member.data_dir.join("identity").exists()) {
             command.arg("--init");
         }
-        if let Some(directory) = &args.record {
+        if let Some(directory) = member.and(args.record.as_ref()) {
             command.arg("--record").arg(directory);
         }
         children.push((*id, command.spawn().map_err(io)?));
@@ -120,7 +128,7 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
         }
     }
     supervise(&mut children, &args.dir, &stop, &reload)?;
-    if stop.load(Ordering::Relaxed) {
+    if stop.load(Ordering::Relaxed) || configs.iter().all(|(_, path)| has_left(path)) {
         Ok(())
     } else {
         Err(CliError::new(1, all_exited_message(args, children.len())))
@@ -160,7 +168,7 @@ fn describe_processes(
         let api = config.replica.as_ref().and_then(ReplicaConfig::api_address);
         Ok(json!({
             "replica": replica.0,
-            "address": config.replicas[replica.index()],
+            "address": config.addresses()[replica.index()],
             "http": http.map(|address| address.to_string()),
             "api": api.map(|address| format!("http://{address}/v1")),
             "pid": child.id(),
@@ -190,8 +198,31 @@ fn all_exited_message(args: &ClusterArgs, count: usize) -> String {
     )
 }
 
+/// Returns whether the replica with this configuration file has left its cluster.
+fn has_left(config: &Path) -> bool {
+    config.with_extension(LEFT_EXTENSION).exists()
+}
+
+/// Returns whether the others say that a founding member was removed. Later starts then leave it out.
+fn note_departure(id: ReplicaId, dir: &Path) -> bool {
+    let main = dir.join("cluster.toml");
+    let survey = read_config(&main).and_then(|config| Survey::take(&config, SURVEY_TIMEOUT));
+    let is_gone = survey.is_ok_and(|Survey { settings, group, .. }| {
+        settings.membership().is_member(id)
+            && group.name_of(id) != Some(MemberName { id, generation: 0 })
+    });
+    if is_gone {
+        // Without the file, the next start finds this out again.
+        let _ = std::fs::write(replica_config(&main, id).with_extension(LEFT_EXTENSION), "");
+    }
+    is_gone
+}
+
 /// Explains the end of a replica process, and how to start it again.
 fn exit_message(replica: ReplicaId, dir: &Path, status: ExitStatus) -> String {
+    if matches!(status.code(), Some(0 | 5)) && note_departure(replica, dir) {
+        return format!("{replica:?}: ended ({status}), because it is no member any more");
+    }
     let why = match status.code() {
         None => "killed".to_string(),
         Some(0) => "asked to stop".to_string(),
@@ -251,12 +282,13 @@ fn supervise(
     Ok(())
 }
 
-/// Returns the configuration files of the members. Creates them with free loopback ports if they do not
+/// Returns the configuration files of the replicas. Creates them with free loopback ports if they do not
 /// exist.
 fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliError> {
     let main = args.dir.join("cluster.toml");
     let paths = |membership: Membership| {
-        membership.members().map(|id| (id, replica_config(&main, id))).collect::<Vec<_>>()
+        let all = membership.members().map(|id| (id, replica_config(&main, id)));
+        all.filter(|(_, path)| !has_left(path)).collect::<Vec<_>>()
     };
     if main.exists() {
         let found = read_config(&main)?;
@@ -266,7 +298,7 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
                 "{there}, not {wanted}. Name another --dir or that --service"
             )));
         }
-        let membership = found.membership();
+        let membership = found.membership_with_readers();
         let there = [membership.writable, membership.replicas - membership.writable];
         for (wanted, there) in [args.replicas, args.read_only].into_iter().zip(there) {
             if let Some(wanted) = wanted.filter(|wanted| *wanted != there) {
@@ -289,14 +321,16 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
     create_private_directory(&args.dir).map_err(io)?;
     let addresses = net::free_addresses(count).map_err(io)?;
     let http = net::free_addresses(2 * count).map_err(io)?;
+    let mut replicas: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
+    let readers = replicas.split_off(args.replicas.unwrap_or(REPLICAS).into());
     let ring = keys::new_ring().map_err(CliError::usage)?;
     ring.write(&args.dir.join(KEYS)).map_err(CliError::usage)?;
     let mut config = Config {
         // The name is random, so that a session file of an earlier one is recognised.
         cluster: format!("local-{:08x}", getrandom::u32().map_err(CliError::usage)?),
         service: service.into(),
-        replicas: addresses.iter().map(SocketAddr::to_string).collect(),
-        readers: Vec::new(),
+        replicas,
+        readers,
         group: None,
         value_bytes_max: None,
         congestion_control: None,
@@ -309,7 +343,7 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
         Config::parse(path, &text).map_err(CliError::usage)?;
         replace_file(path, text.as_bytes()).map_err(io)
     };
-    let paths = paths(config.membership());
+    let paths = paths(config.membership_with_readers());
     for (id, path) in &paths {
         let api = match args.api {
             Some(first) => first.saturating_add(id.0).to_string(),
@@ -317,7 +351,14 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
         };
         let http = Some(http[id.index()].to_string());
         let api = Some(api);
-        let replica = ReplicaConfig::new(id.0, format!("{id:?}").into());
+        let data_dir = format!("{id:?}").into();
+        let replica = if config.membership().is_member(*id) {
+            ReplicaConfig::new(id.0, data_dir)
+        } else {
+            let source = config.replicas[id.index() % config.replicas.len()].clone();
+            let listen = Some(addresses[id.index()].to_string());
+            ReplicaConfig { listen, data_dir, ..ReplicaConfig::reader(source) }
+        };
         config.replica = Some(ReplicaConfig { http_listen: http, api, ..replica });
         write(path, &config)?;
     }

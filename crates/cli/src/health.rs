@@ -11,7 +11,8 @@ use chinwag::{
     ReplicaId, Timestamp,
     host::lagging_replicas,
     net,
-    protocol::Membership,
+    protocol::MemberName,
+    session::KnownReplica,
     wire::{LinkError, LostPeer, NoDigest, PanicReport, Status},
 };
 use clap::Args;
@@ -51,23 +52,21 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     let mut client = status::client(&config, wait)?;
     // Connects and measures the round trips, so that neither counts against the first replica.
     status::ask_all(&mut client, wait / 2);
-    let membership = config.membership_with_readers();
-    let addresses = config.addresses();
-    let places = membership.places().zip(&addresses);
-    let members: Vec<_> = places.filter(|(replica, _)| membership.is_member(*replica)).collect();
-    let asked = members.into_iter().map(|(replica, name)| {
+    let known = client.known_replicas();
+    let asked = known.iter().map(|KnownReplica { name, address, .. }| {
         let start = Instant::now();
-        Probe { replica, name, status: client.status(replica, wait), took: start.elapsed() }
+        let status = client.status(name.id, wait);
+        Probe { replica: name.id, member: *name, name: address, status, took: start.elapsed() }
     });
     let asked: Vec<_> = asked.collect();
     let mut problems = Vec::new();
     for one in &asked {
         let found = one.problems(&asked, wait);
         if !json && found.is_empty() {
-            println!("{:?} is healthy, and answers in {:.1?}", one.replica, one.took);
+            println!("{:?} is healthy, and answers in {:.1?}", one.member, one.took);
         }
         for note in one.note().into_iter().chain(one.lossy_link(&config)) {
-            let who = format!("{:?}", one.replica);
+            let who = one.member.to_string();
             if json {
                 println!("{}", json!({ "of": who, "note": note }));
             } else {
@@ -78,12 +77,13 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     }
     let statuses = asked.iter().filter_map(|one| Some((one.replica, one.status.as_ref()?)));
     let statuses: Vec<_> = statuses.collect();
-    problems.extend(quorum_problem(membership, &statuses).map(|problem| (None, problem)));
+    problems.extend(quorum_problem(&known, &statuses).map(|problem| (None, problem)));
     problems.extend(mismatch(&statuses).map(|problem| (None, problem)));
     problems
         .extend(outdated_replicas(&statuses).map(|(replica, problem)| (Some(replica), problem)));
     for (replica, problem) in &problems {
-        let who = replica.map_or("all".into(), |replica| format!("{replica:?}"));
+        let probe = asked.iter().find(|one| Some(one.replica) == *replica);
+        let who = probe.map_or("all".into(), |one| one.member.to_string());
         if json {
             println!("{}", json!({ "of": who, "problem": problem }))
         } else {
@@ -187,6 +187,7 @@ fn names(replicas: &[ReplicaId]) -> String {
 /// A replica that was asked for its status.
 struct Probe<'a> {
     replica: ReplicaId,
+    member: MemberName,
     name: &'a str,
     status: Option<Status>,
     took: Duration,
@@ -241,11 +242,17 @@ impl Probe<'_> {
             let lags: Vec<_> = status.lag.iter().copied().map(u64::from).collect();
             found.extend(lagging_replicas(&lags).into_iter().map(|absent| {
                 let log = status.log;
-let place = absent.0;
+                let member = all.iter().find(|one| one.replica == absent).map(|one| one.member);
+                let remedy = match member {
+                    Some(name) => format!(
+                        "Start {name}; if its data directory is lost, remove it with \
+                         `chinwag remove {name} --lost`"
+                    ),
+                    None => "`chinwag members` shows for whom its removal waits".into(),
+                };
                 format!(
                     "it takes no updates, because its log is full: it keeps {log} updates that {absent:?} \
-                     lacks. Start {absent:?}; if its data directory is lost, replace it with \
-                     `chinwag replace {place}`"
+                     lacks. {remedy}"
                 )
             }));
         }
@@ -270,8 +277,9 @@ let place = absent.0;
         if status.pending > 0 && all.iter().all(has_no_more) {
             found.push(format!(
                 "{} updates are blocked, and no replica has the updates that they depend on, for example \
-                 because these were lost with a replaced replica. Only the sessions of the blocked updates \
-                 are affected. A backup and a restore apply them without their dependencies",
+                 because these were lost with a removed member. Only the sessions of the blocked updates \
+                 are affected. The members apply them when they close the entry of that member: see \
+                 `chinwag members`",
                 status.pending
             ));
         } else if status.pending > 0 || status.waiting > 0 {
@@ -313,15 +321,16 @@ let place = absent.0;
 }
 
 /// Finds out whether a cluster that uses ordered updates has too few replicas for them.
-fn quorum_problem(membership: Membership, answers: &[(ReplicaId, &Status)]) -> Option<String> {
-    let voters = membership.members().filter(|replica| membership.is_writable(*replica)).count();
-    let present = answers.iter().filter(|(replica, _)| membership.is_writable(*replica)).count();
+fn quorum_problem(known: &[KnownReplica], answers: &[(ReplicaId, &Status)]) -> Option<String> {
+    let members = || known.iter().filter(|replica| !replica.is_reader);
+    let voters = members().count();
+    let present = members().filter(|one| answers.iter().any(|(id, _)| *id == one.name.id)).count();
     let has_order = answers.iter().any(|(_, status)| status.replica_ts.ordered() > 0);
     let needed = voters / 2 + 1;
     (has_order && present < needed).then(|| {
         format!(
-            "ordered updates and fresh reads need {needed} of the {voters} writable replicas, and have only \
-             {present}. Start the others"
+            "ordered updates and fresh reads need {needed} of the {voters} members, and have only \
+             {present}. Start the others; if they are lost for good, see `chinwag recover`"
         )
     })
 }

@@ -2,12 +2,16 @@
 //!
 //! The server queries the replicas over HTTP on demand, and keeps only the latest result.
 
-use crate::cluster::replica_config;
+use crate::{
+    cluster::replica_config,
+    status::{self, StatusClient},
+};
 use chinwag::{
     Config, ReplicaId,
     config::ReplicaConfig,
     http::pages::{self as http, Request},
     net::{Clock, SystemClock},
+    session::KnownReplica,
     telemetry::{
         live::{CARDS, PUBLISH_INTERVAL, STYLE},
         pages::{JSON, Response},
@@ -34,13 +38,17 @@ struct SnapshotCache {
     main: PathBuf,
     clock: SystemClock,
     last: Mutex<Option<(Duration, String)>>,
+    /// The client that learns the members.
+    client: Mutex<StatusClient>,
 }
 
 /// Serves the page on a free loopback port, and returns its address. `main` is the configuration of the
 /// cluster, in the same directory as those of the replicas.
 pub fn serve(main: &Path) -> io::Result<SocketAddr> {
     let clock = SystemClock::default();
-    let cache = SnapshotCache { main: main.into(), clock, last: Mutex::default() };
+    let config = Config::read(main).map_err(io::Error::other)?;
+    let client = Mutex::new(status::client(&config, ANSWER_TIMEOUT).map_err(io::Error::other)?);
+    let cache = SnapshotCache { main: main.into(), clock, last: Mutex::default(), client };
     let respond = move |request: &Request| respond(request, &cache);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let at = listener.local_addr()?;
@@ -72,7 +80,10 @@ impl SnapshotCache {
         match &*last {
             Some((at, text)) if now.saturating_sub(*at) < PUBLISH_INTERVAL => text.clone(),
             _ => {
-                let text = cluster(&self.main, &self.clock).to_string();
+                let mut client = self.client.lock().unwrap_or_else(PoisonError::into_inner);
+                // The first reply shows a change, and a later call gets the new members.
+                let _ = client.catch_up_nearest();
+                let text = cluster(&self.main, &client.known_replicas(), &self.clock).to_string();
                 *last = Some((now, text.clone()));
                 text
             }
@@ -80,37 +91,40 @@ impl SnapshotCache {
     }
 }
 
-/// Returns a snapshot of the cluster. Reads the configurations each time, because `chinwag replace` changes
-/// them.
-fn cluster(main: &Path, clock: &SystemClock) -> Value {
+/// Returns a snapshot of the cluster.
+fn cluster(main: &Path, known: &[KnownReplica], clock: &SystemClock) -> Value {
     let config = match Config::read(main) {
         Ok(config) => config,
         Err(error) => return json!({ "problem": error.to_string() }),
     };
-    let members: Vec<_> = config.membership().members().collect();
+    let addresses = config.addresses();
     let replicas: Vec<Value> = thread::scope(|scope| {
-        let ask = |id: &ReplicaId| {
-            let id = *id;
-            let path = replica_config(main, id);
-            scope.spawn(move || replica(id, &path, clock))
+        let ask = |KnownReplica { name, address, .. }: &KnownReplica| {
+            let place =
+                (0..).zip(&addresses).find(|(_, own)| *own == address && name.generation == 0);
+            let path = place.map(|(id, _)| replica_config(main, ReplicaId(id)));
+            // The tables of the others name a replica by its number.
+            let name = format!("{:?}", name.id);
+            let address = address.clone();
+            scope.spawn(move || match path {
+                Some(path) => replica(&name, &path, clock),
+                None => json!({ "name": name, "why": format!("runs outside of this command, at {address}") }),
+            })
         };
-        let asked: Vec<_> = members.iter().map(ask).collect();
+        let asked: Vec<_> = known.iter().map(ask).collect();
         asked.into_iter().map(|thread| thread.join().unwrap_or_default()).collect()
     });
-    let replaced: Vec<String> = Vec::new();
-    json!({
-        "cluster": config.cluster, "service": config.service, "replicas": replicas, "replaced": replaced,
-    })
+    json!({ "cluster": config.cluster, "service": config.service, "replicas": replicas })
 }
 
 /// Returns the snapshot of a replica (`live`), or the reason why there is none (`why`).
-fn replica(id: ReplicaId, path: &Path, clock: &SystemClock) -> Value {
+fn replica(name: &str, path: &Path, clock: &SystemClock) -> Value {
     let config = Config::read(path).ok().and_then(|config| config.replica);
     let data = config.as_ref().and_then(ReplicaConfig::api_address);
     let data = data.map(|api| format!("http://{api}/"));
     match state(path, clock) {
-        Ok(live) => json!({ "name": format!("{id:?}"), "live": live, "data": data }),
-        Err(why) => json!({ "name": format!("{id:?}"), "why": why }),
+        Ok(live) => json!({ "name": name, "live": live, "data": data }),
+        Err(why) => json!({ "name": name, "why": why }),
     }
 }
 

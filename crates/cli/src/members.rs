@@ -276,8 +276,6 @@ impl Removal {
             | Objection::HasMajority
             | Objection::OtherSurvivors
             | Objection::InUse(_)
-            | Objection::HasMajority
-            | Objection::OtherSurvivors
             | Objection::TooFew(_) => false,
         };
         if may_pass || self.may_be_submitted {

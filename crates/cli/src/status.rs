@@ -2,7 +2,7 @@
 
 use crate::{CliError, config_with};
 use chinwag::{Client, encoding::erased::ErasedService};
-use chinwag::{Config, Service, services::Counter, wire::Status};
+use chinwag::{Config, ReplicaId, Service, services::Counter, session::KnownReplica, wire::Status};
 use clap::Args;
 use std::{path::PathBuf, time::Duration};
 
@@ -30,28 +30,54 @@ pub fn ask_all<S: Service>(client: &mut Client<S>, wait: Duration) -> Vec<Option
     if statuses.iter().any(Option::is_some) { statuses } else { client.statuses(wait * 2) }
 }
 
+/// Pairs each replica that a client knows with its status in `statuses`.
+pub fn with_replicas(
+    client: &StatusClient,
+    statuses: &[Option<Status>],
+) -> Vec<(KnownReplica, Option<Status>)> {
+    let paired = |replica: KnownReplica| {
+        let status = statuses.get(replica.name.id.index()).cloned().flatten();
+        (replica, status)
+    };
+    client.known_replicas().into_iter().map(paired).collect()
+}
+
+/// Returns the replica in `--replica`. Asks the cluster first, because it can have other members by now.
+pub fn find_replica(
+    client: &mut StatusClient,
+    number: u16,
+    wait: Duration,
+) -> Result<ReplicaId, CliError> {
+    client.status(ReplicaId(number), wait);
+    let known: Vec<_> = client.known_replicas().iter().map(|replica| replica.name.id.0).collect();
+    let allowed = match known[..] {
+        _ if known.contains(&number) => return Ok(ReplicaId(number)),
+        [.., last] if usize::from(last) + 1 == known.len() => format!("0 to {last}"),
+        _ => format!("one of {known:?}"),
+    };
+    Err(CliError::usage(format!("--replica: use {allowed}, not {number}")))
+}
+
 /// Asks all replicas for their status and prints it.
 pub fn status(args: &StatusArgs) -> Result<(), CliError> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     let wait = Duration::from_millis(args.timeout_ms);
     let json = args.json;
-    let statuses = ask_all(&mut client(&config, wait)?, wait);
-    let membership = config.membership_with_readers();
-    let addresses = config.addresses();
-    let places = membership.places().zip(&addresses).zip(&statuses);
-    let members: Vec<_> = places.filter(|((r, _), _)| membership.is_member(*r)).collect();
-    for ((replica, address), status) in &members {
+    let mut client = client(&config, wait)?;
+    let statuses = ask_all(&mut client, wait);
+    let members = with_replicas(&client, &statuses);
+    for (KnownReplica { name, address, is_reader }, status) in &members {
+        let reader = if *is_reader { " (reader)" } else { "" };
         match status {
             status if json => {
-                let replica = replica.0;
                 let line = serde_json::json!({
-                    "replica": replica, "address": address, "status": status,
+                    "replica": name.id.0, "name": name.to_string(), "address": address, "status": status,
                 });
                 println!("{line}");
             }
-            None => println!("{replica:?} {address} does not answer"),
+            None => println!("{name} {address}{reader} does not answer"),
             Some(s) => println!(
-                "{replica:?} {address} received {:?} applied {:?} on all replicas {:?} \
+                "{name} {address}{reader} received {:?} applied {:?} on all replicas {:?} \
                  log {} blocked updates {} blocked queries {} known requests {} dropped {} \
                  acknowledges at {}{}{}{}{}{}{}{}",
                 s.replica_ts,

@@ -2,13 +2,13 @@
 
 use crate::{
     CliError, config_with,
-    status::{StatusClient, client, describe_durability},
+    status::{StatusClient, client, describe_durability, with_replicas},
     stop_flag,
 };
 use chinwag::{
-    Config, ReplicaId,
+    Config,
     net::{Clock, SystemClock},
-    protocol::Membership,
+    session::KnownReplica,
     wire::Status,
 };
 use clap::Args;
@@ -56,11 +56,7 @@ pub struct TopArgs {
 pub fn run(args: &TopArgs) -> Result<(), CliError> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     let interval = Duration::from_millis(args.interval_ms);
-    let mut poll = Poller {
-        client: client(&config, ANSWER_TIMEOUT)?,
-        last: None,
-        membership: config.membership_with_readers(),
-    };
+    let mut poll = Poller { client: client(&config, ANSWER_TIMEOUT)?, last: None };
     poll.poll();
     if args.once || args.json {
         std::thread::sleep(interval);
@@ -89,8 +85,7 @@ pub fn run(args: &TopArgs) -> Result<(), CliError> {
 
 /// A row of the table.
 struct Row {
-    /// The number of the replica.
-    place: usize,
+    replica: KnownReplica,
     status: Option<Status>,
     /// Updates and queries per second, if the replica answered twice and did not restart in between.
     rates: Option<(f64, f64)>,
@@ -98,28 +93,30 @@ struct Row {
 
 struct Poller {
     client: StatusClient,
-    last: Option<(Duration, Vec<Option<Status>>)>,
-    membership: Membership,
+    last: Option<(Duration, Vec<(KnownReplica, Option<Status>)>)>,
 }
 
 impl Poller {
     fn poll(&mut self) -> Vec<Row> {
         thread_local!(static CLOCK: SystemClock = SystemClock::default());
         let statuses = self.client.statuses(ANSWER_TIMEOUT);
+        let statuses = with_replicas(&self.client, &statuses);
         let now = CLOCK.with(Clock::now);
         let last = self.last.replace((now, statuses.clone()));
-        let row = |(i, status): (usize, Option<Status>)| {
-            let before = last.as_ref().and_then(|(at, all)| Some((*at, all[i].as_ref()?)));
+        let row = |(replica, status): (KnownReplica, Option<Status>)| {
+            let before = last.as_ref().and_then(|(at, all)| {
+                let (_, status) = all.iter().find(|(earlier, _)| *earlier == replica)?;
+                Some((*at, status.as_ref()?))
+            });
             let rates = before.zip(status.as_ref()).and_then(|((at, before), status)| {
                 let seconds = now.saturating_sub(at).as_secs_f64().max(1e-3);
                 let updates = status.updates.checked_sub(before.updates)?;
                 let queries = status.queries.checked_sub(before.queries)?;
                 Some((updates as f64 / seconds, queries as f64 / seconds))
             });
-            Row { place: i, status, rates }
+            Row { replica, status, rates }
         };
-        let is_member = |(i, _): &(usize, _)| self.membership.is_member(ReplicaId(*i as u16));
-        statuses.into_iter().enumerate().filter(is_member).map(row).collect()
+        statuses.into_iter().map(row).collect()
     }
 }
 
@@ -127,8 +124,9 @@ fn json(config: &Config, rows: &[Row]) -> serde_json::Value {
     let replicas = rows.iter().map(|row| {
         let state = row.status.as_ref().map_or("down", |status| status.readiness().word());
         serde_json::json!({
-            "replica": row.place,
-            "address": config.addresses()[row.place],
+            "replica": row.replica.name.id.0,
+            "name": row.replica.name.to_string(),
+            "address": row.replica.address,
             "state": state,
             "updates_per_second": row.rates.map(|(updates, _)| updates),
             "queries_per_second": row.rates.map(|(_, queries)| queries),
@@ -160,7 +158,7 @@ fn lines(config: &Config, rows: &[Row], columns: usize, height: usize) -> Vec<St
     // Reserve one line for the omitted replicas and one for the key bindings.
     let room = height.saturating_sub(lines.len() + LEGEND.len() + 2).max(1);
     let all = rows.iter().take(room);
-    lines.extend(all.map(|row| line(row.place, &config.addresses()[row.place], row, columns)));
+    lines.extend(all.map(|row| line(row, columns)));
     match rows.len().saturating_sub(room) {
         0 => lines.push(String::new()),
         hidden => lines.push(format!("and {hidden} more, for which there is no room")),
@@ -172,13 +170,15 @@ fn lines(config: &Config, rows: &[Row], columns: usize, height: usize) -> Vec<St
     lines
 }
 
-fn line(i: usize, address: &str, row: &Row, columns: usize) -> String {
-    let name = format!("rm{i}");
+fn line(row: &Row, columns: usize) -> String {
+    let KnownReplica { name, address, .. } = &row.replica;
+    let i = name.id.index();
+    let name = format!("{name} ");
     let Some(status) = &row.status else { return format!("{name:<5}DOWN     {address}") };
     let rate = |rate: Option<f64>| rate.map_or("-".into(), |rate| abbreviate(rate.round() as u64));
     let start = format!(
-        "{name:<5}{:<10}{:>5}{:>7}{:>7}{:>7}{:>7}{:>6}  {:<10} ",
-        status.readiness().word(),
+        "{:<15}{:>5}{:>7}{:>7}{:>7}{:>7}{:>6}  {:<10} ",
+        format!("{name:<5}{}", status.readiness().word()),
         rate(row.rates.map(|(updates, _)| updates)),
         rate(row.rates.map(|(_, queries)| queries)),
         abbreviate(status.log),
@@ -267,17 +267,19 @@ fn is_quit_key(event: &Event) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use chinwag::{Timestamp, wire::DurabilityLevel};
+    use chinwag::{ReplicaId, Timestamp, protocol::MemberName, wire::DurabilityLevel};
 
-    fn config(replicas: usize) -> Config {
-        let addresses: Vec<_> = (0..replicas).map(|i| format!("10.0.0.{i}:4001")).collect();
-        let text = format!(
-            "cluster = 'c'\nservice = 'kv'\nwritable_replicas = 2\nreplicas = {addresses:?}"
-        );
-        Config::parse("c.toml".as_ref(), &text).unwrap()
+    fn config() -> Config {
+        let text = "cluster = 'c'\nservice = 'kv'\nreplicas = ['10.0.0.0:4001']";
+        Config::parse("c.toml".as_ref(), text).unwrap()
     }
 
-    fn row(place: usize, lag: Vec<u32>) -> Row {
+    fn replica(id: u16) -> KnownReplica {
+        let name = MemberName { id: ReplicaId(id), generation: 0 };
+        KnownReplica { name, address: format!("10.0.0.{id}:4001"), is_reader: false }
+    }
+
+    fn row(place: u16, lag: Vec<u32>) -> Row {
         let zero = Timestamp::zero(2);
         let status = Status {
             leads: false,
@@ -307,14 +309,14 @@ mod tests {
             lost: Vec::new(),
             conflicts: Vec::new(),
         };
-        Row { place, status: Some(status), rates: Some((1_234_567.0, 0.4)) }
+        Row { replica: replica(place), status: Some(status), rates: Some((1_234_567.0, 0.4)) }
     }
 
     #[test]
     fn three_replicas_fit_eighty_columns_with_each_lag() {
-        let down = Row { place: 2, status: None, rates: None };
+        let down = Row { replica: replica(2), status: None, rates: None };
         let rows = [row(0, vec![0, 12_345, 99_999]), row(1, vec![1, 0, 2]), down];
-        let found = lines(&config(3), &rows, 80, 24);
+        let found = lines(&config(), &rows, 80, 24);
         let expected = [
             "cluster c, service kv: 2 of 3 replicas answer",
             "",
@@ -331,7 +333,7 @@ mod tests {
     #[test]
     fn large_table_is_truncated_and_shows_the_maximum_lag() {
         let rows: Vec<_> = (0..40).map(|place| row(place, (0..40).collect())).collect();
-        let found = lines(&config(40), &rows, 80, 24);
+        let found = lines(&config(), &rows, 80, 24);
         assert_eq!(found.len(), 23, "and a line for the keys");
         assert!(found[3].ends_with(" rm39:39"), "{}", found[3]);
         assert_eq!(found[19], "and 24 more, for which there is no room");

@@ -14,9 +14,9 @@ let last = new Map(); // the state of each replica at the last look
 /** The state that is compared to mark changes. It omits times and gossip without new records. */
 const drawn = (state) => JSON.stringify(state, (key, value) => (['gossip', 'held_ms'].includes(key) ? null : value));
 
-/** The card of a replica that answers, without the rows of replaced peers. */
-function running({ name, live }, replaced) {
-  const those = (state) => ({ ...state, table: state.table.filter((row) => !replaced.includes(row.id)) });
+/** The card of a replica that answers, without the rows of former members. */
+function running({ name, live }, replicas) {
+  const those = (state) => ({ ...state, table: state.table.filter((row) => replicas.some((one) => one.name === row.id)) });
   const [before, after] = [those(last.get(name) ?? live.state), those(live.state)];
   const changes = drawn(before) === drawn(after) ? [] : ['state'];
   const shown = card({ name, kind: 'manager', before, after, changes });
@@ -33,7 +33,7 @@ const silent = ({ name, why }) => el('article', { class: 'card silent', 'data-pa
 
 const counted = (count, one, many) => `${count} ${count === 1 ? one : many}`;
 
-function draw({ cluster, service, replicas, replaced }) {
+function draw({ cluster, service, replicas }) {
   const up = replicas.filter(({ live }) => live?.state);
   const sum = (field) => up.reduce((all, { live }) => all + live.state[field], 0);
   $('cluster').textContent = `${cluster} · ${service}`;
@@ -43,7 +43,6 @@ function draw({ cluster, service, replicas, replaced }) {
     `${up.length} of ${replicas.length} replicas answer.`,
     `${counted(sum('waiting_updates'), 'update waits for its', 'updates wait for their')} dependencies,`,
     `${counted(sum('held_queries'), 'query is', 'queries are')} blocked.`,
-    replaced.length ? `Replaced: ${replaced.join(', ')}.` : '',
   ].join(' ');
   const page = service === 'kv' ? up.find(({ data }) => data)?.data : undefined;
   $('data').hidden = !page;
@@ -51,7 +50,7 @@ function draw({ cluster, service, replicas, replaced }) {
   const all = links(replicas, last);
   $('ring').replaceChildren(...[ring(replicas, all)].filter((picture) => picture));
   $('links').replaceChildren(linkTable(all));
-  $('parties').replaceChildren(...replicas.map((one) => (one.live?.state ? running(one, replaced) : silent(one))));
+  $('parties').replaceChildren(...replicas.map((one) => (one.live?.state ? running(one, replicas) : silent(one))));
   last = new Map(up.map(({ name, live }) => [name, live.state]));
 }
 
