@@ -809,6 +809,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 Change::Enter { group, .. } => {
                     info!("{:?}: has entered {group}", self.machine.node().id);
                     self.follow_group(now, false);
+                    self.subscribers.on_epoch(now);
                     let peers = self
                         .machine
                         .node()

@@ -40,6 +40,8 @@ pub(super) struct Polls<S: Service> {
     /// The held polls by their `until`, without those that were queued because they have expired.
     expiries: BTreeSet<(Duration, ClientId)>,
     expire_at: Duration,
+    /// A poll without a notification is answered at once if its `until` is not after this time.
+    released_until: Duration,
     /// The encoded results that leave with the next commit.
     replies: Vec<(Address, RequestId, Vec<u8>)>,
 }
@@ -55,7 +57,8 @@ impl<S: Service> Polls<S> {
     pub fn new() -> Self {
         let (expiries, replies) = Default::default();
         let shares = Shares::new(POLLS_MAX, ADDRESS_FACTOR);
-        Self { held: Schedule::new(), shares, expiries, expire_at: Duration::ZERO, replies }
+        let (expire_at, released_until) = Default::default();
+        Self { held: Schedule::new(), shares, expiries, expire_at, released_until, replies }
     }
 
     /// Returns when to call [`Polls::reply`] again, or `None` if no poll is held.
@@ -74,6 +77,12 @@ impl<S: Service> Polls<S> {
 
     /// Queues all polls, because the feed that ends at `reached` is replaced.
     pub fn wake_all(&mut self, reached: &Timestamp) {
+        self.held.wake_all(reached);
+    }
+
+    /// Answers the polls that are held now, even if they have no notification. The feed ends at `reached`.
+    pub fn answer_all(&mut self, now: Duration, reached: &Timestamp) {
+        self.released_until = now + POLL_HELD_FOR;
         self.held.wake_all(reached);
     }
 
@@ -163,7 +172,7 @@ impl<S: Service> Polls<S> {
             self.held.serve_next(|held, from| {
                 let reply = match builder.due(&held.query, from) {
                     Due::Wait if now < held.until => return Some(State::Ahead),
-                    Due::Nothing(place) if now < held.until => {
+                    Due::Nothing(place) if now.max(self.released_until) < held.until => {
                         *from = Cursor::ResumePoint(place);
                         return Some(State::Idle);
                     }
