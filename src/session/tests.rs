@@ -1,3 +1,5 @@
+mod members;
+
 use super::*;
 use crate::{
     protocol::{ClusterSecret, Membership, Restore, Update},
@@ -409,11 +411,11 @@ fn status_from_before_the_restore_is_forgotten() {
     let host = crate::host::Host::<Counter, _>::open(config, storage, (), START).unwrap();
     let status = Status { replica_ts: Timestamp::from_iter([7]), ..host.status() };
     reply_in(0, &mut session, &Packet::Status(round, status));
-    assert!(session.replicas.status(ReplicaId(0)).is_some());
+    assert!(session.replicas.status(Contact(0)).is_some());
 
     contact_restored_cluster(&mut session);
 
-    assert!(session.replicas.status(ReplicaId(0)).is_none());
+    assert!(session.replicas.status(Contact(0)).is_none());
 }
 
 /// Otherwise each notification of a restored cluster would cost a further round trip.

@@ -12,6 +12,7 @@ mod directory;
 mod end_to_end;
 mod failures;
 mod live;
+mod members;
 mod observability;
 mod operating;
 mod ordered;

@@ -1,0 +1,272 @@
+//! Real processes: the commands `remove` and `members`, and clients that follow the members.
+
+use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, text, toml_of, wait_until};
+use chinwag::{Config, net, services::Counter, wire::Since};
+use serde_json::Value;
+use std::{
+    fs,
+    io::{Read, Write},
+    net::TcpStream,
+    process::{Command, Output, Stdio},
+    sync::atomic::{AtomicBool, AtomicI64, Ordering},
+    thread,
+    time::{Duration, Instant},
+};
+
+/// A replica that has joined.
+struct Joined {
+    process: Process,
+    address: String,
+    api: String,
+}
+
+fn free_address() -> String {
+    net::free_addresses(1).unwrap()[0].to_string()
+}
+
+/// Returns a command whose configuration has only these addresses.
+fn command(cluster: &Cluster, addresses: &[&str], words: &[&str]) -> Command {
+    let replicas = addresses.iter().map(ToString::to_string).collect();
+    let path = cluster.file(&format!("{}.toml", addresses.join("-")));
+    if !path.exists() {
+        fs::write(&path, toml_of(&Config { replicas, ..cluster.config.clone() })).unwrap();
+    }
+    let mut command = chinwag();
+    command.args(words).env("CHINWAG_CONFIG", path);
+    command
+}
+
+fn call(cluster: &Cluster, address: &str, words: &[&str]) -> Output {
+    command(cluster, &[address], words).output().unwrap()
+}
+
+fn failure(output: &Output) -> (Option<i32>, String) {
+    (output.status.code(), String::from_utf8_lossy(&output.stderr).into())
+}
+
+/// Returns a field of each object that a command has printed.
+fn fields(output: &Output, field: &str) -> Vec<String> {
+    let of = |line: &str| line.parse::<Value>().unwrap()[field].to_string().replace('"', "");
+    text(output).lines().map(of).collect()
+}
+
+/// Starts a new replica, and waits until it takes updates.
+fn join(cluster: &Cluster, through: &str) -> Joined {
+    let address = free_address();
+    let api = free_address();
+    let mut command = chinwag();
+    command.args(["serve", "--join", through, "--listen", &address, "--api", &api, "--data-dir"]);
+    command.arg(cluster.file(&address)).stderr(Stdio::null());
+    command.args(
+        cluster.config.key_file.iter().flat_map(|ring| ["--keys".as_ref(), ring.as_os_str()]),
+    );
+    let process = Process::spawn(&mut command);
+    wait_until("the new member serves its API", || TcpStream::connect(&api).is_ok());
+    wait_until("the new member is ready", || {
+        let status = call(cluster, &address, &["status"]);
+        status.status.success() && !text(&status).contains("RECOVERING")
+    });
+    Joined { process, address, api }
+}
+
+/// Adds 1 through the HTTP API, and returns the body of the response.
+fn add_by_http(api: &str) -> Value {
+    let mut stream = TcpStream::connect(api).unwrap();
+    let head = "Connection: close\r\nContent-Type: application/json\r\nContent-Length: 1";
+    write!(stream, "POST /v1/update HTTP/1.1\r\nHost: {api}\r\n{head}\r\n\r\n1").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    response.split_once("\r\n\r\n").unwrap().1.parse().unwrap()
+}
+
+/// Sets a flag when it is dropped, so that the threads of a failing test end.
+struct SetOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn clients_follow_from_one_to_five_to_three() {
+    let mut cluster = Cluster::start_with_keys::<Counter>(1);
+    let first = cluster.config.replicas[0].clone();
+    let [mut writer, mut poster, mut subscriber] =
+        [(); 3].map(|()| cluster.client::<Counter>(TIMEOUT));
+    subscriber.subscribe(&(), Since::Session(subscriber.token())).unwrap();
+    let [sent, notified] = [0, 0].map(AtomicI64::new);
+    let is_over = AtomicBool::new(false);
+    let goes_on = || !is_over.load(Ordering::Relaxed);
+
+    let mut members = Vec::new();
+    thread::scope(|scope| {
+        let _end = SetOnDrop(&is_over);
+        let load = scope.spawn(|| {
+            let mut longest = Duration::ZERO;
+            while goes_on() {
+                let began = Instant::now();
+                writer.update(1).unwrap();
+                longest = longest.max(began.elapsed());
+                poster.post(1).unwrap();
+                poster.flush().unwrap();
+                let own = sent.fetch_add(2, Ordering::Relaxed) / 2 + 1;
+                assert!(writer.query(()).unwrap() >= own.into());
+            }
+            println!("the longest of {sent:?} updates has taken {longest:?}");
+        });
+        scope.spawn(|| {
+            while goes_on() {
+                let next = subscriber.next_notification(Duration::from_millis(50)).unwrap();
+                let sum = next.and_then(|next| next.answer).unwrap_or(0);
+                notified.fetch_max(sum.try_into().unwrap(), Ordering::Relaxed);
+            }
+        });
+        let continues = || {
+            let target = sent.load(Ordering::Relaxed) + 6;
+            wait_until("the clients continue", || {
+                assert!(!load.is_finished());
+                notified.load(Ordering::Relaxed) >= target
+            });
+        };
+        for _ in 0..4 {
+            continues();
+            members.push(join(&cluster, &first));
+        }
+        for name in ["rm0", "rm1"] {
+            text(&call(&cluster, &members[3].address, &["remove", name]));
+            continues();
+        }
+    });
+
+    assert!(cluster.exit(0).success() && members.remove(0).process.wait().success());
+    let last = &members[2].address;
+    assert_eq!(
+        fields(&call(&cluster, last, &["members", "--json"]), "name"),
+        ["rm2", "rm3", "rm4"]
+    );
+    assert_eq!(text(&call(&cluster, last, &["query"])), sent.into_inner().to_string());
+}
+
+#[test]
+fn commands_need_only_one_address_of_a_member() {
+    let mut cluster = Cluster::start::<Counter>(2, 0);
+    let [gone, second] = [0, 1].map(|id| cluster.config.replicas[id].clone());
+    text(&call(&cluster, &second, &["remove", &gone]));
+    cluster.exit(0);
+    let new = join(&cluster, &second);
+    let run = |words: &[&str]| command(&cluster, &[&second, &gone], words).output().unwrap();
+    let backup = cluster.file("backup");
+
+    text(&run(&["update", "--replica", "0", "add", "5"]));
+
+    assert_eq!(fields(&run(&["status", "--json"]), "address"), [&*new.address, &second]);
+    assert!(text(&run(&["status"])).contains("rm0.1 "));
+    assert!(text(&run(&["top", "--once", "--interval-ms", "100"])).contains("\nrm0.1 ready"));
+    assert!(text(&run(&["doctor"])).contains("rm0.1 is healthy"));
+    assert!(
+        text(&run(&["backup", backup.to_str().unwrap(), "--replica", "0"])).contains("rm0 at [1")
+    );
+    assert_eq!(
+        text(&run(&["remove", "rm0"])),
+        "rm0 is no member any more. The members are rm0.1, rm1"
+    );
+    assert_eq!(run(&["remove", "rm0.2"]).status.code(), Some(2));
+}
+
+#[test]
+fn api_and_gateway_outlive_the_founding_member() {
+    let mut cluster = Cluster::start::<Counter>(1, 0);
+    let first = cluster.config.replicas[0].clone();
+    let api = free_address();
+    let mut gateway = command(&cluster, &[&first], &["gateway", "--listen", &api]);
+    let _gateway = Process::spawn(gateway.stdout(Stdio::null()).stderr(Stdio::null()));
+    wait_until("the gateway listens", || TcpStream::connect(&api).is_ok());
+    let members = [(); 2].map(|()| join(&cluster, &first));
+    add_by_http(&api);
+
+    text(&call(&cluster, &first, &["remove", "rm0"]));
+    cluster.exit(0);
+
+    for (id, member) in (1..).zip(&members) {
+        assert_eq!(add_by_http(&member.api)["ts"][id], 1, "rm{id} records the update itself");
+    }
+    // Requests at the same time need new sessions.
+    thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(|| add_by_http(&api));
+        }
+    });
+}
+
+#[test]
+fn lost_member_is_removed_only_after_consent() {
+    let mut cluster = Cluster::start::<Counter>(5, 0);
+    let at = cluster.config.replicas[0].clone();
+    let remove = |cluster: &Cluster, more: &[&str]| {
+        call(cluster, &at, &[&["remove", "rm4", "--timeout-ms", "500"], more].concat())
+    };
+    let answering = failure(&remove(&cluster, &["--lost", "--yes"]));
+    cluster.kill(3);
+    cluster.kill(4);
+
+    let silent = failure(&remove(&cluster, &[]));
+    let unasked = failure(&remove(&cluster, &["--lost"]));
+    let removed = text(&remove(&cluster, &["--lost", "--yes"]));
+
+    for ((code, said), remedy) in
+        [(answering, "Leave out --lost"), (silent, "add --lost"), (unasked, "add --yes")]
+    {
+        assert!(code == Some(1) && said.contains(remedy), "{said}");
+    }
+    assert!(removed.starts_with("rm4 is removed. The members are rm0, rm1, rm2, rm3"), "{removed}");
+    let members = call(&cluster, &at, &["members", "--json"]);
+    assert_eq!(fields(&members, "state"), ["member", "member", "member", "member", "lost"]);
+    assert_eq!(fields(&members, "answers"), ["true", "true", "true", "false", "false"]);
+    assert_eq!(fields(&members, "waits_for")[4], "[rm3]");
+}
+
+#[test]
+fn one_of_two_concurrent_operators_is_refused() {
+    let cluster = Cluster::start::<Counter>(2, 0);
+    let all: Vec<_> = cluster.config.replicas.iter().map(String::as_str).collect();
+    let mut commands = ["rm0", "rm1"].map(|name| command(&cluster, &all, &["remove", name]));
+
+    let mut outputs = thread::scope(|scope| {
+        commands
+            .each_mut()
+            .map(|one| scope.spawn(|| one.output().unwrap()))
+            .map(|one| one.join().unwrap())
+    });
+
+    outputs.sort_by_key(|output| output.status.code());
+    assert!(text(&outputs[0]).contains("has left"));
+    let (code, said) = failure(&outputs[1]);
+    assert!(code == Some(1) && said.contains("is not removed, because"), "{said}");
+}
+
+#[test]
+fn local_cluster_has_readers_and_lets_members_leave() {
+    let directory = tempfile::tempdir().unwrap();
+    let start = || {
+        let words =
+            ["cluster", "--replicas", "2", "--read-only", "1", "--service", "counter", "--json"];
+        Process::spawn_json(chinwag().args(words).arg("--dir").arg(directory.path()))
+    };
+    let config = directory.path().join("cluster.toml");
+    let run =
+        |words: &[&str]| chinwag().args(words).env("CHINWAG_CONFIG", &config).output().unwrap();
+    let (first, _) = start();
+    text(&run(&["update", "add", "5"]));
+    assert_eq!(run(&["update", "--replica", "2", "add", "1"]).status.code(), Some(1));
+
+    text(&run(&["remove", "rm0"]));
+    wait_until("the cluster notes it", || directory.path().join("rm0.left").exists());
+    assert!(first.terminate().success());
+    let (_second, started) = start();
+
+    assert_eq!(started["replicas"].as_array().unwrap().len(), 2);
+    text(&run(&["update", "add", "1"]));
+    wait_until("the reader follows", || text(&run(&["query", "--replica", "2"])) == "6");
+}
