@@ -69,15 +69,14 @@ fn join(cluster: &Cluster, through: &str) -> Joined {
     Joined { process, address, api }
 }
 
-/// Adds 1 through the HTTP API, and returns the body of the response.
-fn add_by_http(api: &str) -> Value {
+/// Adds 1 through the HTTP API.
+fn add_by_http(api: &str) {
     let mut stream = TcpStream::connect(api).unwrap();
     let head = "Connection: close\r\nContent-Type: application/json\r\nContent-Length: 1";
     write!(stream, "POST /v1/update HTTP/1.1\r\nHost: {api}\r\n{head}\r\n\r\n1").unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-    response.split_once("\r\n\r\n").unwrap().1.parse().unwrap()
 }
 
 /// Sets a flag when it is dropped, so that the threads of a failing test end.
@@ -189,9 +188,18 @@ fn api_and_gateway_outlive_the_founding_member() {
     text(&call(&cluster, &first, &["remove", "rm0"]));
     cluster.exit(0);
 
-    for (id, member) in (1..).zip(&members) {
-        assert_eq!(add_by_http(&member.api)["ts"][id], 1, "rm{id} records the update itself");
+    for member in &members {
+        for _ in 0..5 {
+            add_by_http(&member.api);
+        }
     }
+    let statuses = text(&call(&cluster, &members[0].address, &["status", "--json"]));
+    let recorded = |line: &str| line.parse::<Value>().unwrap()["status"]["updates"].clone();
+    assert_eq!(
+        statuses.lines().map(recorded).collect::<Vec<_>>(),
+        [5, 5],
+        "each uses its own replica"
+    );
     // Requests at the same time need new sessions.
     thread::scope(|scope| {
         for _ in 0..8 {

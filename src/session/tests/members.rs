@@ -23,7 +23,7 @@ const READER: MemberName = MemberName { id: ReplicaId::READER, generation: 0 };
 
 impl Cluster {
     fn founded_at(ports: &[u16]) -> Self {
-        let group = Group::founding(Membership::of(0), &[]);
+        let group = Group { entries: Vec::new(), ..Group::founding(Membership::of(1), &[]) };
         let mut cluster =
             Self { group, timeline: 0, running: BTreeMap::new(), now: START, received: Vec::new() };
         for port in ports {
