@@ -186,9 +186,15 @@ fn invalid_message_is_rejected_with_its_reason() {
     assert_eq!(changed(2, 9), DecodeError::Version);
     assert_eq!(changed(2, 0x11), DecodeError::Version);
     assert_eq!(changed(2, 0x10), DecodeError::Version);
-    assert_eq!(changed(3, 99), DecodeError::Kind);
+    assert_eq!(
+        changed(3, 99),
+        DecodeError::Cluster,
+        "only kinds between replicas cover the founders"
+    );
+    let fewer = Codec::new(codec().cluster, Membership::of(2));
+    assert_eq!(fewer.decode::<Store>(&good).unwrap_err(), DecodeError::Cluster);
     assert_eq!(other.decode::<Store>(&good).unwrap_err(), DecodeError::Cluster);
-    assert_eq!(changed(13, 4), DecodeError::Sender, "there is no rm4");
+    assert_eq!(changed(13, 16), DecodeError::Sender, "there is no rm16");
     assert_eq!(changed(12, 1), DecodeError::Sender, "a client does not pull");
     assert_eq!(codec().decode::<Store>(&vec![0; MESSAGE_BYTES_MAX + 1]), Err(DecodeError::TooLong));
     assert_eq!(codec().decode::<Store>(&[]), Err(DecodeError::TooShort));
@@ -272,7 +278,7 @@ fn wire_format_is_unchanged() {
     let sender = Sender::FrontEnd(update.id.front_end);
     assert_eq!(
         hex(sender, &Packet::Message(Message::Update(update))),
-        "435734003f26958b871bc2b001070001000100000000016b02767600000000"
+        "43573500de0aa6bab6df18700107000100010000016b02767600000000"
     );
     let log = record_of_lengths(&[2, 0, 1]);
     let ts = Timestamp::from_iter([3, 0, 0]);
@@ -286,7 +292,7 @@ fn wire_format_is_unchanged() {
     };
     assert_eq!(
         hex(Sender::Replica(ReplicaId(1)), &Packet::Message(Message::Gossip(gossip))),
-        "435734053f26958b871bc2b0000101000300000003400107000100000000016b027676f0000200016b00f000030001\
+        "43573505da0aa6bab6df1870000101000103000340010700010000016b027676f0000200016b00f000030001\
          6b017600000000000000000000"
     );
 }
@@ -307,7 +313,7 @@ fn record_with_an_invalid_reference_is_rejected() {
     let sender = Sender::Replica(ReplicaId(1));
     let good = codec().encode(sender, &packet).unwrap();
     // The fingerprint of the types stands between them.
-    let first = good.len() - 13 - 4 - INSTANCE_ID_BYTES;
+    let first = good.len() - 11 - 4 - INSTANCE_ID_BYTES;
     assert_eq!(good[first], 0x40, "its origin, and that its client waits for replies");
     let read = |flag| {
         let mut bytes = good.clone();
@@ -318,7 +324,7 @@ fn record_with_an_invalid_reference_is_rejected() {
     for flag in [0x10, 0x20, 0x80] {
         assert_eq!(read(flag), Err(DecodeError::Record), "{flag:x}");
     }
-    assert_eq!(read(0x03), Err(DecodeError::Record), "rm3 makes no records");
+    assert_eq!(read(0x03), Err(DecodeError::Record), "the timestamp counts no record of rm3");
 }
 
 #[test]

@@ -19,7 +19,8 @@ use tracing::warn;
 /// How often the request for the settings is repeated.
 const ASK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The file in which a replica that has joined keeps the shared settings, so that it starts without its peers.
+/// The file in which a replica that has joined keeps the shared settings, so that it starts without its
+/// peers.
 pub(crate) const SETTINGS_FILE: &str = "cluster.toml";
 
 /// How long a process waits for the settings of its cluster before it checks whether it should stop.
@@ -51,8 +52,8 @@ impl Config {
         Ok(Self { key_file: key_file.map(Path::to_path_buf), group: Some(group), ..config })
     }
 
-    /// Repeats [`Config::fetch`] with each of these addresses in turn, until a member answers. Also returns its
-    /// address. Returns `None` if `stop` is set before.
+    /// Repeats [`Config::fetch`] with each of these addresses in turn, until a member answers. Also returns
+    /// its address. Returns `None` if `stop` is set before.
     pub fn fetch_until(
         addresses: &[String],
         key_file: Option<&Path>,

@@ -47,8 +47,8 @@ pub struct Config {
     pub cluster: String,
     /// The service's name.
     pub service: String,
-    /// The addresses of the founding members, in the order of their numbers: `host:port`. The list stays as it
-    /// is when members join or leave. For a client, it only names the addresses to start from.
+    /// The addresses of the founding members, in the order of their numbers: `host:port`. The list stays as
+    /// it is when members join or leave. For a client, it only names the addresses to start from.
     pub replicas: Vec<String>,
     /// The addresses of the readers that clients with this configuration use for queries: `host:port`. Their
     /// numbers follow those of the replicas. No replica needs this list.
@@ -90,15 +90,15 @@ pub struct ReplicaConfig {
     /// Makes this process a reader: the address of the member that it polls first.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub follow: Option<String>,
-    /// Makes this process a new member: the address of any present one. If that does not answer, the addresses in
-    /// `replicas` are tried too. After the join, the setting has no effect.
+    /// Makes this process a new member: the address of any present one. If that does not answer, the
+    /// addresses in `replicas` are tried too. After the join, the setting has no effect.
     ///
-    /// A replica that also has the `id` of a founding member, and creates its directory, first tries to be that
-    /// member. It joins only if the cluster has already begun without this directory.
+    /// A replica that also has the `id` of a founding member, and creates its directory, first tries to be
+    /// that member. It joins only if the cluster has already begun without this directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub join: Option<String>,
-    /// The name or the address of a lost member, which is removed before the join. Updates that only that member
-    /// had are lost.
+    /// The name or the address of a lost member, which is removed before the join. Updates that only that
+    /// member had are lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replacing: Option<String>,
     /// The address at which others reach a replica that joins, if it differs from `listen`.
@@ -383,8 +383,8 @@ impl ReplicaConfig {
         Self { follow: Some(follow), ..Self::new(no_id(), PathBuf::new()) }
     }
 
-    /// Creates the default settings for a replica that joins through the member at this address. It still needs
-    /// [`ReplicaConfig::listen`].
+    /// Creates the default settings for a replica that joins through the member at this address. It still
+    /// needs [`ReplicaConfig::listen`].
     pub fn joining(join: String, data_dir: PathBuf) -> Self {
         Self { join: Some(join), ..Self::new(no_id(), data_dir) }
     }

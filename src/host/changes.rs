@@ -5,8 +5,8 @@ use super::{HostError, state_machine::StateMachine};
 use crate::protocol::{GroupAction, GroupCommand, Objection, ReplicaId, Service};
 use std::{collections::BTreeSet, time::Duration};
 
-/// How long a member keeps a command after it has arrived last. Otherwise a command that found no majority could
-/// take effect days later, when the member that it removes is back.
+/// How long a member keeps a command after it has arrived last. Otherwise a command that found no majority
+/// could take effect days later, when the member that it removes is back.
 pub const COMMAND_KEPT_FOR: Duration = Duration::from_secs(10);
 
 /// The members that have told this replica of its removal.

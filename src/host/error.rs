@@ -28,7 +28,8 @@ pub enum HostError {
     /// A peer says that this replica was removed as lost.
     #[error(
         "this replica was removed as lost, as {peer:?} says, and must not serve. `chinwag dump` shows the \
-         updates in its data directory. To make it a member again, start it with --join and an empty directory"
+         updates in its data directory. To make it a member again, start it with --join and an empty \
+         directory"
     )]
     Removed {
         /// The peer.
@@ -37,7 +38,8 @@ pub enum HostError {
     /// This reader is now the member with this name. It must start again as that member.
     #[error("this replica has joined its cluster as {0}, and must start again")]
     Joined(MemberName),
-    /// A replica with the settings `id` and `join` cannot be that founding member. It joins at its next start.
+    /// A replica with the settings `id` and `join` cannot be that founding member. It joins at its next
+    /// start.
     #[error(
         "the cluster already runs, so this new data directory must join it. Start the replica again"
     )]
@@ -157,7 +159,8 @@ fn restored_apart(peer: &ReplicaId, same_backup: &bool, f: &mut fmt::Formatter<'
         return write!(
             f,
             "this replica was restored, but {peer:?} has served since an earlier restore. One \
-             that is lost again cannot be restored beside the others: replace it with `chinwag serve --join ADDRESS --replacing NAME`"
+             that is lost again cannot be restored beside the others: replace it with `chinwag serve \
+             --join ADDRESS --replacing NAME`"
         );
     }
     write!(
@@ -198,7 +201,7 @@ fn other_directory(
     write!(
         f,
         "and this one is new. If the old directory was lost, put back its newest copy, or give its place to \
-         a new replica with `chinwag serve --join ADDRESS --replacing NAME`. If {from} belongs to another cluster, correct `replicas` \
-         instead"
+         a new replica with `chinwag serve --join ADDRESS --replacing NAME`. If {from} belongs to another \
+         cluster, correct `replicas` instead"
     )
 }

@@ -398,8 +398,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.machine.state()
     }
 
-    /// Returns the newest group that the replica knows. The caller must look up the addresses of new members, and
-    /// pass them to [`Host::set_peer`].
+    /// Returns the newest group that the replica knows. The caller must look up the addresses of new members,
+    /// and pass them to [`Host::set_peer`].
     pub fn group(&self) -> &Group {
         &self.group
     }

@@ -70,8 +70,8 @@ fn resolve_members(
 
 /// The addresses of the members of a replica's group.
 ///
-/// The configuration has the addresses of founding members, which can differ between hosts. Group records have
-/// those of later members.
+/// The configuration has the addresses of founding members, which can differ between hosts. Group records
+/// have those of later members.
 #[derive(Debug)]
 pub(crate) struct AddressBook {
     is_ipv6: bool,

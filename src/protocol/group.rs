@@ -33,7 +33,8 @@ pub struct Group {
     pub entries: Vec<Member>,
     /// The gaps of the latest record that made any. Every member has the earlier ones.
     pub gaps: Vec<Gap>,
-    /// After a recovery: a number above all that the lost members can have used, in any entry. Otherwise zero.
+    /// After a recovery: a number above all that the lost members can have used, in any entry. Otherwise
+    /// zero.
     pub floor: u64,
 }
 
@@ -48,8 +49,8 @@ pub struct Member {
     pub address: String,
     /// The random number of its data directory. Zero for a founding member.
     pub directory: u32,
-    /// The first record of this entry has the number after this one. It is zero unless the entry was added after
-    /// a restore or a recovery, whose lost sessions can have lower numbers.
+    /// The first record of this entry has the number after this one. It is zero unless the entry was added
+    /// after a restore or a recovery, whose lost sessions can have lower numbers.
     pub start: u64,
 }
 
@@ -354,7 +355,7 @@ impl Group {
     /// Returns the gap that begins at the cut.
     fn gap_of(&self, rules: &Rules, origin: ReplicaId) -> Gap {
         let last = self.cut.get(origin);
-        Gap { origin, last, end: rules.end_of_gap(last.max(self.floor)) }
+        Gap { origin, last, end: rules.end_of_gap(last).max(self.floor) }
     }
 
     /// Returns the gaps that a replica must pass before it can enter this group.
@@ -459,7 +460,8 @@ impl fmt::Display for Objection {
             Self::LastMember => f.write_str("a cluster needs one member at least"),
             Self::NoFreeEntry => write!(
                 f,
-                "a cluster has at most {MEMBERS_MAX} members, including lost ones whose entries are not closed yet"
+                "a cluster has at most {MEMBERS_MAX} members, including lost ones whose entries are not \
+                 closed yet"
             ),
             Self::InUse(id) => write!(f, "{id:?} has this address or this data directory"),
             Self::NoMajority => f.write_str(

@@ -88,8 +88,8 @@ pub enum Refusal {
     /// The log has reached its limit, because it keeps records for an absent member. Try again when that
     /// member is back or removed.
     LogFull,
-    /// The request builds on updates that are lost: the cluster was restored from an older backup, or the only
-    /// member that had them was removed. No replica will ever accept the request.
+    /// The request builds on updates that are lost: the cluster was restored from an older backup, or the
+    /// only member that had them was removed. No replica will ever accept the request.
     Restored,
     /// The replica cannot decode the request, or cannot encode its answer.
     Encoding,

@@ -498,8 +498,8 @@ impl<S: Service> Replica<S> {
         self.pending.keys().next()
     }
 
-    /// Returns whether the value reflects all ordered updates in the log. After a recovery, the timestamps alone
-    /// cannot tell.
+    /// Returns whether the value reflects all ordered updates in the log. After a recovery, the timestamps
+    /// alone cannot tell.
     pub(super) fn has_applied_ordered(&self) -> bool {
         self.value_ts.ordered() == self.replica_ts.ordered() && !self.pending.has_ordered()
     }

@@ -242,8 +242,8 @@ rules! {
 
     // ---- collection ----
 
-    /// A record stays in the log until every member has it. Until its entry is closed, a lost member counts as
-    /// a silent one, because further records of it can arrive.
+    /// A record stays in the log until every member has it. Until its entry is closed, a lost member counts
+    /// as a silent one, because further records of it can arrive.
     fn blocks_discard(peer: ReplicaId, membership: Membership) -> bool {
         membership.is_member(peer) || membership.is_lost(peer)
     }
@@ -350,8 +350,8 @@ rules! {
 
     // ---- changes of the members ----
 
-    /// A command takes effect only in the group that its sender saw. Otherwise a late copy of a join could add a
-    /// removed replica again, and a member could be removed after it has resumed recording.
+    /// A command takes effect only in the group that its sender saw. Otherwise a late copy of a join could
+    /// add a removed replica again, and a member could be removed after it has resumed recording.
     fn is_command_current(seen: u64, changes: u64) -> bool { seen == changes }
 
     /// A member that wants to leave records no further updates.
@@ -384,8 +384,8 @@ rules! {
     /// The causal updates of a new member run after all earlier immediate updates.
     fn first_barrier(ordered: u64) -> u64 { ordered }
 
-    /// The entry of a lost member is closed only after all members have confirmed the newest group. Any one of
-    /// them can have further records of it.
+    /// The entry of a lost member is closed only after all members have confirmed the newest group. Any one
+    /// of them can have further records of it.
     fn may_close(unconfirmed: usize, peers: usize) -> bool { unconfirmed == 0 }
 
     /// The next member of a closed entry skips all numbers that the lost one can have used.
@@ -397,8 +397,8 @@ rules! {
     /// A request that depends on a lost update is refused.
     fn refuses_lost() -> bool { true }
 
-    /// In a recovery, all survivors together take the place of a majority. So two recoveries with a survivor in
-    /// common cannot both succeed, and the leader learns every proposal that a survivor has accepted.
+    /// In a recovery, all survivors together take the place of a majority. So two recoveries with a survivor
+    /// in common cannot both succeed, and the leader learns every proposal that a survivor has accepted.
     fn is_unanimous(silent_survivors: usize) -> bool { silent_survivors == 0 }
 
     /// A survivor votes only for a recovery that keeps all of its ordered updates.

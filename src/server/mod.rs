@@ -110,8 +110,8 @@ impl<S: Service> Server<S> {
     /// Errors of the kinds [`InvalidInput`](io::ErrorKind::InvalidInput) and
     /// [`InvalidData`](io::ErrorKind::InvalidData) mean that the operator must correct the configuration.
     ///
-    /// With the setting `replica.join`, this returns only when the replica is a member, which takes as long as the
-    /// copy of the data. An error of the kind [`Interrupted`](io::ErrorKind::Interrupted) means that
+    /// With the setting `replica.join`, this returns only when the replica is a member, which takes as long
+    /// as the copy of the data. An error of the kind [`Interrupted`](io::ErrorKind::Interrupted) means that
     /// [`ServerOptions::stop`] was set before.
     pub fn start(mut config: Config, mut start: ServerOptions) -> Result<Self, ServerError> {
         if config.service != S::name() {
@@ -177,7 +177,8 @@ impl<S: Service> Server<S> {
         let members = host.group().members().count();
         if replica.follow.is_none() && ack_replicas > members {
             warn!(
-                "{id:?}: acknowledges no update, because `ack_replicas` is {ack_replicas} and the cluster has {members} members"
+                "{id:?}: acknowledges no update, because `ack_replicas` is {ack_replicas} and the cluster \
+                 has {members} members"
             );
         }
         let subscriptions = host.subscriptions(transport.waker());

@@ -234,7 +234,8 @@ impl<D: Disk> FileStorage<D> {
         Ok(self.into_disk())
     }
 
-    /// Returns the random number by which peers know this data directory. It is never zero, which means unknown.
+    /// Returns the random number by which peers know this data directory. It is never zero, which means
+    /// unknown.
     pub fn number(&self) -> u32 {
         ((self.numbers.own & 0xffff_ffff) as u32).max(1)
     }

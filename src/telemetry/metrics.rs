@@ -253,6 +253,18 @@ impl Metrics {
         gauges.leader_changes.inc_by(leader_changes.saturating_sub(gauges.leader_changes.get()));
     }
 
+    /// Removes the series of a peer that is no member any more, so that they raise no alert.
+    pub(crate) fn forget(&self, peer: ReplicaId) {
+        let Gauges { round_trip, in_flight, loss, silent, lag, .. } = &self.gauges;
+        let label = [("peer", format!("{peer:?}"))];
+        for family in [round_trip, loss] {
+            family.remove(&label);
+        }
+        for family in [in_flight, silent, lag] {
+            family.remove(&label);
+        }
+    }
+
     /// Sets how long the peers of this group have been silent.
     pub(crate) fn silent(&self, (me, membership): (ReplicaId, Membership), lost: &[LostPeer]) {
         for peer in membership.members().filter(|peer| *peer != me) {

@@ -105,7 +105,7 @@ impl<C: Clock> Telemetry<C> {
         Self {
             on_status: None,
             me,
-            membership: Membership::of(me.0 + 1),
+            membership: Membership::of(0),
             lost: BTreeMap::new(),
             clock,
             metrics,
@@ -167,6 +167,11 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
     }
 
     fn started(&mut self, membership: Membership) {
+        for gone in self.membership.members().filter(|peer| !membership.is_member(*peer)) {
+            self.metrics.forget(gone);
+            self.lost.remove(&gone);
+            self.gossip.remove(&gone);
+        }
         self.membership = membership;
         self.metrics.silent((self.me, membership), &[]);
     }

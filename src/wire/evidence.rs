@@ -25,7 +25,8 @@ pub(crate) struct Evidence {
     pub secret: Option<ClusterSecret>,
     /// In a reply: the timeline of the replica's cluster, which is zero unless the cluster was restored.
     pub timeline: u64,
-    /// From a replica: its epoch and its generation. A client sees by the epoch that the members have changed.
+    /// From a replica: its epoch and its generation. A client sees by the epoch that the members have
+    /// changed.
     pub standing: Standing,
     /// In gossip: digests of the sender's records. `storage/digests.rs` selects the records.
     pub digests: Vec<u64>,

@@ -154,7 +154,8 @@ fn check(survey: &Survey, name: MemberName, args: &RemoveArgs) -> Result<(), Cli
     }
 }
 
-/// Asks the operator to accept a loss of data, unless `is_accepted` already. Errors: the reason for a refusal.
+/// Asks the operator to accept a loss of data, unless `is_accepted` already. Errors: the reason for a
+/// refusal.
 pub fn confirm(question: &str, is_accepted: bool) -> Result<(), &'static str> {
     if is_accepted {
         return Ok(());

@@ -65,9 +65,10 @@ pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
         }
         let [survivors, lost] = [&survivors, &lost].map(|names| texts(names).join(", "));
         eprintln!(
-            "This keeps {survivors}, and removes {lost} for good. Updates that only the removed members have are \
-             lost, including acknowledged ordered updates, and sessions that have seen them get an error. If the \
-             removed members still run, there are two clusters afterwards, and both grant locks."
+            "This keeps {survivors}, and removes {lost} for good. Updates that only the removed members \
+             have are lost, including acknowledged ordered updates, and sessions that have seen them get \
+             an error. If the removed members still run, there are two clusters afterwards, and both grant \
+             locks."
         );
         confirm(&format!("Remove {lost}?"), args.yes).map_err(|why| refusal(why, &survey))?;
         survey = finish(args, &config, survey, keeper)?;
@@ -128,8 +129,8 @@ fn finish(
         survey = next.filter(|next| next.group.epoch >= survey.group.epoch).unwrap_or(survey);
     }
     let why = format!(
-        "the recovery may still take effect: it needs the votes of all survivors. The members are {}. Repeat the \
-         command",
+        "the recovery may still take effect: it needs the votes of all survivors. The members are {}. \
+         Repeat the command",
         listed(&survey)
     );
     Err(CliError::new(3, why))

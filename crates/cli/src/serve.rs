@@ -115,8 +115,8 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
 }
 
 impl ReplicaArgs {
-    /// Returns the settings without a file, and the option that has led to them. Returns `None` if the process
-    /// should stop first.
+    /// Returns the settings without a file, and the option that has led to them. Returns `None` if the
+    /// process should stop first.
     fn settings_of_cluster(
         &self,
         stop: &AtomicBool,

@@ -178,6 +178,7 @@ impl Peers {
 
     /// Follows a group record. Each member gets it with the next gossip.
     pub fn set_group(&mut self, group: &Group, now: Duration) {
+        self.report_lost_at = self.report_lost_at.map(|_| now);
         let members = group.members().map(|_| 1).sum();
         for (id, member) in group.places() {
             if self.all[id.index()].is_newer && self.all[id.index()].generation > member.generation
@@ -215,7 +216,12 @@ impl Peers {
         now: Duration,
     ) -> &mut Peer {
         let peer = &mut self.all[id.index()];
-        if peer.generation != generation || peer.is_active != is_active {
+        if peer.generation == generation && peer.is_active && !is_active {
+            // The address stays, because the member may still get the result of the vote on its removal.
+            peer.is_active = false;
+            peer.conflicts.clear();
+            peer.early = None;
+        } else if peer.generation != generation || peer.is_active != is_active {
             let replication =
                 Replication::new(self.me, &Timestamp::zero(1), 2, self.gossip_interval);
             *peer = Peer { generation, is_active, ..Peer::new(id, now, replication) };

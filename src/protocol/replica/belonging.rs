@@ -9,8 +9,8 @@ use crate::protocol::{
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// Maximum number of gaps that a replica remembers. When there are more, two old gaps of one entry are merged,
-/// and sessions that have been idle since the time between these two are refused.
+/// Maximum number of gaps that a replica remembers. When there are more, two old gaps of one entry are
+/// merged, and sessions that have been idle since the time between these two are refused.
 pub const GAPS_MAX: usize = 256;
 
 /// The default is the state of a founding member before the first change.
@@ -111,7 +111,8 @@ impl<S: Service> Replica<S> {
         }
     }
 
-    /// Enters the epoch of a group. The barrier stays, because an immediate update can still get its position.
+    /// Enters the epoch of a group. The barrier stays, because an immediate update can still get its
+    /// position.
     pub(super) fn enter(&mut self, rules: &Rules, group: &Arc<Group>, is_member: bool) {
         self.belonging.group = Some(Arc::clone(group));
         self.belonging

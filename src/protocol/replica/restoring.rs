@@ -4,7 +4,9 @@
 //! client that has seen updates which are not in the backup. Such a client is refused.
 
 use super::Replica;
-use crate::protocol::{Limits, LogRecord, Pending, ReplicaId, Rules, Service, Timestamp, View};
+use crate::protocol::{
+    GAP_NUMBERS, Limits, LogRecord, Pending, ReplicaId, Rules, Service, Timestamp, View,
+};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -104,6 +106,9 @@ impl<S: Service> Replica<S> {
         }
         let all = [&new.value_ts, &new.replica_ts].into_iter().flat_map(Timestamp::entries);
         let highest = all.map(|(_, seq)| seq).max().unwrap_or(0);
+        // After a gap, the numbers can be ahead of the clock, and the old cluster has continued with them.
+        let is_ahead = !new.gaps().is_empty() && highest + GAP_NUMBERS > start;
+        let start = if is_ahead { highest + GAP_NUMBERS + start % GAP_NUMBERS } else { start };
         let restore = Restore { backup, kept, start: start.max(highest + 1), agreed: false };
         let keeps_sessions = same_cluster && entries == held.len();
         // The restored cluster has founding members again.

@@ -64,7 +64,8 @@ impl ReplicaManager {
         !self.is_reader() && self.relation(replica, self.id, replica.standing()) != Relation::Member
     }
 
-    /// Returns whether a removed replica can end, after `told` of the `members` of a newer group have said so.
+    /// Returns whether a removed replica can end, after `told` of the `members` of a newer group have said
+    /// so.
     pub fn may_end<S: Service>(&self, replica: &Replica<S>, told: usize, members: usize) -> bool {
         replica.leave().is_none() || self.rules.has_handed_over(told, members)
     }

@@ -37,7 +37,8 @@ pub struct ReplicaManager {
     pub membership: Membership,
     /// The addresses of the founding members, for the first group record. Empty in models.
     pub addresses: Vec<String>,
-    /// Founding members to which the replica sends gossip without being asked. After a change, it sends to all.
+    /// Founding members to which the replica sends gossip without being asked. After a change, it sends to
+    /// all.
     pub partners: Vec<ReplicaId>,
     /// Number of accepted updates after which gossip is sent at once. With zero, only the timer sends gossip.
     pub batch: u32,

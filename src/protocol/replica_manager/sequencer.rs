@@ -362,7 +362,10 @@ impl ReplicaManager {
 
     /// Returns whether the leader has proposed a recovery, and has received further ordered updates since.
     fn is_outdated<S: Service>(&self, state: &ManagerState<S>) -> bool {
-        matches!(&state.sequencer.phase, Phase::Leader { proposal: Some(own), .. } if !self.fits(&state.replica, own))
+        let Phase::Leader { proposal: Some(own), .. } = &state.sequencer.phase else {
+            return false;
+        };
+        !self.fits(&state.replica, own)
     }
 
     /// Adds the accepted proposal to the log, because it is chosen.
