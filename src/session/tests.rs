@@ -1,3 +1,5 @@
+mod members;
+
 use super::*;
 use crate::{
     protocol::{ClusterSecret, Membership, Restore, Update},
@@ -73,7 +75,7 @@ fn open_request_follows_a_new_address_at_once() {
     transmits(&mut session);
 
     for port in [1, 2] {
-        session.handle_lookup(START, ReplicaId(0), "rm0:7400".into(), Some(address(port)));
+        session.handle_lookup(START, 0, "rm0:7400".into(), Some(address(port)));
     }
 
     let receivers: Vec<_> = transmits(&mut session).iter().map(|transmit| transmit.to).collect();
@@ -110,7 +112,7 @@ fn request_fails_at_once_without_any_address() {
     session.submit(START, Operation::Query(())).unwrap();
     assert!(session.poll_completion().is_none(), "the lookup is in progress");
 
-    session.handle_lookup(START, ReplicaId(0), "rm0:7400".into(), None);
+    session.handle_lookup(START, 0, "rm0:7400".into(), None);
 
     assert!(matches!(error(&mut session), ClientError::NoAddress(names) if names == ["rm0:7400"]));
 }
@@ -124,7 +126,7 @@ fn session_sleeps_after_no_replica_had_room() {
 
     reply(&mut session, Message::Refused { id, reason: Refusal::LogFull });
     // This copy makes the outcome unknown, so the update stays in progress.
-    session.handle_lookup(START, ReplicaId(0), "rm0:7400".into(), Some(address(2)));
+    session.handle_lookup(START, 0, "rm0:7400".into(), Some(address(2)));
 
     for _ in 0..10 {
         let now = session.next_deadline().unwrap();
@@ -409,11 +411,11 @@ fn status_from_before_the_restore_is_forgotten() {
     let host = crate::host::Host::<Counter, _>::open(config, storage, (), START).unwrap();
     let status = Status { replica_ts: Timestamp::from_iter([7]), ..host.status() };
     reply_in(0, &mut session, &Packet::Status(round, status));
-    assert!(session.replicas.status(ReplicaId(0)).is_some());
+    assert!(session.replicas.status(Contact(0)).is_some());
 
     contact_restored_cluster(&mut session);
 
-    assert!(session.replicas.status(ReplicaId(0)).is_none());
+    assert!(session.replicas.status(Contact(0)).is_none());
 }
 
 /// Otherwise each notification of a restored cluster would cost a further round trip.
