@@ -99,6 +99,7 @@ impl ReplicaManager {
         update: &Update<S>,
     ) -> bool {
         replica.value_ts().covers(&update.prev)
+            && !self.depends_on_lost(replica, &update.prev)
             && !self.rules.has_position(replica.known(update.id))
     }
 
@@ -402,7 +403,12 @@ impl ReplicaManager {
         let mut has_progress = false;
         state.sequencer.requests.retain(|id, request| {
             if !self.rules.is_duplicate(replica.known(*id)) {
-                return true;
+                // The timestamp of a position would cover the gap, and hide the loss from the session.
+                let is_orphan = self.depends_on_lost(replica, &request.update.prev);
+                if is_orphan && request.replies {
+                    fx.refuse(*id, Refusal::Restored);
+                }
+                return !is_orphan;
             }
             let recorded = replica.timestamp_of(*id);
             let is_recorded = recorded.is_some();
