@@ -2,7 +2,12 @@
 //! replica. `readers/joining.rs` has the side of the new replica, and the protocol makes all decisions.
 
 use super::{HostError, state_machine::StateMachine};
-use crate::protocol::{GroupAction, GroupCommand, Objection, ReplicaId, Service};
+use crate::{
+    protocol::{
+        Gossip, GroupAction, GroupCommand, Message, Objection, Replica, ReplicaId, Service,
+    },
+    wire::Packet,
+};
 use std::{collections::BTreeSet, time::Duration};
 
 /// How long a member keeps a command after it has arrived last. Otherwise a command that found no majority could
@@ -16,15 +21,20 @@ pub(super) struct Departure {
 }
 
 impl Departure {
-    /// Handles the notice of one of this number of members. Errors: the replica must end now.
+    /// Handles the notice of one of this number of members, which has `kept` records of this replica. Errors:
+    /// the replica must end now.
     pub fn on_notice<S: Service>(
         &mut self,
         from: ReplicaId,
-        members: u16,
+        (members, kept): (u16, u64),
         machine: &StateMachine<S>,
     ) -> Result<(), HostError> {
         self.told_by.insert(from);
         let replica = machine.replica();
+        // A member that wanted to leave can have been removed as lost first.
+        if replica.count_of(machine.node().id) > kept {
+            return Err(HostError::Removed { peer: from });
+        }
         if !machine.node().may_end(replica, self.told_by.len(), members.into()) {
             return Ok(());
         }
@@ -34,6 +44,25 @@ impl Departure {
             HostError::Removed { peer: from }
         })
     }
+}
+
+/// Returns the number of the last record of a former member that this replica has, if its packet tells which
+/// numbers it has used. Later members with its entry continue after a gap.
+pub(super) fn kept_of<S: Service>(
+    former: ReplicaId,
+    packet: &Packet<S>,
+    replica: &Replica<S>,
+) -> Option<u64> {
+    let (Packet::Heartbeat { replica_ts: held }
+    | Packet::Message(
+        Message::Pull { replica_ts: held }
+        | Message::Gossip(Gossip { ts: held, complete: true, .. }),
+    )) = packet
+    else {
+        return None;
+    };
+    let gap = replica.gaps().iter().find(|gap| gap.origin == former && gap.end > held.get(former));
+    Some(gap.map_or(replica.replica_ts().get(former), |gap| gap.last))
 }
 
 /// Returns the reason why this member does not submit a command. `answers` tells whether a peer is reachable.

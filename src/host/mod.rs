@@ -553,16 +553,16 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn on_packet(&mut self, envelope: Envelope<'_>, packet: Packet<S>) -> Handled {
         let Envelope { now, sender, from, bytes } = envelope;
         // The sender can have the entry of this replica by now.
-        if let (Sender::Replica(peer), &Packet::Removed { to, members }) = (sender, &packet) {
+        if let (Sender::Replica(peer), &Packet::Removed { to, members, kept }) = (sender, &packet) {
             let codec = self.outbox.codec();
             if to != codec.instance || !codec.is_of_same_history(bytes) || self.following.is_some()
             {
                 return Ok(Some(DropReason::Unexpected));
             }
-            return self.departure.on_notice(peer, members, &self.machine).map(|()| None);
+            return self.departure.on_notice(peer, (members, kept), &self.machine).map(|()| None);
         }
         if let Sender::Replica(peer) = sender
-            && let Some(why) = self.verify_membership(envelope, peer)
+            && let Some(why) = self.verify_membership(envelope, peer, &packet)
         {
             return Ok(Some(why));
         }
@@ -849,7 +849,12 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     // ---- verify the peer ----
 
     /// Drops the packet of a removed member, and tells it so.
-    fn verify_membership(&mut self, envelope: Envelope<'_>, peer: ReplicaId) -> Option<DropReason> {
+    fn verify_membership(
+        &mut self,
+        envelope: Envelope<'_>,
+        peer: ReplicaId,
+        packet: &Packet<S>,
+    ) -> Option<DropReason> {
         let Envelope { now, from, bytes, .. } = envelope;
         let node = self.machine.node();
         if peer == ReplicaId::READER || node.is_reader() {
@@ -868,8 +873,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 if codec.standing.epoch > 0 && !node.is_removed(self.machine.replica()) =>
             {
                 let members = node.membership.members().map(|_| 1).sum();
-                self.outbox
-                    .queue_addressed(from, &Packet::Removed { to: InstanceId::of(bytes), members });
+                if let Some(kept) = changes::kept_of(peer, packet, self.machine.replica()) {
+                    let to = InstanceId::of(bytes);
+                    self.outbox.queue_addressed(from, &Packet::Removed { to, members, kept });
+                }
                 return Some(DropReason::NoMember);
             }
             Relation::Newer | Relation::Removed => return Some(DropReason::NoMember),

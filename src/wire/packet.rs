@@ -133,6 +133,8 @@ pub enum Packet<S: Service> {
         to: InstanceId,
         /// The number of members in the group of the sender.
         members: u16,
+        /// The number of the last record of the receiver that the cluster has.
+        kept: u64,
     },
     /// The receiver is not accepted as the replica that it claims to be.
     Rejected {
