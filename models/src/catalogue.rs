@@ -4,6 +4,7 @@
 //! complete. There is no bound on the order, the delay and (where the network repeats) the number of
 //! deliveries, or on the moments of gossip.
 
+mod changes;
 mod corner_cases;
 mod handshake;
 mod observed;
@@ -280,6 +281,23 @@ pub const CATALOGUE: &[Model] = &[
         expected_size: (115_024, 26),
         ..DEFAULTS
     },
+    changes::JOIN,
+    changes::JOIN_TWO,
+    changes::JOIN_DUPLICATES,
+    changes::JOIN_IMMEDIATE,
+    changes::LEAVE,
+    changes::LEAVE_BOTH,
+    changes::LEAVE_AND_JOIN,
+    changes::LEAVE_FORCED,
+    changes::LEAVE_IMMEDIATE,
+    changes::LEAVE_FOUR,
+    changes::LEAVE_ONLY_COPY,
+    changes::REMOVE,
+    changes::REMOVE_THREE,
+    changes::REMOVE_DUPLICATES,
+    changes::REMOVE_IMMEDIATE,
+    changes::REPLACE,
+    changes::REPLACE_RING,
     readers::ANY_MEMBER,
     readers::SENT_TWICE,
     readers::CRASH,

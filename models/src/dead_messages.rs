@@ -5,7 +5,7 @@ use crate::{
     node::{ClientNodeState, MemberState, ReplicaNode, ReplicaNodeState},
 };
 use chinwag::{
-    RequestId, Timestamp,
+    ReplicaId, RequestId, Timestamp,
     protocol::{Message, Phase, Sequencing},
 };
 
@@ -16,6 +16,7 @@ pub(crate) fn is_dead_at_replica(
     src: usize,
     message: &Message<Application>,
 ) -> bool {
+    let node = &*node.in_state(local);
     let replica = &local.state.replica;
     match (local.member_state, message) {
         (MemberState::Lost, _) => return true,
@@ -24,6 +25,40 @@ pub(crate) fn is_dead_at_replica(
         (MemberState::Restored, Message::Update(_)) => return !node.handshakes,
         (_, Message::Tell { .. }) => return false,
         _ => {}
+    }
+    let mut src = src;
+    if node.changes.is_some()
+        && matches!(message, Message::Gossip(_) | Message::Pull { .. } | Message::Sequencing(_))
+    {
+        let Some(name) = node.sender_name(local, ReplicaId(src as u16), message) else {
+            return false;
+        };
+        let group = node.node.group(replica);
+        let is_member = group.name_of(name.id) == Some(name);
+        src = name.id.index();
+        match message {
+            _ if node.node.is_reader() => return false,
+            Message::Gossip(_) | Message::Sequencing(_) if node.node.is_removed(replica) => {
+                return true;
+            }
+            Message::Gossip(gossip) if gossip.group.sender.epoch > replica.epoch() => return false,
+            _ if !is_member => return group.has_had(name),
+            Message::Gossip(gossip) => {
+                let confirmed = if local.crashes == 0 { local.state.epoch_by_peer[src] } else { 0 };
+                if gossip.group.sender.epoch > confirmed || !gossip.table.is_empty() {
+                    return false;
+                }
+            }
+            Message::Sequencing(Sequencing::Command(command)) => {
+                return command.changes < group.changes;
+            }
+            Message::Sequencing(vote) => {
+                if let Some(epoch) = vote.epoch().filter(|epoch| *epoch != replica.epoch()) {
+                    return epoch < replica.epoch();
+                }
+            }
+            _ => {}
+        }
     }
     match message {
         Message::Update(update) => is_finished(node, local, update.id),

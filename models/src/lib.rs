@@ -2,6 +2,7 @@
 
 pub mod application;
 pub mod catalogue;
+pub mod changes;
 pub mod consistency;
 mod user_service;
 pub use chinwag_engine as engine;

@@ -3,7 +3,8 @@
 pub use crate::application::ServiceKind;
 use crate::{
     application::{TAGS_MAX, Tag, Tags, operation},
-    node::{ClientAction, ClientNode, DriverMutation, Node, ReplicaNode, Role},
+    changes::{Changes, GroupChange},
+    node::{ChangeRole, ClientAction, ClientNode, DriverMutation, Node, ReplicaNode, Role},
     view::Constants,
 };
 use chinwag::{
@@ -81,6 +82,8 @@ pub enum Family {
     Causal,
     /// Causal updates with loss, repetitions or crashes.
     Faults,
+    /// Changes of the members.
+    Changes,
     /// A reader, with its polls and copies.
     Readers,
     /// The questions after a start.
@@ -103,6 +106,7 @@ impl Family {
         match self {
             Self::Causal => "causal updates",
             Self::Faults => "loss, repetition, crashes",
+            Self::Changes => "changes of the members",
             Self::Readers => "readers",
             Self::Handshake => "restarts and old copies",
             Self::Forced => "forced updates",
@@ -141,6 +145,8 @@ pub struct Model {
     pub gives_up: bool,
     /// How often each client loses its state and starts again.
     pub restarts: u8,
+    /// The changes of the members.
+    pub changes: Changes,
     /// The entries in timestamps that have no member.
     pub absent: &'static [u16],
     /// How often replicas may replace a leader of ordered updates that does not answer.
@@ -216,6 +222,7 @@ pub const DEFAULTS: Model = Model {
     retries: 0,
     gives_up: false,
     restarts: 0,
+    changes: Changes::NONE,
     absent: &[],
     views: 1,
     takeovers: false,
@@ -258,6 +265,7 @@ impl Model {
             || self.copies > 1;
         match self.service {
             _ if self.states_max.is_some() => Family::Pairs,
+            _ if !self.changes.is_empty() => Family::Changes,
             _ if self.has_reader => Family::Readers,
             _ if is_observed => Family::Observed,
             _ if !self.outage.is_empty() => Family::Outage,
@@ -316,9 +324,13 @@ impl Model {
         Membership { writable, replicas, absent, lost: 0 }
     }
 
-    /// Returns the replicas that the clients know: the members, and the reader.
+    /// Returns the replicas that the clients know: the members, the reader, and the new replicas.
     pub fn membership_with_reader(&self) -> Membership {
-        self.membership().and_read_only(self.has_reader.into())
+        let membership = self.membership().and_read_only(self.has_reader.into());
+        match self.changes.joins() {
+            0 => membership,
+            joins => Membership::of(membership.replicas + joins),
+        }
     }
 
     /// Returns the constants for the properties.
@@ -342,7 +354,7 @@ impl Model {
             connected: whole,
             commutative: lawful,
             updates: asked,
-            step_properties: self.step_properties,
+            step_properties: self.step_properties && self.changes.is_empty(),
             outage: !self.outage.is_empty(),
         }
     }
@@ -356,6 +368,7 @@ impl Model {
         self.network != NetworkModel::Reorders
             || !self.crashes.is_empty()
             || !self.outage.is_empty()
+            || !self.changes.is_empty()
             || may_wait_in_vain
             || may_be_refused
     }
@@ -376,12 +389,13 @@ impl Model {
         let role = match () {
             () if self.absent.contains(&id.0) => Role::Removed,
             () if self.outage.contains(&id.0) => Role::Failing,
+            () if self.changes.contains(GroupChange::Lose(id.0)) => Role::Failing,
             () if self.restart == Restart::OldCopy && id == ReplicaId(0) => Role::OldCopy,
             () => Role::None,
         };
         let membership = self.membership();
-        // The number of the reader is only its address in the model.
-        let is_reader = id.0 == membership.replicas;
+        // The number of a reader is only its address in the model.
+        let is_reader = id.0 >= membership.replicas;
         let mut node =
             ReplicaManager::new(if is_reader { ReplicaId::READER } else { id }, membership);
         if self.links == Links::Ring && self.membership().is_writable(id) {
@@ -410,7 +424,12 @@ impl Model {
             ack_replicas: self.ack_replicas,
             subscribers: self.subscribers,
             handshakes: self.restart != Restart::AtOnce && !is_reader,
-            has_reader: self.has_reader,
+            has_reader: self.has_reader || self.changes.joins() > 0,
+            changes: (!self.changes.is_empty()).then(|| ChangeRole {
+                changes: self.changes,
+                place: id.0,
+                places: self.membership_with_reader().replicas,
+            }),
             step_properties: self.step_properties,
         }
     }
@@ -461,6 +480,7 @@ impl Model {
             self.copies == 1 && self.retries == 0 && self.restarts == 0 && self.read_only == 0;
         one_copy
             && !self.has_reader
+            && self.changes.is_empty()
             && self.network == NetworkModel::Reorders
             && self.crashes.is_empty()
     }

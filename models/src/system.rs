@@ -9,8 +9,8 @@ use crate::{
     },
     model::{ExpectedVerdict, Model, NetworkModel, Restart},
     node::{
-        ClientNodeState, DriverMutation, MemberState, MembershipEvent, Node, NodeState, Outgoing,
-        ReplicaNode, ReplicaNodeState,
+        ClientNode, ClientNodeState, DriverMutation, MemberState, MembershipEvent, Node, NodeState,
+        Outgoing, ReplicaNode, ReplicaNodeState,
     },
     properties::{Kind, MAJORITY_PROGRESS, PROPERTIES, Property, Scope},
     view::{Constants, View},
@@ -81,7 +81,7 @@ impl System {
             },
             lossy: self.model.network == NetworkModel::Lossy,
             drop_dead: true,
-            eager: self.model.eager,
+            eager: self.model.eager || self.model.changes.prompt_votes,
         }
     }
 
@@ -117,9 +117,10 @@ impl System {
             chinwag::protocol::Destination::AnyReplica => {
                 Receivers::Any { first: 0, end: self.replicas() }
             }
-            chinwag::protocol::Destination::AnyWritable => {
-                Receivers::Any { first: 0, end: self.model.writable.into() }
-            }
+            chinwag::protocol::Destination::AnyWritable => Receivers::Any {
+                first: 0,
+                end: self.model.membership_with_reader().writable.into(),
+            },
         };
         Transition { local, sends: sends.into_iter().map(|(d, m)| (to(d), m)).collect() }
     }
@@ -224,6 +225,14 @@ impl engine::System for System {
                 let (next, sends) = actor.apply_event(local, *change);
                 self.outcome(node, (NodeState::Replica(next), sends))
             }
+            // The replica on the route can be gone.
+            (NodeEvent::Timer(timer), Node::Client(actor), NodeState::Client(local))
+                if !self.model.changes.is_empty() =>
+            {
+                let (next, sends) =
+                    ClientNode { route: None, ..actor.clone() }.step(local, Input::Timer(*timer));
+                self.outcome(node, (NodeState::Client(next), sends))
+            }
             (NodeEvent::Timer(timer), actor, local) => {
                 self.outcome(node, actor.step(local, Input::Timer(*timer)))
             }
@@ -249,7 +258,9 @@ impl engine::System for System {
     }
 
     fn is_eager(&self, _: usize, local: &NodeState, _: usize, message: &Self::Message) -> bool {
-        let NodeState::Client(client) = local else { return false };
+        let NodeState::Client(client) = local else {
+            return self.model.changes.prompt_votes && matches!(message, Message::Sequencing(_));
+        };
         match message {
             Message::UpdateReply { id, .. } | Message::QueryReply { id, .. } => {
                 client.state.in_flight.contains_key(&id.serial.number)
@@ -264,7 +275,7 @@ impl engine::System for System {
             // Repetitions to a replica that has stopped would never end.
             _ if may_stop_forever => Vec::new(),
             NodeState::Replica(manager) => {
-                let round = manager.state.replica.votes().view.round;
+                let round = round_in_epoch(manager);
                 let may_go_on = round < u64::from(self.model.views) + FAIR_VIEWS_MAX;
                 let is_useful = |timer: &Timer| match timer {
                     // Gossip to a stopped replica would never end.
@@ -306,7 +317,7 @@ impl engine::System for System {
     }
 
     fn loses(&self) -> bool {
-        self.model.network != NetworkModel::Reorders
+        self.model.network != NetworkModel::Reorders || !self.model.changes.is_empty()
     }
 
     fn may_be_obsolete(&self, message: &Self::Message) -> bool {
@@ -363,6 +374,8 @@ impl engine::System for System {
             NodeEvent::Membership(MembershipEvent::GraceEnds) => "grace over",
             NodeEvent::Membership(MembershipEvent::Poll(_)) => "poll",
             NodeEvent::Membership(MembershipEvent::Lost) => "lost",
+            NodeEvent::Membership(MembershipEvent::Submit(_)) => "command submitted",
+            NodeEvent::Membership(MembershipEvent::Heartbeat) => "heartbeat",
         }
     }
 
@@ -399,6 +412,7 @@ impl System {
             Timer::Gossip { to } => {
                 let is_repetition = local.gossiped_to >> to.0 & 1 == 1;
                 !self.model.late_gossip
+                    && self.model.changes.gossips_early(node as u16, actor.place_of(local, to).0)
                     && (!is_repetition || self.model.network == NetworkModel::Lossy)
             }
             Timer::Order | Timer::Retry { .. } => self.may_time_out(local),
@@ -418,10 +432,9 @@ impl System {
     /// Returns whether the timer of the vote may fire before the faults end.
     fn may_time_out(&self, local: &ReplicaNodeState) -> bool {
         let sequencer = &local.state.sequencer;
-        let view = local.state.replica.votes().view;
         let has_reason = self.model.takeovers || !sequencer.requests.is_empty();
         match sequencer.phase {
-            Phase::Follower => has_reason && view.round < self.model.views.into(),
+            Phase::Follower => has_reason && round_in_epoch(local) < self.model.views.into(),
             // Without loss, a repetition adds nothing to a message that is late.
             Phase::Candidate { .. } | Phase::Leader { .. } => {
                 self.model.network != NetworkModel::Reorders
@@ -457,6 +470,11 @@ const FAIR_VIEWS_MAX: u64 = 8;
 
 /// Number of unanswered repetitions after which a client gives up, if its dependencies may be lost.
 pub(crate) const UNANSWERED_RETRIES_MAX: u8 = 4;
+
+/// Returns the number of the replica's view, which begins at zero in each epoch.
+fn round_in_epoch(local: &ReplicaNodeState) -> u64 {
+    local.state.replica.votes().view.round & u64::from(u32::MAX)
+}
 
 fn retry_timers(client: &ClientNodeState) -> Vec<NodeEvent> {
     let numbers = client.state.in_flight.keys();

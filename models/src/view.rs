@@ -57,13 +57,15 @@ impl<'a> View<'a> {
         let clients = Vec::new();
         let mut view = Self { constants: setting, replicas, lost, clients };
         for (node, local) in nodes {
+            // In a model with changes, the entry of a replica can differ from the number of its node.
+            let id = |m: &ReplicaNodeState| {
+                m.changes.as_ref().map_or(ReplicaId(node as u16), |state| state.id)
+            };
             match local {
                 NodeState::Replica(manager) if manager.is_lost() => {
-                    view.lost.push((ReplicaId(node as u16), manager));
+                    view.lost.push((id(manager), manager))
                 }
-                NodeState::Replica(manager) => {
-                    view.replicas.push((ReplicaId(node as u16), manager))
-                }
+                NodeState::Replica(manager) => view.replicas.push((id(manager), manager)),
                 NodeState::Client(client) => view.clients.push(client),
             }
         }
@@ -81,7 +83,7 @@ impl<'a> View<'a> {
     ) -> impl Iterator<Item = ((ReplicaId, &'a ReplicaNodeState), (ReplicaId, &'a ReplicaNodeState))> + '_
     {
         let all = || self.replicas.iter().copied();
-        all().flat_map(move |a| all().filter(move |b| a.0 != b.0).map(move |b| (a, b)))
+        all().flat_map(move |a| all().filter(move |b| are_different(a, *b)).map(move |b| (a, b)))
     }
 
     /// Returns all ordered pairs of different replicas, including lost ones.
@@ -89,7 +91,13 @@ impl<'a> View<'a> {
         &self,
     ) -> impl Iterator<Item = (&'a ReplicaNodeState, &'a ReplicaNodeState)> + '_ {
         let all = || self.replicas.iter().chain(&self.lost).copied();
-        all().flat_map(move |a| all().filter(move |b| a.0 != b.0).map(move |b| (a.1, b.1)))
+        all()
+            .flat_map(move |a| all().filter(move |b| are_different(a, *b)).map(move |b| (a.1, b.1)))
+    }
+
+    /// Returns whether the members of these replicas can change.
+    pub fn has_changes(&self) -> bool {
+        self.every_replica().any(|(_, m)| m.changes.is_some())
     }
 
     /// Returns the lost replica, and the last of its updates that another replica has, if it recorded more.
@@ -104,6 +112,9 @@ impl<'a> View<'a> {
 
     /// Returns whether this timestamp contains a permanently lost update, or one that a client has invented.
     pub fn waits_for_lost(&self, ts: &Timestamp) -> bool {
+        if self.has_changes() {
+            return self.replicas.iter().any(|(_, m)| m.state.replica.has_lost(ts));
+        }
         let is_unmade =
             |(id, m): &(ReplicaId, &ReplicaNodeState)| ts.get(*id) > m.state.replica.count_of(*id);
         let mut origins =
@@ -115,6 +126,9 @@ impl<'a> View<'a> {
     /// Returns whether the replica `keeper` discards a record only after `peer` has it.
     pub fn waits_for(&self, keeper: ReplicaId, peer: ReplicaId) -> bool {
         let membership = self.constants.membership;
+        if self.has_changes() {
+            return peer != ReplicaId::READER;
+        }
         peer.0 < membership.replicas
             && (membership.is_writable(keeper) || membership.is_writable(peer))
     }
@@ -128,7 +142,18 @@ impl<'a> View<'a> {
     }
 }
 
+/// In a model with changes, two replicas can have the same entry, or none.
+fn are_different(a: (ReplicaId, &ReplicaNodeState), b: (ReplicaId, &ReplicaNodeState)) -> bool {
+    a.0 != b.0 || a.1.changes.is_some() && !std::ptr::eq(a.1, b.1)
+}
+
 impl ReplicaNodeState {
+    /// Returns whether this replica has passed a gap that contains the number of a record.
+    pub fn has_skipped(&self, record: &Record) -> bool {
+        let mut gaps = self.state.replica.gaps().iter();
+        gaps.any(|gap| gap.origin == record.origin && gap.has_lost(&record.ts))
+    }
+
     /// The operations that ran here, in order.
     pub fn order(&self) -> &[Tag] {
         &self.state.replica.value().order

@@ -222,7 +222,8 @@ fn problems_of(model: &Model, report: &Report) -> Vec<String> {
         problems.push(format!("NOT VIOLATED, although expected: {property_name}"));
     }
     problems.extend(unseen(required_witnesses(model.name), report));
-    if report.eager_conflicts > 0 {
+    // Prompt votes are a bound of the model, and promise no other orders.
+    if report.eager_conflicts > 0 && !model.changes.prompt_votes {
         problems.push(format!(
             "the reduction `eager` chose between two messages {} times: the other orders are not \
              checked",

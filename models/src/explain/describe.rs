@@ -52,7 +52,11 @@ fn describe_replica(local: &ReplicaNodeState) -> Value {
     let owed: Vec<_> = owed.map(|(peer, _)| format!("rm{peer}")).collect();
     also("owes_gossip_to", !owed.is_empty(), json!(owed));
     let votes = replica.votes();
-    also("joined", votes.view.round > 0, json!(format!("{:?}", votes.view)));
+    also("group", replica.group().is_some(), json!(replica.group().map(|group| group.to_string())));
+    let name = local.member_name().filter(|_| replica.group().is_some());
+    also("name", name.is_some(), json!(name.map(|name| name.to_string())));
+    also("leaves", replica.leave().is_some(), json!(true));
+    also("joined", votes.view.has_leader(), json!(format!("{:?}", votes.view)));
     also(
         "accepted",
         votes.accepted.is_some(),

@@ -267,6 +267,7 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
             also(true, format!("gossip only from {}", links.join(", ")));
         }
     }
+    also(!model.changes.is_empty(), model.changes.to_string());
     also(model.late_gossip, "timers send gossip only after the last fault".to_owned());
     also(model.loses_forwards, "forwarded requests are lost".to_owned());
     let down: Vec<_> = model.outage.iter().map(|id| format!("rm{id}")).collect();

@@ -195,5 +195,9 @@ pub fn describe_event(event: &NodeEvent) -> String {
         NodeEvent::Membership(MembershipEvent::Poll(Some(member))) => format!("polls {member:?}"),
         NodeEvent::Membership(MembershipEvent::Poll(None)) => "polls all members".to_owned(),
         NodeEvent::Membership(MembershipEvent::Lost) => "is lost permanently".to_owned(),
+        NodeEvent::Membership(MembershipEvent::Submit(index)) => {
+            format!("is asked for change {} of the model", index + 1)
+        }
+        NodeEvent::Membership(MembershipEvent::Heartbeat) => "sends heartbeats".to_owned(),
     }
 }

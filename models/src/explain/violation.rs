@@ -3,6 +3,7 @@
 //! Each property with a detailed explanation has one function here. The others are explained by their name.
 
 mod final_states;
+mod members;
 mod ordered;
 mod timestamps;
 mod well_formedness;
@@ -58,6 +59,9 @@ pub fn explain_violation(
         "a leader and its voters agree on their votes" => {
             [ordered::views(view), ordered::ballots(view)].concat()
         }
+        "each epoch has one group" => members::groups(view),
+        "only a lost member loses records" => members::lost_records(view),
+        "every change of the members is finished" => members::unfinished(view),
         "no handler panics" => well_formedness::panics(view),
         "a majority makes progress while a minority stays down" => {
             [ordered::ballots(view), final_states::not_answered(view)].concat()

@@ -1,11 +1,15 @@
 //! A client of a model: the protocol's front end, its script and its ghost state.
 
 use super::{DriverMutation, Outgoing, client_step::ClientStep, panics, violation};
-use crate::application::{Answer, Application, Operations, Tag, Tags};
+use crate::{
+    application::{Answer, Application, Operations, Tag, Tags},
+    system::UNANSWERED_RETRIES_MAX,
+};
 use chinwag::{
     RequestId, Timestamp,
     protocol::{
-        Destination, Effects, Event, FrontEnd, FrontEndState, Input, Message, Request, Sender,
+        Destination, Effects, Event, FrontEnd, FrontEndState, Input, Message, Refusal, Request,
+        Sender,
     },
 };
 
@@ -173,6 +177,10 @@ impl ClientNode {
         if let Input::Timer(_) = input {
             next.retries = next.retries.saturating_sub(1);
             next.unanswered_retries += u8::from(self.gives_up);
+        }
+        // The session has seen a lost update, so no repetition can succeed.
+        if let Input::Message(_, Message::Refused { reason: Refusal::Restored, .. }) = input {
+            next.unanswered_retries = UNANSWERED_RETRIES_MAX;
         }
         if let Input::Message(Sender::FrontEnd(from), Message::Tell { body, .. }) = &input {
             self.receive_client_message(&mut next, from.0, body);

@@ -1,8 +1,9 @@
 //! A replica that stops forever, or starts from an old copy of its disk. `handshake.rs` has the questions
-//! after a start, and `crate::changes` the changes of the members.
+//! after a start, and `changes.rs` the changes of the members.
 
 use super::{
     Outgoing, ReplicaNode, ReplicaNodeState,
+    changes::{self, REMOVAL},
     handshake::{self, HANDSHAKE},
     reader::{self, READER},
 };
@@ -39,7 +40,7 @@ pub enum MemberState {
     Up,
     /// The replica runs with an old copy of its data: see `handshake.rs`.
     Restored,
-    /// The replica has stopped permanently: it was lost, or it has noticed that it lost data.
+    /// The replica has stopped permanently: it was lost or removed, or it has noticed that it lost data.
     Lost,
 }
 
@@ -58,6 +59,10 @@ pub enum MembershipEvent {
     GraceEnds,
     /// The reader polls this member, or all members.
     Poll(Option<ReplicaId>),
+    /// The member gets the request with this index in [`Changes::requests`](crate::changes::Changes).
+    Submit(u8),
+    /// The replica sends heartbeats, after which a member can tell it of its removal.
+    Heartbeat,
 }
 
 /// The copy for a reader: the data, and the ghost state of its source.
@@ -85,8 +90,15 @@ impl StateTransfer {
 impl ReplicaNode {
     /// Returns the possible events.
     pub fn membership_events(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
-        [self.events_of_role(local), self.handshake_events(local), self.polls(local, false)]
-            .concat()
+        let this = self.in_state(local);
+        let changes = this.change_events(local, false);
+        [
+            self.events_of_role(local),
+            self.handshake_events(local),
+            this.polls(local, false),
+            changes,
+        ]
+        .concat()
     }
 
     fn events_of_role(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
@@ -108,8 +120,10 @@ impl ReplicaNode {
         events.retain(|event| {
             !matches!(event, MembershipEvent::BackedUp | MembershipEvent::Restored)
         });
-        events.extend(self.polls(local, true));
+        let this = self.in_state(local);
+        events.extend(this.polls(local, true));
         events.truncate(1);
+        events.extend(this.change_events(local, true));
         events
     }
 
@@ -119,7 +133,7 @@ impl ReplicaNode {
         local: &ReplicaNodeState,
         event: MembershipEvent,
     ) -> (ReplicaNodeState, Vec<Outgoing>) {
-        self.without_panic(local, || self.on_event(local, event))
+        self.without_panic(local, || self.in_state(local).on_event(local, event))
     }
 
     fn on_event(
@@ -135,6 +149,11 @@ impl ReplicaNode {
             }
             MembershipEvent::Poll(member) => {
                 let sends = self.poll(&mut next, member);
+                return (next, sends);
+            }
+            MembershipEvent::Submit(index) => return self.submit(local, index),
+            MembershipEvent::Heartbeat => {
+                let sends = self.send_heartbeats(&mut next);
                 return (next, sends);
             }
             MembershipEvent::GraceEnds => self.end_grace(&mut next),
@@ -172,10 +191,11 @@ impl ReplicaNodeState {
     }
 }
 
-/// Returns the printed name of a message of the handshake or of a reader.
+/// Returns the printed name of a message that stands for one of the runtime.
 pub fn describe_membership_message(body: &[u8]) -> &'static str {
-    match body.strip_prefix(HANDSHAKE) {
-        Some(rest) => handshake::describe(rest),
-        None => reader::describe(body.strip_prefix(READER).unwrap_or(body)),
+    match body {
+        _ if body.starts_with(HANDSHAKE) => handshake::describe(&body[HANDSHAKE.len()..]),
+        _ if body.starts_with(REMOVAL) => changes::describe(&body[REMOVAL.len()..]),
+        _ => reader::describe(body.strip_prefix(READER).unwrap_or(body)),
     }
 }

@@ -4,6 +4,7 @@
 //! Ghost state is information for properties that no handler reads, such as the updates that a client had
 //! seen. It is part of the state that the checker enumerates, so it is as small as possible.
 
+mod changes;
 mod client;
 mod client_step;
 mod feed;
@@ -15,6 +16,7 @@ mod replica;
 mod replica_step;
 pub(crate) mod vote_step;
 
+pub use changes::{ChangeRole, ChangeState, Goal};
 pub use client::{
     ClientAction, ClientEvent, ClientNode, ClientNodeState, Dependencies, ObservedAnswer,
 };

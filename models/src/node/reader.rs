@@ -5,7 +5,7 @@
 //! runtime cover the choice of a member and the transfer in pieces.
 
 use super::{
-    MemberState, MembershipEvent, Outgoing, ReplicaNode, ReplicaNodeState,
+    Goal, MemberState, MembershipEvent, Outgoing, ReplicaNode, ReplicaNodeState,
     life_cycle::StateTransfer,
 };
 use crate::application::Application;
@@ -16,6 +16,7 @@ use chinwag::{
     },
 };
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The beginning of each of these messages.
 pub(super) const READER: &[u8] = b"reader";
@@ -26,12 +27,23 @@ const RECENT_BYTES_MAX: usize = 500;
 /// The state for the exchange with a reader, at either end. A crash loses it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ReaderState {
-    /// At a member: the latest records since the first poll, and the poll that it holds.
+    /// At a member: the latest records since the first poll, and the poll that it holds of each reader.
     recent: Option<RecentRecords<Application>>,
-    held: Option<ReaderProgress>,
+    held: BTreeMap<ReplicaId, ReaderProgress>,
     /// At the reader: how often it has polled since the last reply, and whether it waits for a copy.
     polls: u8,
     wants_copy: bool,
+}
+
+impl ReaderState {
+    /// Returns the state of a reader that has become a member.
+    pub(super) fn without_own_polls(self) -> Self {
+        Self {
+            held: self.held,
+            recent: self.recent.map(|_| RecentRecords::default()),
+            ..Self::default()
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -46,10 +58,14 @@ impl ReplicaNode {
     /// Returns the polls that a reader can send: one after each reply, and one more after the last fault.
     pub(super) fn polls(&self, local: &ReplicaNodeState, is_fair: bool) -> Vec<MembershipEvent> {
         let polls = local.reader.as_ref().map_or(0, |state| state.polls);
+        let wants_to_join = local.changes.as_ref().is_some_and(|state| state.goal == Goal::Member);
+        let is_early = |from: &ReplicaId| {
+            self.changes.is_none_or(|role| role.changes.gossips_early(from.0, role.place))
+        };
         match (self.node.is_reader(), is_fair) {
-            (true, true) if polls < 2 => vec![MembershipEvent::Poll(None)],
+            (true, true) if polls < 2 || wants_to_join => vec![MembershipEvent::Poll(None)],
             (true, false) if polls == 0 => {
-                self.sources().map(|to| MembershipEvent::Poll(Some(to))).collect()
+                self.sources().filter(is_early).map(|to| MembershipEvent::Poll(Some(to))).collect()
             }
             _ => Vec::new(),
         }
@@ -62,14 +78,19 @@ impl ReplicaNode {
         member: Option<ReplicaId>,
     ) -> Vec<Outgoing> {
         let polls = if member.is_some() { 1 } else { 2 };
-        next.reader = Some(Box::new(ReaderState { polls, ..ReaderState::default() }));
+        let state = next.reader.get_or_insert_default();
+        state.polls = polls;
+        state.wants_copy = false;
         let poll = ReaderMessage::Poll(ReaderProgress::of(&next.state.replica));
         let asked = self.sources().filter(|to| member.is_none_or(|only| only == *to));
         asked.map(|to| self.reader_message(to, &poll)).collect()
     }
 
     fn sources(&self) -> impl Iterator<Item = ReplicaId> {
-        self.peers().filter(|peer| self.node.membership.is_writable(*peer))
+        // In a model with changes, a reader finds each member, as if a name in the DNS led to all of them.
+        let places = self.changes.map_or(self.node.membership.writable, |role| role.places);
+        let own = self.changes.map(|role| ReplicaId(role.place));
+        (0..places).map(ReplicaId).filter(move |place| Some(*place) != own)
     }
 
     /// Handles a message between a reader and a member. Returns whether no handler of the protocol gets it.
@@ -96,9 +117,9 @@ impl ReplicaNode {
         match postcard::from_bytes(body).expect("a replica encoded it") {
             ReaderMessage::Poll(progress) => {
                 state.recent.get_or_insert_default();
-                state.held = Some(progress);
+                state.held.insert(from, progress);
             }
-            ReaderMessage::TooOld if !state.wants_copy => {
+            ReaderMessage::TooOld if !state.wants_copy && self.node.is_reader() => {
                 state.polls = 1;
                 state.wants_copy = true;
                 sends.push(self.reader_message(from, &ReaderMessage::CopyRequest));
@@ -110,7 +131,9 @@ impl ReplicaNode {
             ReaderMessage::Copy(copy) if state.wants_copy => {
                 copy.replace(next);
                 self.node.adopt_copy(&mut next.disk);
+                let held = next.reader.take().map(|state| Box::new(state.without_own_polls()));
                 self.restart_from_disk(next);
+                next.reader = held;
                 next.has_copied = true;
             }
             ReaderMessage::TooOld | ReaderMessage::Copy(_) => {}
@@ -118,22 +141,31 @@ impl ReplicaNode {
         true
     }
 
-    /// Replies to the held poll if this member has news for its reader.
+    /// Replies to the held polls for which this member has news.
     pub(super) fn serve_reader(&self, next: &mut ReplicaNodeState, sends: &mut Vec<Outgoing>) {
-        let serves = next.member_state == MemberState::Up && self.accepts_updates(next);
+        let replica = &next.state.replica;
+        let is_member = !self.node.is_reader() && !self.node.is_removed(replica);
+        let serves =
+            is_member && next.member_state == MemberState::Up && self.accepts_updates(next);
         let Some(ReaderState { recent: Some(recent), held, .. }) = next.reader.as_deref_mut()
         else {
             return;
         };
-        let Some(poll) = held.take_if(|poll| serves && self.node.has_news_for(&next.state, poll))
-        else {
-            return;
+        // A host also replies to a poll after a while, and a new replica needs such a reply after its copy.
+        let has_joined = |reader: &ReplicaId| {
+            replica.group().is_some_and(|group| group.owner_of(reader.0.into()).is_some())
         };
-        let reader = ReplicaId(self.node.membership.replicas);
-        sends.push(match self.node.reply_to_reader(&next.state, recent, &poll) {
-            ReaderReply::Records(gossip) => (Destination::Replica(reader), Message::Gossip(gossip)),
-            ReaderReply::TooOld => self.reader_message(reader, &ReaderMessage::TooOld),
-        });
+        let is_due = |reader: &ReplicaId, poll: &mut ReaderProgress| {
+            serves && (self.node.has_news_for(&next.state, poll) || has_joined(reader))
+        };
+        for (reader, poll) in held.extract_if(.., is_due) {
+            sends.push(match self.node.reply_to_reader(&next.state, recent, &poll) {
+                ReaderReply::Records(gossip) => {
+                    (Destination::Replica(reader), Message::Gossip(gossip))
+                }
+                ReaderReply::TooOld => self.reader_message(reader, &ReaderMessage::TooOld),
+            });
+        }
     }
 
     fn reader_message(&self, to: ReplicaId, message: &ReaderMessage) -> Outgoing {

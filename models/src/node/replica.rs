@@ -1,8 +1,8 @@
 //! A replica of a model: the protocol's node, its disk and its ghost state.
 
 use super::{
-    DriverMutation, EffectKind, FeedState, HandshakeState, MemberState, Outgoing, ReaderState,
-    Role,
+    ChangeRole, ChangeState, DriverMutation, EffectKind, FeedState, HandshakeState, MemberState,
+    Outgoing, ReaderState, Role,
     handshake::add_digests,
     panics,
     reader::note_recent,
@@ -47,6 +47,8 @@ pub struct ReplicaNode {
     pub handshakes: bool,
     /// Whether the model has a reader.
     pub has_reader: bool,
+    /// The changes of the members, if the model has any.
+    pub changes: Option<ChangeRole>,
 }
 
 /// A replica that has violated a step property stops at this number of records. Otherwise a mistake that
@@ -82,6 +84,8 @@ pub struct ReplicaNodeState {
     pub handshake: Option<Box<HandshakeState>>,
     /// The state for the exchange with a reader, if the model has one.
     pub reader: Option<Box<ReaderState>>,
+    /// The state for changes of the members, if the model has any.
+    pub changes: Option<Box<ChangeState>>,
     /// Ghost: the replica is a reader, and has installed a copy.
     pub has_copied: bool,
     /// Ghost state: the peers that have already got the current gossip. Another copy adds nothing in a
@@ -138,7 +142,7 @@ impl ReplicaNodeState {
         let rows = before.state.known_by_peer.iter().zip(&self.state.known_by_peer);
         let monotone = is.replica_ts().covers(was.replica_ts())
             && is.value_ts().covers(was.value_ts())
-            && rows.into_iter().all(|(was, is)| is.covers(was));
+            && (is.epoch() > was.epoch() || rows.into_iter().all(|(was, is)| is.covers(was)));
         if !monotone {
             self.violations |= violation::MONOTONE;
         }
@@ -165,6 +169,7 @@ impl ReplicaNode {
             feed: self.subscribers.then(new_feed),
             handshake: self.handshakes.then(Box::default),
             reader: None,
+            changes: self.changes.map(|role| Box::new(role.start(self.node.id))),
             has_copied: false,
             gossiped_to: 0,
             received: BTreeMap::new(),
@@ -184,8 +189,8 @@ impl ReplicaNode {
         input: Input<Application>,
     ) -> (ReplicaNodeState, Vec<Outgoing>) {
         self.without_panic(local, || {
-            let (mut next, mut sends) = self.handle(local, input);
-            self.serve_reader(&mut next, &mut sends);
+            let (mut next, mut sends) = self.in_state(local).handle(local, input);
+            self.in_state(&next).serve_reader(&mut next, &mut sends);
             (next, sends)
         })
     }
@@ -227,9 +232,12 @@ impl ReplicaNode {
         }
         let mut next = local.clone();
         let mut fx = Effects::default();
-        if self.on_reader_message(&mut next, &input, &mut fx.sends) {
+        if self.on_removal_message(&mut next, &input, &mut fx.sends)
+            || self.on_reader_message(&mut next, &input, &mut fx.sends)
+        {
             return (next, fx.sends);
         }
+        let Some(input) = self.with_entry(local, input) else { return (next, fx.sends) };
         if let Input::Message(sender, message) = &input
             && !self.admit(&mut next, *sender, message, &mut fx.sends)
         {
@@ -247,13 +255,18 @@ impl ReplicaNode {
         }
         let before = &local.state;
         let after = &next.state;
-        if self.step_properties {
+        // These properties of steps know only the founding members.
+        if self.step_properties && self.changes.is_none() {
             next.violations |= ReplicaStep { node, before, input: &input, after, fx: &fx }.check();
         }
         next.stopped_timers = stopped_timers(node, &next.state, &fx, |timer| {
-            let was_needed = timer != Timer::Order || node.awaits_order(before);
+            let was_needed = match timer {
+                Timer::Gossip { to } => node.members(&before.replica).is_member(to),
+                Timer::Order | Timer::Retry { .. } => node.awaits_order(before),
+            };
             was_needed && !local.stopped_timers.contains(&timer) && input != Input::Timer(timer)
         });
+        self.observe_changes(local, &mut next, &input, &fx);
         if let Some(feed) = &mut next.feed {
             feed.note(&fx.processed, &next.state.replica);
         }
@@ -273,19 +286,24 @@ impl ReplicaNode {
         next.violations |= self.check_sends(local, &next, &input, &sends);
         next.gossiped_to = self.gossiped_to(local, &next, &input, &sends);
         self.hold_replies(&mut next, &mut sends);
+        self.address(&next, &mut sends);
+        if let Input::Message(_, Message::Gossip(reply)) = &input {
+            self.join_after(&mut next, reply);
+        }
         (next, sends)
     }
 
     /// Returns the timers that may be running, each with whether the replica has a reason to act on it.
     pub fn timers(&self, local: &ReplicaNodeState) -> Vec<(Timer, bool)> {
-        let node = &self.node;
+        let this = self.in_state(local);
+        let node = &this.node;
         let must_discard =
             super::replica_step::limits_discards(node) && node.has_records_to_discard(&local.state);
         let is_due = |timer| match timer {
             Timer::Gossip { to } => node.has_reason(&local.state, to) || must_discard,
             Timer::Order | Timer::Retry { .. } => node.awaits_order(&local.state),
         };
-        let all = gossip_timers(node).chain([Timer::Order]);
+        let all = gossip_timers(node, &local.state).chain([Timer::Order]);
         let acts = local.is_active() && self.accepts_updates(local);
         let running = all.filter(|timer| acts && !local.stopped_timers.contains(timer));
         running.map(|timer| (timer, is_due(timer))).collect()
@@ -343,7 +361,9 @@ impl ReplicaNode {
                 let known = &state.known_by_peer[id.index()];
                 if is_me { state.replica.replica_ts() } else { known }.covers(ts)
             };
-            if self.node.membership.places().filter(has_it).count() < self.ack_replicas.into() {
+            if self.node.members(&state.replica).places().filter(has_it).count()
+                < self.ack_replicas.into()
+            {
                 next.violations |= violation::REPLICATED;
             }
         }
@@ -353,12 +373,15 @@ impl ReplicaNode {
     ///
     /// How long it is down does not matter: messages wait, or never come.
     pub fn crash(&self, local: &ReplicaNodeState) -> ReplicaNodeState {
-        self.without_panic(local, || (self.restarted(local), Vec::new())).0
+        self.without_panic(local, || (self.in_state(local).restarted(local), Vec::new())).0
     }
 
     fn restarted(&self, local: &ReplicaNodeState) -> ReplicaNodeState {
         let mut next = local.clone();
         next.unwritten.clear();
+        if let Some(changes) = &mut next.changes {
+            changes.told_by.clear();
+        }
         next.gossiped_to = 0;
         self.restart_from_disk(&mut next);
         self.begin_handshake(&mut next);
@@ -386,11 +409,13 @@ impl ReplicaNode {
         let pulled = matches!(input, Input::Message(_, Message::Pull { .. }));
         let same = |to: usize| {
             was.replica.replica_ts() == is.replica.replica_ts()
+                && was.replica.epoch() == is.replica.epoch()
+                && was.epoch_by_peer[to] == is.epoch_by_peer[to]
                 && was.known_by_peer[to] == is.known_by_peer[to]
                 && (!self.node.relays || was.known_by_peer == is.known_by_peer)
                 && was.pending_acks[to] >= is.pending_acks[to]
         };
-        let peers = self.node.membership.places();
+        let peers = self.node.members(&is.replica).places();
         peers.fold(0, |said, to| {
             let index = to.index();
             let says = timer(to) || sent(to) && !pulled;
@@ -465,7 +490,7 @@ impl ReplicaNode {
                     if !records.all(|r| ts.covers(&r.ts)) {
                         found |= violation::REPLY;
                     }
-                    if !self.node.membership.is_writable(self.node.id)
+                    if !self.node.members(&before.state.replica).is_writable(self.node.id)
                         && !before.state.replica.known(*id).executed
                         && !before.state.replica.known(*id).waiting
                     {
@@ -507,7 +532,9 @@ impl ReplicaNode {
                         matches!(m, Message::UpdateReply { .. } | Message::Refused { .. })
                     })
             }
-            Input::Message(_, Message::Query { prev, .. }) if replica.value_ts().covers(prev) => {
+            Input::Message(_, Message::Query { prev, .. })
+                if replica.value_ts().covers(prev) && !replica.has_lost(prev) =>
+            {
                 sends.iter().any(|(_, m)| matches!(m, Message::QueryReply { .. }))
             }
             _ => true,
@@ -525,12 +552,19 @@ fn stopped_timers(
     let runs = |timer: &Timer| {
         (still_runs(*timer) || fx.start_timers.contains(timer)) && !fx.cancel_timers.contains(timer)
     };
-    let needed = gossip_timers(node).chain(node.awaits_order(state).then_some(Timer::Order));
+    let needed = gossip_timers(node, state).chain(node.awaits_order(state).then_some(Timer::Order));
     needed.filter(|timer| !runs(timer)).collect()
 }
 
-fn gossip_timers(node: &ReplicaManager) -> impl Iterator<Item = Timer> {
-    node.membership.members().filter(|to| *to != node.id).map(|to| Timer::Gossip { to })
+fn gossip_timers(
+    node: &ReplicaManager,
+    state: &ManagerState<Application>,
+) -> impl Iterator<Item = Timer> + use<> {
+    let me = node.id;
+    node.members(&state.replica)
+        .members()
+        .filter(move |to| *to != me)
+        .map(|to| Timer::Gossip { to })
 }
 
 fn reply_to_proposals(sends: &mut Vec<Outgoing>) {

@@ -566,7 +566,7 @@ pub fn check_start_timers(node: &ReplicaManager, state: &State, fx: &Effects<App
     if !starts_vote_timer(node, state, fx) {
         return violation::VOTE_TIMER;
     }
-    let mut peers = node.membership.members().filter(|peer| *peer != node.id);
+    let mut peers = node.members(&state.replica).members().filter(|peer| *peer != node.id);
     if peers.all(|to| fx.start_timers.contains(&Timer::Gossip { to })) {
         0
     } else {

@@ -2,13 +2,13 @@
 
 use super::step_properties::holds_in_steps;
 use crate::{
-    node::{ReplicaNodeState, violation},
+    node::{Goal, ReplicaNodeState, violation},
     view::View,
 };
 use chinwag::{ReplicaId, Timestamp, protocol::RecordKey};
 
-/// This also holds after timestamps have grown: they have one entry for each writable replica, tables have
-/// one row for each member, and the value agrees with the deduplication table.
+/// Timestamps have one entry for each founding writable replica until the members change. Tables have one row
+/// for each entry, and the value agrees with the deduplication table.
 /// See `docs/properties.md#replica-state-is-well-formed`.
 pub fn is_well_formed(view: &View<'_>) -> bool {
     let entries = usize::from(view.constants.membership.writable);
@@ -16,10 +16,13 @@ pub fn is_well_formed(view: &View<'_>) -> bool {
         && view.replicas.iter().all(|(_, m)| {
             let replica = &m.state.replica;
             let table = &m.state.known_by_peer;
-            replica.value_ts().len() == entries
+            let has_lengths = replica.value_ts().len() == entries
                 && replica.replica_ts().len() == entries
-                && table.len() == usize::from(view.constants.membership.replicas)
-                && replica.log().all(|r| r.ts.len() == entries && r.update.prev.len() == entries)
+                && replica.log().all(|r| r.ts.len() == entries && r.update.prev.len() == entries);
+            let membership =
+                replica.group().map_or(view.constants.membership, |group| group.membership());
+            (has_lengths || m.changes.is_some())
+                && table.len() == usize::from(membership.replicas)
                 && replica.executed().values().all(|ts| replica.value_ts().covers(&ts))
         })
 }
@@ -28,7 +31,9 @@ pub fn is_well_formed(view: &View<'_>) -> bool {
 /// See `docs/properties.md#timestamps-refer-only-to-existing-updates`.
 pub fn timestamps_count_existing_updates(view: &View<'_>) -> bool {
     let issued = |k: ReplicaId, m: &ReplicaNodeState, ts: &Timestamp| {
+        // After its removal, the numbers of a member continue with a gap or with another member.
         !view.constants.membership.is_writable(k)
+            || m.changes.as_ref().is_some_and(|state| state.goal != Goal::Member)
             || ts.get(k) <= m.state.replica.replica_ts().get(k)
     };
     let honest = view.constants.honest_clients;
@@ -88,7 +93,11 @@ pub fn log_has_no_gaps(view: &View<'_>) -> bool {
         let held = replica.replica_ts();
         let gone = replica.discarded();
         let complete = held.entries().all(|(origin, count)| {
-            (1..=count).all(|seq| {
+            let gaps = || replica.gaps().iter().filter(move |gap| gap.origin == origin);
+            let next =
+                |seq| gaps().fold(seq, |seq, gap| if gap.last == seq { gap.end } else { seq }) + 1;
+            let numbers = std::iter::successors(Some(next(0)), |seq| Some(next(*seq)));
+            numbers.take_while(|seq| *seq <= count).all(|seq| {
                 let key = RecordKey { origin, seq };
                 let logged = replica.record(key).is_some();
                 let is_blocked = replica.pending().any(|r| r.key() == key);
@@ -110,7 +119,13 @@ pub fn timestamps_are_monotonic(view: &View<'_>) -> bool {
 pub fn timestamp_table_is_sound(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (j, b))| {
         let Some(known) = a.state.known_by_peer.get(j.index()) else { return true };
-        b.state.replica.replica_ts().covers(known) && a.state.replica.replica_ts().covers(known)
+        // The row can belong to an earlier or a later member with this entry.
+        let is_its_row =
+            a.state.replica.group().map_or(b.state.replica.standing().generation == 0, |group| {
+                b.changes.is_none() || group.name_of(j) == b.member_name()
+            });
+        (!is_its_row || b.state.replica.replica_ts().covers(known))
+            && a.state.replica.replica_ts().covers(known)
     })
 }
 
@@ -119,7 +134,9 @@ pub fn timestamp_table_is_sound(view: &View<'_>) -> bool {
 /// See `docs/properties.md#a-log-record-is-discarded-only-after-every-replica-has-it`.
 pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((i, a), (j, b))| {
-        !view.waits_for(i, j) || b.state.replica.replica_ts().covers(a.state.replica.discarded())
+        !view.waits_for(i, j)
+            || a.has_removed(b)
+            || b.state.replica.replica_ts().covers(a.state.replica.discarded())
     })
 }
 
@@ -192,7 +209,7 @@ pub fn late_duplicate_is_not_applied(view: &View<'_>) -> bool {
 /// See `docs/properties.md#a-late-duplicate-is-never-recorded-again`.
 pub fn late_duplicate_is_not_recorded(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (_, b))| {
-        let known = |r: &crate::view::Record| a.received.contains_key(&r.key());
+        let known = |r: &crate::view::Record| a.received.contains_key(&r.key()) || a.has_skipped(r);
         a.forgotten.is_empty()
             || b.records().all(|r| !a.forgotten.contains(&r.update.id) || known(r))
     })

@@ -18,6 +18,9 @@ pub fn value_matches_timestamp(view: &View<'_>) -> bool {
         for r in covered() {
             merged.merge(&r.ts);
         }
+        for gap in replica.gaps() {
+            merged.set(gap.origin, merged.get(gap.origin).max(gap.end));
+        }
         covered().all(|r| ran.contains(r.update.op.tag)) && merged == *replica.value_ts()
     })
 }
@@ -47,7 +50,7 @@ pub fn execution_respects_causality(view: &View<'_>) -> bool {
             b.records().filter(|r| a.received.get(&r.key()).is_none_or(|same| **same != **r));
         let mut unapplied: Vec<_> = a.records().chain(further).collect();
         // A fence has no effect, so the order of the applied operations omits it.
-        unapplied.retain(|r| r.update.op.tag != FENCE);
+        unapplied.retain(|r| r.update.op.tag != FENCE && !a.has_skipped(r));
         a.order().iter().all(|tag| {
             let mut applied = own.iter().filter(|r| r.update.op.tag == *tag);
             let ordered =
@@ -70,7 +73,11 @@ pub(super) fn applied_after(view: &View<'_>, past: fn(&Dependencies) -> Tags) ->
         client.dependencies.iter().all(|cause| {
             let order = manager.order();
             let Some(at) = order.iter().position(|tag| *tag == cause.tag) else { return true };
+            // An acknowledged update is applied although its dependencies are lost with a member.
+            let mut own = manager.records().filter(|r| r.update.op.tag == cause.tag);
             past(cause).is_subset(order[..at].iter().copied().collect())
+                || manager.changes.is_some()
+                    && own.any(|r| manager.state.replica.has_lost(&r.update.prev))
         })
     })
 }

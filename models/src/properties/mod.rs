@@ -6,6 +6,7 @@
 
 mod bookkeeping;
 mod causality;
+pub(crate) mod changes;
 mod convergence;
 pub(crate) mod ordered;
 mod premises;
@@ -141,6 +142,7 @@ pub const PROPERTIES: &[Property] = properties! {
     Always Pair "a ballot belongs to one proposal"                                              => ordered::ballots_are_unique;
     Always Pair "a subscriber gets every update once and in order"                              => subscriptions::subscribers_get_every_update_once;
     Always Pair "a settled update is applied everywhere"                                        => subscriptions::settled_updates_are_applied;
+    Always Pair "each epoch has one group"                                                      => changes::epochs_have_one_group;
     Always Node "each request gets the correct reply"                                            => step_properties::replies_are_correct;
     Always Idle "idle replicas are equal"                                                        => convergence::idle_is_equal;
     Always End  "every update is eventually applied everywhere"                                  => convergence::all_applied_everywhere;
@@ -150,6 +152,8 @@ pub const PROPERTIES: &[Property] = properties! {
     Always End  "the deduplication table eventually holds only unacknowledged updates"           => convergence::deduplication_table_empties;
     Always End  "every update is eventually settled"                                            => subscriptions::all_settled;
     Always End  "a majority makes progress while a minority stays down"                         => ordered::majority_makes_progress;
+    Always End  "only a lost member loses records"                                              => changes::only_lost_members_lose_records;
+    Always End  "every change of the members is finished"                                       => changes::changes_are_finished;
 
     Sometimes Node "an update is applied"                                                           => witnesses::an_update_is_applied;
     Sometimes Pair "an update is applied at two replicas"                                           => witnesses::an_update_is_applied_at_two;
@@ -177,6 +181,10 @@ pub const PROPERTIES: &[Property] = properties! {
     Sometimes Node "an update is settled"                                                          => witnesses::an_update_is_settled;
     Sometimes Node "a reader takes a copy"                                                         => witnesses::a_reader_has_copied;
     Sometimes Node "a reply waits for another replica"                                             => witnesses::a_reply_is_held;
+    Sometimes Node "a new member records an update"                                                => changes::a_new_member_records;
+    Sometimes Node "a member is removed"                                                           => changes::a_member_is_removed;
+    Sometimes Node "a new member takes the entry of an earlier one"                                => changes::an_entry_is_reused;
+    Sometimes Node "an update is applied without its lost dependency"                              => changes::an_orphan_is_applied;
     Sometimes Idle "two updates are applied everywhere"                                             => witnesses::two_updates_are_everywhere;
 };
 
@@ -208,8 +216,8 @@ pub fn invariants() -> impl Iterator<Item = Invariant> {
 pub fn is_step_property(property_name: &str) -> bool {
     let first = index_of("an update acknowledges exactly the finished requests");
     let last = index_of("each request gets the correct reply");
-    let is_final =
-        [MAJORITY_PROGRESS, "every update is eventually settled"].contains(&property_name);
+    let is_final = index_of(property_name) >= index_of("every update is eventually settled")
+        && index_of(property_name) <= index_of("every change of the members is finished");
     is_final || index_of(property_name).is_some_and(|at| first <= Some(at) && Some(at) <= last)
 }
 

@@ -77,6 +77,14 @@ const PREMISES: &[(Premise, &[&str])] = &[
         Premise::Witness("a reply waits for another replica"),
         &["a reply waits until enough replicas have the update"],
     ),
+    (
+        Premise::Witness("a member is removed"),
+        &[
+            "each epoch has one group",
+            "only a lost member loses records",
+            "every change of the members is finished",
+        ],
+    ),
     (Premise::Action("lost"), &["a majority makes progress while a minority stays down"]),
     (
         Premise::Witness("an immediate update is applied at two replicas"),

@@ -2,7 +2,12 @@
 //! timestamps.
 
 use super::{causality::applied_after, step_properties::holds_in_steps};
-use crate::{application::Tags, node::violation, view::View};
+use crate::{
+    application::Tags,
+    node::violation,
+    view::{Record, View},
+};
+use chinwag::protocol::GAP_NUMBERS;
 
 /// Every answer contains the client's earlier updates.
 /// See `docs/properties.md#read-your-writes`.
@@ -46,7 +51,11 @@ pub fn answers_reflect_their_timestamp(view: &View<'_>) -> bool {
     view.client_replica_pairs().all(|(client, _, manager)| {
         client.last_answer.as_ref().is_none_or(|seen| {
             let shown: Tags = seen.answer.order.iter().copied().collect();
-            let covered = manager.records().filter(|r| seen.ts.covers(&r.ts));
+            // The timestamp of an answer also covers the gap in which a record is lost.
+            let may_be_lost = |r: &Record| {
+                seen.ts.get(r.origin) >= r.key().seq + GAP_NUMBERS / 2 && manager.changes.is_some()
+            };
+            let covered = manager.records().filter(|r| seen.ts.covers(&r.ts) && !may_be_lost(r));
             covered.into_iter().all(|r| shown.contains(r.update.op.tag))
         })
     })

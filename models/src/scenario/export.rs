@@ -61,6 +61,7 @@ pub fn export(
 pub fn is_exportable(model: &Model) -> bool {
     let waits = |script: &&str| !script.contains('a');
     model.absent.is_empty()
+        && model.changes.is_empty()
         && model.restarts == 0
         && model.restart == crate::model::Restart::AtOnce
         && model.outage.is_empty()
@@ -226,8 +227,12 @@ impl Writer<'_> {
                 MembershipEvent::AskPeers
                 | MembershipEvent::GraceEnds
                 | MembershipEvent::Poll(_)
+                | MembershipEvent::Submit(_)
+                | MembershipEvent::Heartbeat
                 | MembershipEvent::Lost => {
-                    unreachable!("models with handshakes, readers or an outage are not exported")
+                    unreachable!(
+                        "models with handshakes, readers, changes or an outage are not exported"
+                    )
                 }
             },
             Action::Drop(envelope) => match self.find(envelope, envelope.to.receivers().start) {

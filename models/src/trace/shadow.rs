@@ -86,6 +86,7 @@ impl Shadow {
             subscribers: false,
             handshakes: false,
             has_reader: false,
+            changes: None,
         };
         let replicas: Vec<_> = nodes.map(manager).collect();
         let locals = replicas.iter().map(|manager| NodeState::Replica(manager.start())).collect();

@@ -1,0 +1,203 @@
+//! The models in which the members change.
+
+use crate::{
+    changes::{
+        Changes,
+        GroupChange::{Expel, Join, Leave, Lose},
+    },
+    model::{DEFAULTS, Links, Model, ReplicaChoice, ServiceKind},
+};
+
+/// The founding member discards records while the new replica catches up.
+pub const JOIN: Model = Model {
+    name: "join",
+    purpose: "a reader that joins a single member, while a session uses both",
+    writable: 1,
+    scripts: &["uuq"],
+    changes: Changes::of(&[Join.at(0)]),
+    ..DEFAULTS
+};
+
+/// One member can still be in the old epoch, and discard records without the new one.
+pub const JOIN_TWO: Model = Model {
+    name: "join-two",
+    purpose: "a reader that joins two members, which discard a record meanwhile",
+    scripts: &["u"],
+    replica_choice: ReplicaChoice::Home(&[1]),
+    changes: Changes::of(&[Join.at(0)]).with_gossip(&[(1, 0), (0, 1), (0, 2)]),
+    ..DEFAULTS
+};
+
+/// The new member must not record an update that the other one has forgotten.
+pub const JOIN_DUPLICATES: Model = Model {
+    name: "join-duplicates",
+    purpose: "a join while each update is sent to the member and to the new replica",
+    writable: 1,
+    scripts: &["uu"],
+    replica_choice: ReplicaChoice::Home(&[0]),
+    copies: 2,
+    changes: Changes::of(&[Join.at(0)]),
+    ..DEFAULTS
+};
+
+/// The new member begins with a barrier.
+pub const JOIN_IMMEDIATE: Model = Model {
+    name: "join-immediate",
+    purpose: "a join during an immediate update, and a deposit at the new member",
+    writable: 1,
+    scripts: &["u", "u"],
+    replica_choice: ReplicaChoice::Home(&[0, 1]),
+    service: ServiceKind::Bank("id"),
+    changes: Changes::of(&[Join.at(0)]),
+    ..DEFAULTS
+};
+
+/// The member that leaves is the leader, and has a record that the other one lacks.
+pub const LEAVE: Model = Model {
+    name: "leave",
+    purpose: "a member that leaves during a session, with crashes",
+    scripts: &["uq"],
+    crashes: &[1, 1],
+    changes: Changes::of(&[Leave(0).at(0)]).with_early_end(),
+    ..DEFAULTS
+};
+
+/// Only one of the two requests can take effect, and the other member records updates again.
+pub const LEAVE_BOTH: Model = Model {
+    name: "leave-both",
+    purpose: "the last two members, which both want to leave",
+    scripts: &["u"],
+    changes: Changes::of(&[Leave(0).at(0), Leave(1).at(1)]),
+    ..DEFAULTS
+};
+
+/// Each change makes the other command invalid.
+pub const LEAVE_AND_JOIN: Model = Model {
+    name: "leave-and-join",
+    purpose: "a leave that competes with a join",
+    scripts: &["u"],
+    replica_choice: ReplicaChoice::Home(&[0]),
+    changes: Changes::of(&[Leave(0).at(0), Join.at(1)]).with_gossip(&[]),
+    ..DEFAULTS
+};
+
+/// Votes of the old epoch arrive in the new one.
+pub const LEAVE_FORCED: Model = Model {
+    name: "leave-forced",
+    purpose: "a leave between two withdrawals at different members",
+    scripts: &["u", "u"],
+    replica_choice: ReplicaChoice::Home(&[0, 1]),
+    service: ServiceKind::Bank("w"),
+    changes: Changes::of(&[Leave(0).at(0)]).with_gossip(&[]),
+    ..DEFAULTS
+};
+
+/// The member that leaves can be the only one with a raised barrier.
+pub const LEAVE_IMMEDIATE: Model = Model {
+    name: "leave-immediate",
+    purpose: "a member that leaves during an immediate update, with a deposit behind its barrier",
+    scripts: &["u", "u"],
+    replica_choice: ReplicaChoice::Home(&[0, 0]),
+    service: ServiceKind::Bank("id"),
+    changes: Changes::of(&[Leave(0).at(0)]).with_gossip(&[]),
+    ..DEFAULTS
+};
+
+/// The others need the member that has left until a majority of them knows the new group.
+pub const LEAVE_FOUR: Model = Model {
+    name: "leave-four",
+    purpose: "one of four members leaves and ends, while another one is lost",
+    writable: 4,
+    scripts: &[],
+    changes: Changes::of(&[Leave(0).at(0), Lose(1).at(2).after(1)])
+        .with_gossip(&[])
+        .with_early_end(),
+    broken_links: &[(0, 3)],
+    ..DEFAULTS
+};
+
+/// The member that leaves has the only copy of a record of the member that is removed later.
+pub const LEAVE_ONLY_COPY: Model = Model {
+    name: "leave-only-copy",
+    purpose: "a member that leaves with the only copy of a record of a lost member",
+    writable: 3,
+    scripts: &["u"],
+    replica_choice: ReplicaChoice::Home(&[0]),
+    changes: Changes::of(&[Join.at(2), Leave(1).at(1).after(1), Expel(0).at(2).after(2)])
+        .with_gossip(&[(0, 1)])
+        .with_prompt_votes(),
+    ..DEFAULTS
+};
+
+/// The second update can depend on a lost one, and the query can have a lost number.
+pub const REMOVE: Model = Model {
+    name: "remove",
+    purpose: "a running member that is removed as lost, while a session uses both members",
+    scripts: &["uuq"],
+    replica_choice: ReplicaChoice::Route(&[&[0, 1, 1]]),
+    changes: Changes::of(&[Expel(0).at(1)]),
+    ..DEFAULTS
+};
+
+/// Only one of the two remaining members has the record, and its gossip can be late.
+pub const REMOVE_THREE: Model = Model {
+    name: "remove-three",
+    purpose: "one of three members is lost, and only one other has its record",
+    writable: 3,
+    scripts: &["u"],
+    replica_choice: ReplicaChoice::Home(&[0]),
+    changes: Changes::of(&[Lose(0).at(1)]).with_gossip(&[(0, 2), (2, 1)]),
+    ..DEFAULTS
+};
+
+/// One record of the first update is that of the lost member, and arrives after the acknowledgement.
+pub const REMOVE_DUPLICATES: Model = Model {
+    name: "remove-duplicates",
+    purpose: "a lost member with a second record of an update that the others could forget",
+    writable: 3,
+    scripts: &["uu"],
+    replica_choice: ReplicaChoice::Home(&[1]),
+    copies: 2,
+    changes: Changes::of(&[Lose(2).at(1)])
+        .with_gossip(&[(2, 0), (1, 0), (0, 1)])
+        .with_prompt_votes(),
+    ..DEFAULTS
+};
+
+/// The lost member has recorded a deposit without a barrier.
+pub const REMOVE_IMMEDIATE: Model = Model {
+    name: "remove-immediate",
+    purpose: "an immediate update while the entry of a lost member is not closed",
+    writable: 3,
+    scripts: &["u", "u"],
+    replica_choice: ReplicaChoice::Home(&[0, 1]),
+    service: ServiceKind::Bank("di"),
+    changes: Changes::of(&[Lose(0).at(1)]).with_gossip(&[(0, 2)]).with_prompt_votes(),
+    ..DEFAULTS
+};
+
+/// The new replica has followed the lost member, and can hold one of its lost records.
+pub const REPLACE: Model = Model {
+    name: "replace",
+    purpose: "a new replica that takes the entry of a removed member",
+    scripts: &["u", "u"],
+    replica_choice: ReplicaChoice::Home(&[0, 2]),
+    changes: Changes::of(&[Expel(0).at(1), Join.at(1).after(1)])
+        .with_gossip(&[(0, 2), (1, 2)])
+        .with_prompt_votes(),
+    ..DEFAULTS
+};
+
+/// An old table has a row for the entry that the new member takes.
+pub const REPLACE_RING: Model = Model {
+    name: "replace-ring",
+    purpose: "a leave and a join on a ring, whose gossip forwards timestamp tables",
+    writable: 3,
+    scripts: &["u"],
+    replica_choice: ReplicaChoice::Home(&[2]),
+    links: Links::Ring,
+    changes: Changes::of(&[Leave(0).at(0), Join.at(2).after(1)])
+        .with_gossip(&[(2, 0), (0, 1), (1, 2), (2, 3)])
+        .with_prompt_votes(),
+    ..DEFAULTS
+};

@@ -1,0 +1,237 @@
+//! Random runs with changes of the members and all features together. Each run ends with a fair
+//! continuation, and every property is judged.
+
+use chinwag::protocol::{Limits, Rules, rules::STANDARD};
+use chinwag_models::{
+    application::Application,
+    changes::{ChangeRequest, Changes, GroupChange},
+    engine::{Envelope, Evaluation, Expectation, System as _, Transition},
+    explain::describe,
+    model::{DEFAULTS, Links, Model, ServiceKind},
+    mutants::rules_of,
+    node::{DriverMutation, MembershipEvent, NodeState},
+    properties::TERMINATION,
+    system::{NodeEvent, System},
+};
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus, seq::SliceRandom};
+
+type Message = chinwag::protocol::Message<Application>;
+
+/// Maximum number of random steps in one run.
+const STEPS_MAX: usize = 400;
+
+/// A fair continuation with more rounds than this does not end.
+const ROUNDS_MAX: usize = 60;
+
+/// One random run.
+struct Walk {
+    system: System,
+    random: Xoshiro256PlusPlus,
+    locals: Vec<NodeState>,
+    in_flight: Vec<Envelope<Message>>,
+    verdict: Evaluation,
+    /// The steps so far, if they are recorded.
+    story: Option<Vec<String>>,
+}
+
+/// Returns a model with a random choice of members, changes, requests and settings.
+fn random_model(random: &mut Xoshiro256PlusPlus) -> Model {
+    let writable = random.random_range(1..=4);
+    let mut requests = Vec::new();
+    for member in 0..writable {
+        let other = (member + 1) % writable;
+        let has_failure = requests.iter().any(|r: &ChangeRequest| matches!(r.change, GroupChange::Lose(_)));
+        // The last member is never removed as lost, because no other one may be left to submit that.
+        requests.extend(match random.random_range(0..6) {
+            0 | 1 if !has_failure || member + 1 < writable => Some(GroupChange::Leave(member).at(member)),
+            2 if member + 1 < writable => Some(GroupChange::Expel(member).at(other)),
+            3 if member == 0 && writable >= 3 => Some(GroupChange::Lose(member).at(other)),
+            _ => None,
+        });
+    }
+    let is_lost = |r: &ChangeRequest| matches!(r.change, GroupChange::Expel(_) | GroupChange::Lose(_));
+    if requests.iter().any(is_lost) {
+        requests.retain(|request| request.change != GroupChange::Leave(writable - 1));
+    }
+    // Two concurrent commands could otherwise take the majority away, together with the failure.
+    let removals = requests.len() as u64;
+    for _ in 0..random.random_range(u64::from(removals == 0)..=2) {
+        let after = random.random_range(0..=removals.min(u64::from(writable) - 1));
+        requests.push(GroupChange::Join.at(random.random_range(0..writable)).after(after));
+    }
+    let mut limits = Limits::STANDARD;
+    if random.random_ratio(1, 4) {
+        limits.gossip_records = 1;
+        limits.answer_records = 1;
+        limits.reader_records = 1;
+    }
+    if random.random_ratio(1, 6) {
+        limits.discard_records = 1;
+    }
+    let orders = ["d", "d", "ddw", "dwdid", "didd"][random.random_range(0..5)];
+    Model {
+        name: "random",
+        writable,
+        has_reader: random.random_ratio(1, 5),
+        scripts: &["uuuquu", "uququ", "uuu"],
+        service: ServiceKind::Bank(orders),
+        copies: random.random_range(1..=writable.min(2)),
+        retries: 3,
+        views: 3,
+        takeovers: true,
+        crashes: &[1; 7],
+        links: if random.random_ratio(1, 4) && writable > 2 { Links::Ring } else { Links::Mesh },
+        batch: random.random_range(0..3),
+        pulls: random.random(),
+        records_per_gossip_max: if random.random_ratio(1, 3) { 1 } else { usize::MAX },
+        limits,
+        changes: Changes::of(requests.leak()).with_early_end(),
+        ..DEFAULTS
+    }
+}
+
+impl Walk {
+    /// Runs the walk of a seed until its end or its first violation.
+    fn run(seed: u64, rules: &'static Rules, story: Option<Vec<String>>) -> Self {
+        let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
+        let mut model = random_model(&mut random);
+        if model.copies > 1 || random.random() {
+            let homes = (0..3).map(|_| random.random_range(0..model.writable)).collect::<Vec<_>>();
+            model.replica_choice = chinwag_models::model::ReplicaChoice::Home(homes.leak());
+        }
+        let system = System::new(&model, rules, DriverMutation::None);
+        let starts: Vec<_> = (0..system.nodes()).map(|node| system.start(node)).collect();
+        let locals = starts.iter().map(|start| start.local.clone()).collect();
+        let mut walk = Self { system, random, locals, in_flight: Vec::new(), verdict: Evaluation::NOTHING, story };
+        for (node, start) in starts.into_iter().enumerate() {
+            walk.take(node, start, || "starts".to_owned());
+        }
+        walk.take_random_steps();
+        walk.continue_fairly();
+        walk
+    }
+
+    fn take_random_steps(&mut self) {
+        let loss = [0, 5, 20][self.random.random_range(0..3)];
+        // The messages to and from one node are late for a while.
+        let mut slow = usize::MAX;
+        for _ in 0..self.random.random_range(0..STEPS_MAX) {
+            if self.verdict.violated != 0 {
+                return;
+            }
+            if self.random.random_ratio(1, 40) {
+                slow = self.random.random_range(0..self.locals.len());
+            }
+            if self.in_flight.is_empty() || self.random.random_ratio(1, 3) {
+                self.fire_any();
+                continue;
+            }
+            let index = self.random.random_range(0..self.in_flight.len());
+            let node = self.random.random_range(self.in_flight[index].to.receivers());
+            if [node, self.in_flight[index].src].contains(&slow) {
+                continue;
+            }
+            let envelope = self.in_flight.swap_remove(index);
+            if self.random.random_ratio(1, 10) {
+                self.in_flight.push(envelope.clone());
+            }
+            if !self.random.random_ratio(loss, 100) {
+                self.deliver(node, &envelope);
+            }
+        }
+    }
+
+    fn fire_any(&mut self) {
+        let node = self.random.random_range(0..self.locals.len());
+        let local = &self.locals[node];
+        let mut events = [self.system.events(node, local), self.system.fair(node, local)].concat();
+        events.shuffle(&mut self.random);
+        let Some(event) = events.pop() else { return };
+        let rarity = match event {
+            NodeEvent::Crash | NodeEvent::Membership(MembershipEvent::Lost) => 10,
+            NodeEvent::Timer(chinwag::protocol::Timer::Order) => 3,
+            NodeEvent::Timer(_) | NodeEvent::Membership(_) => 1,
+        };
+        if self.random.random_ratio(1, rarity) {
+            self.fire(node, event);
+        }
+    }
+
+    fn continue_fairly(&mut self) {
+        if self.random.random() {
+            self.in_flight.clear();
+        }
+        if let Some(story) = &mut self.story {
+            story.push("no more faults".to_owned());
+        }
+        for _ in 0..ROUNDS_MAX {
+            while self.verdict.violated == 0 && !self.in_flight.is_empty() {
+                let envelope = self.in_flight.remove(0);
+                let mut receivers = envelope.to.receivers();
+                receivers.any(|node| self.deliver(node, &envelope));
+            }
+            if self.verdict.violated != 0 {
+                return;
+            }
+            let mut is_silent = true;
+            for node in 0..self.locals.len() {
+                for event in self.system.fair(node, &self.locals[node]) {
+                    if self.system.fair(node, &self.locals[node]).contains(&event) {
+                        self.fire(node, event);
+                        is_silent = false;
+                    }
+                }
+            }
+            if is_silent {
+                let locals: Vec<_> = self.locals.iter().collect();
+                self.verdict = self.verdict.and(self.system.check_idle(&locals)).and(self.system.check_final(&locals));
+                return;
+            }
+        }
+        self.verdict = self.verdict.always(chinwag_models::engine::TERMINATION, false);
+    }
+
+    fn deliver(&mut self, node: usize, envelope: &Envelope<Message>) -> bool {
+        let Envelope { src, message, .. } = envelope;
+        let Some(step) = self.system.deliver(node, &self.locals[node], *src, message) else { return false };
+        self.take(node, step, || format!("gets from node {src}: {}", chinwag_models::explain::label(message)));
+        true
+    }
+
+    fn fire(&mut self, node: usize, event: NodeEvent) {
+        let step = self.system.fire(node, &self.locals[node], &event);
+        self.take(node, step, || format!("{event:?}"));
+    }
+
+    fn take(&mut self, node: usize, step: Transition<System>, action: impl FnOnce() -> String) {
+        if let Some(story) = &mut self.story {
+            story.push(format!("node {node} {}", action()));
+        }
+        let sent = step.sends.into_iter().map(|(to, message)| Envelope { src: node, to, message });
+        self.in_flight.extend(sent);
+        if step.local == self.locals[node] {
+            return;
+        }
+        self.verdict = self.verdict.and(self.system.check_node(node, &step.local));
+        for (other, local) in self.locals.iter().enumerate().filter(|(other, _)| *other != node) {
+            self.verdict = self.verdict.and(self.system.check_pair(node, &step.local, other, local));
+        }
+        self.locals[node] = step.local;
+    }
+
+    fn violated(&self) -> Vec<&'static str> {
+        let invariants = self.system.properties().iter().filter(|p| p.expectation != Expectation::Sometimes);
+        let names = invariants.filter(|p| p.is_found_by(self.verdict)).map(|p| p.name);
+        let is_endless = self.verdict.violated >> chinwag_models::engine::TERMINATION != 0;
+        names.chain(is_endless.then_some(TERMINATION.name)).collect()
+    }
+}
+
+/// Describes the model, the steps and the last state of the walk of a seed.
+fn story_of(seed: u64, rules: &'static Rules) -> String {
+    let walk = Walk::run(seed, rules, Some(Vec::new()));
+    let model = chinwag_models::explain::describe_model(&walk.system.model, None);
+    let states = walk.locals.iter().map(|local| describe(local).to_string());
+    let lines: Vec<_> = walk.story.iter().flatten().cloned().chain(states).collect();
+    format!("{}\n{model}\nseed {seed} violates {:?}", lines.join("\n"), walk.violated())
+}
