@@ -8,7 +8,7 @@ use chinwag::{
     protocol::{
         ClientId, Membership, Message, Migrations, Refusal, Sender, Serial, ServiceTypes, Update,
     },
-    server::replacement,
+    server::migration,
     session::{ClientSetup, Operation, Session},
     storage::{Backup, FileStorage, StorageError, inspect, no_progress},
     wire::{DecodeError, LinkError, Packet},
@@ -106,7 +106,7 @@ fn config(directory: &Path) -> Config {
 
 fn open<S: Service>(directory: &Path, init: bool) -> Result<Host<S, FileStorage>, HostError> {
     let config = config(directory);
-    replacement::record::<S>(&config)?;
+    migration::migrate::<S>(&config)?;
     let storage = FileStorage::open(directory, &config.identity::<S>(ReplicaId(0)), init)?;
     let host = HostConfig::without_handshake(
         chinwag::host::replica_manager(&config, config.replica.as_ref().unwrap()),
@@ -322,7 +322,6 @@ fn old_client_learns_the_decision_of_a_new_replica() {
         front_end: ClientId(5),
         incarnation: 0,
         codec: config.codec(),
-        earlier: Vec::new(),
         replicas: vec![Some(([127, 0, 0, 1], 9).into())],
         retry_after: Duration::from_secs(1),
         give_up_after: Duration::from_secs(1),

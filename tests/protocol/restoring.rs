@@ -4,8 +4,9 @@ use crate::common::*;
 use chinwag::{
     ReplicaId, RequestId, Service, Timestamp,
     protocol::{
-        Change, ClientId, Input, Limits, LogRecord, ManagerState, Membership, Message,
-        RESTORES_MAX, Replica, ReplicaManager, Sender, Serial, Update, rules::STANDARD,
+        Change, ClientId, GroupAction, GroupCommand, Input, Limits, LogRecord, ManagerState,
+        Membership, Message, RESTORES_MAX, Replica, ReplicaManager, Sender, Sequencing, Serial,
+        Update, rules::STANDARD,
     },
     services::{OrSet, OrSetOp, Store, StoreOp, StoreQuery},
 };
@@ -28,7 +29,7 @@ fn restored<S: Service>(
     let entries = membership.writable.into();
     let mut new = saved.restored(&STANDARD, entries, same_cluster, (7, START));
     new.agree(START, true);
-    assert!(new.is_sound(entries));
+    assert!(new.is_sound());
     node(0, membership).start(new, &mut Default::default())
 }
 
@@ -181,10 +182,22 @@ fn many_restores_are_remembered_in_bounded_space() {
 }
 
 #[test]
-fn member_that_joins_after_a_restore_counts_from_one() {
-    let state = restored(&fresh::<OrSet>(Membership::of(2)).replica, Membership::of(2), true);
-    let wide = state.replica.widened(3);
-    assert!(!wide.has_lost(&ts([START, START, 1])) && wide.has_lost(&ts([START, 1, 1])));
+fn member_that_joins_after_a_restore_skips_the_lost_numbers() {
+    let membership = Membership::of(1);
+    let mut state = restored(&fresh::<OrSet>(membership).replica, membership, true);
+    let action = GroupAction::Join { address: "new:1".into(), directory: 7 };
+    let join = Message::Sequencing(Sequencing::Command(GroupCommand { changes: 0, action }));
+
+    node(0, membership).handle(
+        &mut state,
+        Input::Message(Sender::Replica(ReplicaId(0)), join),
+        &mut Default::default(),
+    );
+
+    assert_eq!(state.replica.value_ts().counts().collect::<Vec<_>>(), [START, START]);
+    assert!(
+        state.replica.has_lost(&ts([START, 1])) && !state.replica.has_lost(&ts([START, START + 1]))
+    );
 }
 
 #[test]
@@ -229,13 +242,9 @@ fn send_after_reading(state: &mut ManagerState<Store>, client: u64, op: StoreOp)
 
 #[test]
 fn smaller_cluster_changes_keys_of_dropped_replicas() {
-    let after_replacement =
-        || node(0, Membership::of(3)).start(shrunk().replica.widened(3), &mut Default::default());
     let after_restore = |size| restored_again(&shrunk(), size);
 
-    for state in
-        [shrunk(), after_replacement(), after_restore(1), after_restore(2), after_restore(4)]
-    {
+    for state in [shrunk(), after_restore(1), after_restore(2), after_restore(4)] {
         let mut overwritten = state.clone();
         let mut deleted = state.clone();
         send_after_reading(&mut overwritten, 2, put("shut"));

@@ -35,11 +35,14 @@ mod keys;
 mod live;
 mod log_writer;
 mod logs;
+mod members;
 mod output;
 mod progress;
+mod recover;
 mod serve;
 mod services;
 mod status;
+mod survey;
 mod syntax;
 mod top;
 

@@ -21,6 +21,9 @@ const ASK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a majority may take to reach the address, while the reader itself hears the members.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a reader waits for the entry of a lost member, before it takes another one.
+const CLOSING_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// How often a warning about the same obstacle is repeated.
 const WARN_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -41,12 +44,12 @@ pub struct Applicant {
 #[derive(Debug)]
 pub(in crate::host) struct Joining {
     applicant: Applicant,
-    /// Whether the last answer of a member had no records that this reader lacks.
-    is_current: bool,
     ask_at: Duration,
     /// The members that have reached the address, and the time of the first probe.
     reached_by: BTreeSet<ReplicaId>,
     probed_at: Option<Duration>,
+    /// When the reader began to wait for the closing of an entry.
+    open_since: Option<Duration>,
     warned: Option<(Objection, Duration)>,
     /// The member that this reader becomes when its journal is durable.
     joined: Option<MemberName>,
@@ -56,10 +59,10 @@ impl Joining {
     pub fn new(applicant: Applicant, now: Duration) -> Self {
         Self {
             applicant,
-            is_current: false,
             ask_at: now,
             reached_by: BTreeSet::new(),
             probed_at: None,
+            open_since: None,
             warned: None,
             joined: None,
         }
@@ -69,15 +72,13 @@ impl Joining {
         self.joined
     }
 
-    pub fn deadline(&self) -> Option<Duration> {
-        self.is_current.then_some(self.ask_at)
+    pub fn deadline(&self) -> Duration {
+        self.ask_at
     }
 
     /// Notes that the protocol has handled the reply of a member.
     pub fn on_reply<S: Service>(&mut self, reply: &Gossip<S>, machine: &StateMachine<S>) {
         let replica = machine.replica();
-        self.is_current =
-            replica.replica_ts().covers(&reply.ts) && reply.group.sender.epoch <= replica.epoch();
         self.joined =
             self.joined.or(machine.node().joins_as(replica, reply, self.applicant.directory));
     }
@@ -90,10 +91,14 @@ impl Joining {
         following: &Following<S>,
         outbox: &mut Outbox<S>,
     ) -> Result<(), HostError> {
-        if !self.is_current || now < self.ask_at {
+        if now < self.ask_at {
             return Ok(());
         }
         self.ask_at = now + ASK_INTERVAL;
+        if !following.is_current(now, machine.replica().replica_ts()) {
+            self.probed_at = None;
+            return Ok(());
+        }
         let group = machine.node().group(machine.replica());
         let Applicant { address, socket, directory, .. } = self.applicant.clone();
         if group.owner_of(directory).is_some() {
@@ -109,6 +114,10 @@ impl Joining {
             group.members().find(|(_, member)| member.address == address)
         {
             return Err(HostError::AddressInUse { address, member: name });
+        } else if group.membership().lost != 0
+            && now < *self.open_since.get_or_insert(now) + CLOSING_TIMEOUT
+        {
+            // Otherwise each timestamp would get a further entry.
         } else if self.is_reached(&group) {
             submit(GroupAction::Join { address, directory });
         } else if now >= *self.probed_at.get_or_insert(now) + PROBE_TIMEOUT {
