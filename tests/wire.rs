@@ -191,7 +191,7 @@ fn invalid_message_is_rejected_with_its_reason() {
         DecodeError::Cluster,
         "only kinds between replicas cover the founders"
     );
-    let fewer = Codec::new(codec().cluster, Membership::of(2));
+    let fewer = Codec::new(codec().cluster, chinwag::protocol::Membership::of(2));
     assert_eq!(fewer.decode::<Store>(&good).unwrap_err(), DecodeError::Cluster);
     assert_eq!(other.decode::<Store>(&good).unwrap_err(), DecodeError::Cluster);
     assert_eq!(changed(13, 16), DecodeError::Sender, "there is no rm16");

@@ -4,7 +4,7 @@
 use super::{DropReason, HostError, journal::Journal, outbox::Outbox};
 use crate::{
     net::Address,
-    protocol::{ClientId, Replica, ReplicaId, Service},
+    protocol::{ClientId, Replica, Service},
     storage::{Background, Storage, StorageError, StreamWriter, background::Task},
     wire::{CHUNK_BYTES_MAX, Chunk, ChunkRequest, Packet, SNAPSHOT_IDLE_TIMEOUT, TransferId},
 };
@@ -17,7 +17,6 @@ const READER_COPIES_MAX: usize = 2;
 #[derive(Debug)]
 pub(super) struct Snapshots {
     background: Background,
-    for_peer: Option<Transfer>,
     backup: Option<Transfer>,
     for_readers: [Option<Transfer>; READER_COPIES_MAX],
 }
@@ -25,7 +24,6 @@ pub(super) struct Snapshots {
 /// The receiver of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Receiver {
-    Peer(ReplicaId),
     Reader(Address),
     Client(ClientId, Address),
 }
@@ -54,7 +52,7 @@ enum Source {
 
 impl Snapshots {
     pub fn new(background: Background) -> Self {
-        Self { background, for_peer: None, backup: None, for_readers: Default::default() }
+        Self { background, backup: None, for_readers: Default::default() }
     }
 
     /// Notes a request, which [`Snapshots::advance`] answers. The snapshot is made at the first request of a
@@ -72,7 +70,6 @@ impl Snapshots {
     ) -> Option<DropReason> {
         self.expire(now);
         let place = match (to, self.backup.as_ref().map(|transfer| transfer.to)) {
-            (Receiver::Peer(_), _) => &mut self.for_peer,
             (Receiver::Client(client, _), Some(Receiver::Client(owner, _))) if owner != client => {
                 return Some(DropReason::BackupInProgress);
             }
@@ -138,11 +135,7 @@ impl Snapshots {
     /// Returns whether a receiver waits for a chunk that is being read.
     pub fn is_busy(&self) -> bool {
         let for_readers = self.for_readers.iter().flatten();
-        self.for_peer
-            .iter()
-            .chain(&self.backup)
-            .chain(for_readers)
-            .any(|transfer| transfer.is_unanswered)
+        self.backup.iter().chain(for_readers).any(|transfer| transfer.is_unanswered)
     }
 
     /// Frees snapshots that nobody asks for.
@@ -153,7 +146,7 @@ impl Snapshots {
     }
 
     fn places(&mut self) -> impl Iterator<Item = &mut Option<Transfer>> {
-        [&mut self.for_peer, &mut self.backup].into_iter().chain(&mut self.for_readers)
+        [&mut self.backup].into_iter().chain(&mut self.for_readers)
     }
 }
 
@@ -253,7 +246,6 @@ impl std::fmt::Debug for Source {
 
 fn send<S: Service>(to: Receiver, chunk: Chunk, outbox: &mut Outbox<S>) {
     match to {
-        Receiver::Peer(peer) => outbox.queue_packet(peer, Packet::SnapshotChunk(chunk)),
         Receiver::Reader(address) => outbox.queue_addressed(address, &Packet::SnapshotChunk(chunk)),
         Receiver::Client(_, address) => {
             outbox.queue_addressed(address, &Packet::BackupChunk(chunk))
