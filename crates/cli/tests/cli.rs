@@ -190,7 +190,7 @@ fn exit_code_distinguishes_failure_from_unknown_outcome() {
     let (code, _, said) = one.says(&["update", "add", "1", "--replica", "1"]);
     assert_eq!(code, 2, "{said}");
     assert_eq!(one.says(&["no-such-command"]).0, 2);
-    assert_eq!(one.says(&["members"]).0, 0);
+    assert_eq!(one.says(&["members", "--timeout-ms", "50"]).0, 1);
 }
 
 #[test]
@@ -269,8 +269,11 @@ fn every_command_prints_its_result_as_json() {
     assert!(code == 2 && said.contains("--token: not a session token"), "{said}");
 
     for (words, expected) in [
-        (vec!["status"], vec!["address", "replica", "status"]),
-        (vec!["members"], vec!["address", "name", "replica", "takes"]),
+        (vec!["status"], vec!["address", "name", "replica", "status"]),
+        (
+            vec!["members"],
+            vec!["address", "answers", "epoch", "name", "replica", "state", "waits_for"],
+        ),
         (vec!["top", "--once", "--interval-ms", "100"], vec!["cluster", "replicas"]),
     ] {
         let found = objects(&one, &[words.as_slice(), &["--json"]].concat());

@@ -127,7 +127,7 @@ fn live_page_shows_gossip_lag_and_blocked_queries() {
         })
     });
     assert!(all["cluster"].as_str().unwrap().starts_with("local-"), "{}", all["cluster"]);
-    assert_eq!((&all["service"], &all["replaced"]), (&json!("kv"), &json!([])));
+    assert_eq!(all["service"], "kv");
     for i in 0..3 {
         assert_eq!(all["replicas"][i]["name"], format!("rm{i}"));
         let fields = [
@@ -176,23 +176,27 @@ fn live_page_shows_gossip_lag_and_blocked_queries() {
 }
 
 #[test]
-fn live_page_shows_the_new_replica_after_a_replacement() {
+fn live_page_follows_the_members() {
     let cluster = Watched::start();
     cluster.until("all answer", |all| (0..3).all(|i| state(all, i).is_object()));
-    cluster.signal(0, Signal::KILL);
-    cluster.until("rm0 is silent", |all| all["replicas"][0]["why"] == "does not answer");
 
-    let by = net::free_addresses(1).unwrap()[0].to_string();
-    let mut replace = chinwag();
-    replace.current_dir(cluster.directory.path()).args(["replace", "0", "--with", &by]);
-    replace.args(["--new-config", "rm3.toml", "rm1.toml", "rm2.toml", "cluster.toml"]);
-    assert!(replace.output().unwrap().status.success());
-    let all = cluster.until("rm0 is replaced", |all| all["replaced"] == json!(["rm0"]));
+    let own = net::free_addresses(1).unwrap()[0].to_string();
+    let member = cluster.started["replicas"][1]["address"].as_str().unwrap();
+    let mut join = chinwag();
+    join.current_dir(cluster.directory.path()).args(["serve", "--join", member, "--listen", &own]);
+    let _new = Process::spawn(
+        join.args(["--data-dir", "new", "--keys", "keys.toml"]).stderr(Stdio::null()),
+    );
+    cluster.until("rm3 has joined", |all| all["replicas"][3]["name"] == "rm3");
+    let mut remove = chinwag();
+    remove.args(["remove", "rm0", "--config"]).arg(cluster.file("cluster.toml"));
+    wait_until("rm0 leaves", || remove.output().unwrap().status.success());
+
+    let all = cluster.until("rm0 is gone", |all| all["replicas"][0]["name"] != "rm0");
     let names: Vec<_> =
         all["replicas"].as_array().unwrap().iter().map(|one| &one["name"]).collect();
     assert_eq!(names, ["rm1", "rm2", "rm3"]);
-    let why = all["replicas"][2]["why"].as_str().unwrap();
-    assert!(why.contains("rm3.toml: the live view needs `http_listen`"), "{why}");
+    assert_eq!(all["replicas"][2]["why"], format!("runs outside of this command, at {own}"));
 
     fs::write(cluster.file("cluster.toml"), "nonsense").unwrap();
     let all = cluster.until("the configuration cannot be read", |all| !all["problem"].is_null());

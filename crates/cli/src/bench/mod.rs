@@ -7,12 +7,12 @@ mod load;
 mod report;
 mod sessions;
 
-use crate::{CliError, config_with, services};
+use crate::{CliError, config_with, services, survey::Survey};
 use chinwag::encoding::erased::ErasedService;
 use chinwag::{
     Config, client, config,
     net::{self, ClientOptions, ClientTransport},
-    protocol::Request,
+    protocol::{MemberName, Request},
 };
 use chinwag::{Service, services::Store};
 use clap::{Args, Subcommand};
@@ -33,6 +33,9 @@ const CLIENT: char = '%';
 
 /// Maximum duration of one case, in seconds.
 const SECONDS_MAX: f64 = 3_600.0;
+
+/// How long to wait for the members before the first case.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The kind of measurement.
 #[derive(Subcommand)]
@@ -234,7 +237,7 @@ fn cluster(args: &ClusterLoad, updates: bool) -> Result<(), CliError> {
         };
         work.map_err(CliError::usage)
     };
-    let addresses = addresses(&config, args.at, updates)?;
+    let addresses = addresses(&config, args.at)?;
     let io = |error| CliError::new(1, error);
     let name = if updates { "update" } else { "query" };
     cases(&args.load, name, |load| {
@@ -253,20 +256,22 @@ fn cluster(args: &ClusterLoad, updates: bool) -> Result<(), CliError> {
     })
 }
 
-/// The addresses of the replicas that the load is spread over.
-fn addresses(config: &Config, at: Option<u16>, updates: bool) -> Result<Vec<SocketAddr>, CliError> {
-    let membership = config.membership();
-    let count = if updates { membership.writable } else { membership.replicas };
-    if let Some(at) = at.filter(|at| *at >= count) {
-        return Err(CliError::usage(format!("--replica: use 0 to {}, not {at}", count - 1)));
-    }
-    let chosen = at.map_or(0..count, |at| at..at + 1);
-    let address = |i: u16| {
-        let name = &config.replicas[usize::from(i)];
-        net::lookup(name)
-            .ok_or_else(|| CliError::usage(format!("replicas[{i}]: {name:?} has no address")))
+/// The addresses of the members that the load is spread over.
+fn addresses(config: &Config, at: Option<u16>) -> Result<Vec<SocketAddr>, CliError> {
+    let survey = Survey::take(config, SURVEY_TIMEOUT)?;
+    let members: Vec<_> = survey.group.members().map(|(name, _)| name).collect();
+    let chosen = members.iter().filter(|name| at.is_none_or(|at| at == name.id.0));
+    let address = |name: &MemberName| {
+        let address = survey.address_of(*name);
+        net::lookup(address)
+            .ok_or_else(|| CliError::usage(format!("{name}: {address:?} has no address")))
     };
-    chosen.map(address).collect()
+    match (at, chosen.map(address).collect::<Result<Vec<_>, _>>()?) {
+        (Some(at), none) if none.is_empty() => Err(CliError::usage(format!(
+            "--replica: use the number of one of {members:?}, not {at}"
+        ))),
+        (_, addresses) => Ok(addresses),
+    }
 }
 
 /// Clients have keys of their own: concurrent values of one key would pile up.
