@@ -188,18 +188,19 @@ fn api_and_gateway_outlive_the_founding_member() {
     text(&call(&cluster, &first, &["remove", "rm0"]));
     cluster.exit(0);
 
-    for member in &members {
+    let recorded = || {
+        let statuses = text(&call(&cluster, &members[0].address, &["status", "--json"]));
+        let count = |line: &str| line.parse::<Value>().unwrap()["status"]["updates"].as_u64();
+        statuses.lines().filter_map(count).collect::<Vec<_>>()
+    };
+    for (own, member) in members.iter().enumerate() {
+        let mut expected = recorded();
+        expected[own] += 5;
         for _ in 0..5 {
             add_by_http(&member.api);
         }
+        assert_eq!(recorded(), expected, "the API uses its own replica");
     }
-    let statuses = text(&call(&cluster, &members[0].address, &["status", "--json"]));
-    let recorded = |line: &str| line.parse::<Value>().unwrap()["status"]["updates"].clone();
-    assert_eq!(
-        statuses.lines().map(recorded).collect::<Vec<_>>(),
-        [5, 5],
-        "each uses its own replica"
-    );
     // Requests at the same time need new sessions.
     thread::scope(|scope| {
         for _ in 0..8 {

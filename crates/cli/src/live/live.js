@@ -16,7 +16,8 @@ const drawn = (state) => JSON.stringify(state, (key, value) => (['gossip', 'held
 
 /** The card of a replica that answers, without the rows of former members. */
 function running({ name, live }, replicas) {
-  const those = (state) => ({ ...state, table: state.table.filter((row) => replicas.some((one) => one.name === row.id)) });
+  const isPresent = (row) => replicas.some((one) => one.name === row.id);
+  const those = (state) => ({ ...state, table: state.table.filter(isPresent) });
   const [before, after] = [those(last.get(name) ?? live.state), those(live.state)];
   const changes = drawn(before) === drawn(after) ? [] : ['state'];
   const shown = card({ name, kind: 'manager', before, after, changes });
