@@ -1,6 +1,6 @@
 //! The timers of the protocol and their durations. The other parts have deadlines of their own.
 
-use crate::protocol::{Effects, ManagerState, Phase, ReplicaId, Service, Timer};
+use crate::protocol::{Effects, ManagerState, Phase, ReplicaId, Service, Timer, View};
 use std::{collections::BTreeMap, time::Duration};
 
 /// How long an ordered update may wait before its replica tries to replace the leader, beside four round
@@ -67,8 +67,7 @@ impl Timers {
         state: &ManagerState<S>,
         fx: &mut Effects<S>,
     ) {
-        self.back_off
-            .update(state.replica.replica_ts().ordered(), state.replica.votes().view.round);
+        self.back_off.update(state.replica.replica_ts().ordered(), state.replica.votes().view);
         for timer in fx.start_timers.drain(..) {
             let duration = match (timer, &state.sequencer.phase) {
                 (Timer::Order, Phase::Follower) => self.leader_timeout(),
@@ -135,10 +134,12 @@ impl Timers {
 }
 
 impl LeaderBackOff {
-    fn update(&mut self, position: u64, round: u64) {
-        self.round = round;
-        if self.progress.is_none_or(|(known, _)| known != position) {
-            self.progress = Some((position, round));
+    fn update(&mut self, position: u64, view: View) {
+        // A group record is progress too, and the rounds of its epoch begin far above the earlier ones.
+        let is_new_epoch = View::first_of(view.epoch()).round > self.round;
+        self.round = view.round;
+        if is_new_epoch || self.progress.is_none_or(|(known, _)| known != position) {
+            self.progress = Some((position, view.round));
         }
     }
 

@@ -171,6 +171,8 @@ fn lost_member_is_replaced_with_one_command() {
 #[test]
 fn session_with_a_lost_update_is_refused_and_its_later_one_is_applied() {
     let mut cluster = Cluster::start::<OrSet>(3, 0);
+    add(&cluster, "bob", "0", "early");
+    cluster.wait_until_all_agree::<OrSet>();
     for id in [1, 2] {
         cluster.kill(id);
     }
@@ -184,7 +186,7 @@ fn session_with_a_lost_update_is_refused_and_its_later_one_is_applied() {
     let _successor = replace_first(&cluster);
 
     add(&cluster, "bob", "0", "new");
-    assert_eq!(elements(&cluster, "bob", "2"), set(["new", "orphan"]));
+    assert_eq!(elements(&cluster, "bob", "2"), set(["early", "new", "orphan"]));
     let (code, why) = said(&run(&cluster, &["query", "--session", "ann"]));
     assert!(code == Some(6) && why.contains("removed"), "{why}");
     wait_until("all logs are empty", || {
