@@ -513,6 +513,9 @@ pub(super) fn check_owner(
 
 fn owner_of(identity: &Identity, directory: u64) -> Owner {
     let service_version = identity.types.types().version;
+    // A reader that becomes a member keeps its directory. Its earlier checkpoints must not count as those of
+    // the member, or an interrupted promotion would count as complete.
+    let directory = if identity.replica == ReplicaId::READER { !directory } else { directory };
     Owner { directory, cluster: identity.cluster_id.0, service_version }
 }
 

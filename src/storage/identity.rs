@@ -1,7 +1,7 @@
 //! The identity of a data directory, and the file headers that contain it.
 
 use crate::{
-    protocol::{MEMBERS_MAX, Membership, ReplicaId},
+    protocol::{Membership, ReplicaId},
     storage::{FORMAT_VERSION, StorageError},
     wire::{COUNT_MAX, ClusterId, Schema},
 };
@@ -172,13 +172,8 @@ impl Header {
             return Err("the file is shorter than its header");
         };
         let base = u64::from_le_bytes(*found[24..32].first_chunk().expect("eight bytes"));
-        // A directory changes between a reader and a member with a checkpoint. The files from before it
-        // remain if power is lost.
-        let members =
-            (0..MEMBERS_MAX).map(ReplicaId).filter(|_| owner.replica == ReplicaId::READER);
-        let replicas = [owner.replica, ReplicaId::READER].into_iter().chain(members);
-        let mut possible = replicas.map(|replica| Self { replica, base, ..*owner });
-        if let Some(expected) = possible.find(|header| *found == header.bytes()) {
+        let expected = Self { base, ..*owner };
+        if *found == expected.bytes() {
             // The numbers of the following frames must not overflow.
             if base > COUNT_MAX { Err("the header's number is impossible") } else { Ok(expected) }
         } else if crc32fast::hash(&found[..32]).to_le_bytes() != found[32..] {
