@@ -84,6 +84,7 @@ impl Checker for FullChecker {
                 feed: None,
                 handshake: None,
                 reader: None,
+                changes: None,
                 has_copied: false,
                 panic: None,
                 violations: 0,
