@@ -124,9 +124,15 @@ impl<C> ClientBuilder<C> {
     #[cfg(feature = "http")]
     pub(crate) fn in_process(mut self, in_process: Option<InProcess>) -> Self {
         if let (Some(replica), Some(_)) = (&self.config.replica, &in_process) {
+            let own = IN_PROCESS.to_string();
             match self.config.replicas.get_mut(usize::from(replica.id)) {
-                Some(address) => *address = IN_PROCESS.to_string(),
-                None => self.config.readers = vec![IN_PROCESS.to_string()],
+                // The founding members can have left, and this one always knows the others.
+                _ if replica.join.is_some() => {
+                    self.config.replicas = vec![own];
+                    self.config.readers.clear();
+                }
+                Some(address) => *address = own,
+                None => self.config.readers = vec![own],
             }
         }
         Self { in_process, ..self }
@@ -157,7 +163,10 @@ impl<C> ClientBuilder<C> {
                 ClientOptions { keys, congestion_control, ..ClientOptions::default() }
             }
         };
-        let is_ipv6 = addresses.known().any(SocketAddr::is_ipv6);
+        // A member that has joined starts with its own address only, and its peers have the same kind.
+        let listen = config.replica.as_ref().and_then(|replica| replica.listen.as_deref());
+        let is_ipv6 = addresses.known().any(SocketAddr::is_ipv6)
+            || in_process.is_some() && listen.is_some_and(|own| own.starts_with('['));
         let options = ClientOptions { is_ipv6, is_async: waker.is_some(), in_process, ..options };
         let mut transport = ClientTransport::open(options).map_err(ConnectError::System)?;
         if let Some(waker) = waker {

@@ -83,6 +83,9 @@ pub enum ClientError {
         no_address(.0)
     )]
     NoAddress(Vec<String>),
+    /// The client is bound to a replica that has left, or that the cluster never had.
+    #[error("the cluster has no replica with the number {}; see `chinwag members`", .0.0)]
+    NoSuchReplica(ReplicaId),
     /// Nothing was sent: an earlier request of this session, which must come first, is not answered yet.
     #[error("not sent: an earlier request of this session is not answered yet")]
     EarlierUpdatePending,
@@ -225,7 +228,9 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
             "the request would wait for a stored update on which the service has panicked. `chinwag doctor` \
              shows that update"
         }
-        Refusal::ReadOnly => "a read-only replica takes no updates",
+        Refusal::ReadOnly => {
+            "the replica takes no updates, because it is a reader or leaves the cluster"
+        }
         Refusal::MissingDependency => {
             "this session has seen an update that the replica lacks: the replica lost data, or \
              the session belongs to another cluster"
@@ -245,7 +250,8 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
         }
         Refusal::Restored => {
             "this session has seen updates that are lost, because the cluster was restored from an older \
-             backup. Start a new session: on the command line, with another file for `--session`"
+             backup, or their only replica was removed as lost. Start a new session: on the command line, with \
+             another file for `--session`"
         }
     };
     text.into()

@@ -99,6 +99,7 @@ impl ReplicaManager {
         update: &Update<S>,
     ) -> bool {
         replica.value_ts().covers(&update.prev)
+            && !self.depends_on_lost(replica, &update.prev)
             && !self.rules.has_position(replica.known(update.id))
     }
 
@@ -362,7 +363,10 @@ impl ReplicaManager {
 
     /// Returns whether the leader has proposed a recovery, and has received further ordered updates since.
     fn is_outdated<S: Service>(&self, state: &ManagerState<S>) -> bool {
-        matches!(&state.sequencer.phase, Phase::Leader { proposal: Some(own), .. } if !self.fits(&state.replica, own))
+        let Phase::Leader { proposal: Some(own), .. } = &state.sequencer.phase else {
+            return false;
+        };
+        !self.fits(&state.replica, own)
     }
 
     /// Adds the accepted proposal to the log, because it is chosen.
@@ -402,7 +406,12 @@ impl ReplicaManager {
         let mut has_progress = false;
         state.sequencer.requests.retain(|id, request| {
             if !self.rules.is_duplicate(replica.known(*id)) {
-                return true;
+                // The timestamp of a position would cover the gap, and hide the loss from the session.
+                let is_orphan = self.depends_on_lost(replica, &request.update.prev);
+                if is_orphan && request.replies {
+                    fx.refuse(*id, Refusal::Restored);
+                }
+                return !is_orphan;
             }
             let recorded = replica.timestamp_of(*id);
             let is_recorded = recorded.is_some();
