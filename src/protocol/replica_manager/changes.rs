@@ -67,7 +67,9 @@ impl ReplicaManager {
     /// Returns whether a removed replica can end, after `told` of the `members` of a newer group have said
     /// so.
     pub fn may_end<S: Service>(&self, replica: &Replica<S>, told: usize, members: usize) -> bool {
-        replica.leave().is_none() || self.rules.has_handed_over(told, members)
+        // Members that have joined since never hear from this replica, so they cannot tell it.
+        let known = members.min(self.peers(replica).count());
+        replica.leave().is_none() || self.rules.has_handed_over(told, known)
     }
 
     /// Returns the member that this reader must become now, after it has handled `reply` of a member.
