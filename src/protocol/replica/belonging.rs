@@ -122,6 +122,11 @@ impl<S: Service> Replica<S> {
             self.votes.view = View::first_of(group.epoch);
             self.votes.accepted = None;
         }
+        let ordered = self.replica_ts.ordered();
+        let awaited = self.pending().map(|record| record.ts.ordered()).max().unwrap_or(0);
+        if is_member && S::fence().is_some() && rules.inherits_barrier(awaited, ordered) {
+            self.votes.barrier = self.votes.barrier.max(ordered + 1);
+        }
         self.widen_to(group.entries.len());
     }
 
