@@ -118,7 +118,9 @@ fn every_observable_seeded_bug_has_a_scenario() {
     let named: Vec<_> =
         scripts.iter().flat_map(|s| &s.mutants).map(|(mutant, _)| &**mutant).collect();
     // The scenarios also run on hosts, and there they change no members and have no reader.
-    let copies = |name| catalogue::find(name).is_some_and(|model| model.has_reader);
+    let copies = |name| {
+        catalogue::find(name).is_some_and(|model| model.has_reader || !model.changes.is_empty())
+    };
     // `models/tests/exported.rs` makes the scenarios for the bugs of ordered updates.
     let orders = |name| catalogue::find(name).is_some_and(|model| model.service.has_order());
     // Without a line `claim`, scenarios judge states and not single steps.

@@ -417,6 +417,8 @@ pub const BUGS: &[Bug] = bugs! {
     "keeps its votes in a new epoch", { votes_anew: || false } => test;
     "counts votes of other epochs", { counts_in_epoch: |_, _| true } => test;
     "becomes a member before it has caught up", { may_become_member: |_, _, _| true } => test;
+    "forgets the barrier of a member that left", { inherits_barrier: |_, _| false } => test;
+    "votes for a group without its cut", { may_vote: |prev, held| held.ordered() >= prev.ordered() } => test;
     "joins without a barrier", { first_barrier: |_| 0 } => test;
     "closes an entry without confirmations", { may_close: |_, _| true } => test;
     "reuses an entry without a gap", { end_of_gap: |last| last } => test;

@@ -3,6 +3,7 @@
 //! A feature is a kind of request, a fault, a setting or a low limit. The models of the catalogue are written
 //! by hand, and are larger.
 
+use crate::changes::{Changes, GroupChange};
 use crate::model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, Restart, ServiceKind};
 use std::sync::LazyLock;
 
@@ -41,6 +42,10 @@ const fn setting(
     Feature { name, requests, change: Some(change) }
 }
 
+const JOIN: Changes = Changes::of(&[GroupChange::Join.at(0)]);
+const LEAVE: Changes = Changes::of(&[GroupChange::Leave(0).at(0)]);
+const REMOVE: Changes = Changes::of(&[GroupChange::Expel(0).at(1)]);
+
 /// All features. `tell` is the first one, because its requests name the second client.
 #[rustfmt::skip]
 pub const FEATURES: &[Feature] = &[
@@ -58,6 +63,9 @@ pub const FEATURES: &[Feature] = &[
     setting("ring", &["u"], |m| { m.writable = 3; m.links = Links::Ring }),
     setting("read-only", &["uq"], |m| m.read_only = 1),
     setting("reader", &["uq"], |m| m.has_reader = true),
+    setting("join", &["uq"], |m| m.changes = JOIN),
+    setting("leave", &["uq"], |m| m.changes = LEAVE),
+    setting("remove", &["uq"], |m| m.changes = REMOVE),
     setting("outage", &["f"], |m| { m.writable = 3; m.outage = &[0]; m.late_gossip = true }),
     setting("loss", &["uq"], |m| m.network = NetworkModel::Lossy),
     setting("duplicates", &["uq"], |m| m.network = NetworkModel::DuplicatesAll),
@@ -100,6 +108,22 @@ const OF_GOSSIP: &[&str] = &[
 const EXCLUSIVE: &[(&[&str], &str)] = &[
     (&["one-replica", "three-replicas", "ring", "outage"], "both set the number of replicas"),
     (&["handshake", "old-copy"], "both set the questions after a start"),
+    (&["join", "leave", "remove", "read-only"], "both set the members"),
+    (
+        &["join", "leave", "remove", "outage"],
+        "an outage is not combined with changes of the members",
+    ),
+    (
+        &["join", "leave", "remove", "handshake", "old-copy"],
+        "the questions after a start know only founding members",
+    ),
+    (
+        &["join", "leave", "remove", "forged"],
+        "the properties cannot tell a lost update from an invented one",
+    ),
+    (&["join", "leave", "remove", "subscribers"], "only the runtime follows a feed over a gap"),
+    (&["leave", "remove", "one-replica"], "a cluster needs one member at least"),
+    (&["leave", "remove", "held-replies"], "a single member cannot wait for a second one"),
     (&["old-copy", "outage"], "both stop the first replica"),
     (&["loss", "duplicates"], "both set the network"),
     (&["old-copy", "reader"], "only the runtime compares the digests of a reader"),

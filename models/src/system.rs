@@ -17,7 +17,7 @@ use crate::{
 };
 use chinwag::{
     ReplicaId,
-    protocol::{ClientId, Input, Message, Phase, Rules, Sender, Sequencing, Timer},
+    protocol::{ClientId, Input, Message, Phase, Refusal, Rules, Sender, Sequencing, Timer},
 };
 
 /// A model's system.
@@ -172,6 +172,12 @@ impl engine::System for System {
     ) -> Option<Transition<Self>> {
         let input = Input::Message(self.sender(src), message.clone());
         let (next, sends) = self.nodes[node].step(local, input);
+        // A client would repeat a refused update at once, and without end while its replicas leave or join.
+        let is_refusal =
+            matches!(sends[..], [(_, Message::Refused { reason: Refusal::ReadOnly, .. })]);
+        if is_refusal && next == *local && !self.model.changes.is_empty() {
+            return None;
+        }
         // A request for updates and a question are consumed even without a result, unless the receiver is
         // gone.
         let is_there = match local {

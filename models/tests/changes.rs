@@ -23,6 +23,9 @@ const STEPS_MAX: usize = 400;
 /// A fair continuation with more rounds than this does not end.
 const ROUNDS_MAX: usize = 60;
 
+/// Maximum number of deliveries in one round.
+const DELIVERIES_MAX: usize = 500;
+
 /// One random run.
 struct Walk {
     system: System,
@@ -164,8 +167,14 @@ impl Walk {
         if let Some(story) = &mut self.story {
             story.push("no more faults".to_owned());
         }
-        for _ in 0..ROUNDS_MAX {
-            while self.verdict.violated == 0 && !self.in_flight.is_empty() {
+        for round in 0..ROUNDS_MAX {
+            if round == ROUNDS_MAX / 2 {
+                self.stop_stranded_replicas();
+            }
+            for _ in 0..DELIVERIES_MAX {
+                if self.verdict.violated != 0 || self.in_flight.is_empty() {
+                    break;
+                }
                 let envelope = self.in_flight.remove(0);
                 let mut receivers = envelope.to.receivers();
                 receivers.any(|node| self.deliver(node, &envelope));
@@ -189,6 +198,23 @@ impl Walk {
             }
         }
         self.verdict = self.verdict.always(chinwag_models::engine::TERMINATION, false);
+    }
+
+    /// A removed replica hears of that only from the members that it knows. If some of them are gone too, an
+    /// operator may have to stop it.
+    fn stop_stranded_replicas(&mut self) {
+        let replicas = self.locals.iter().enumerate().filter_map(|(node, local)| match local {
+            NodeState::Replica(replica) => Some((node, replica)),
+            NodeState::Client(_) => None,
+        });
+        let is_removed = |removed| replicas.clone().any(|(_, other)| other.has_removed(removed));
+        let removed = replicas.clone().filter(|(_, replica)| is_removed(replica));
+        let removed: Vec<_> = removed.map(|(node, _)| node).collect();
+        if removed.len() > 1 {
+            for node in removed {
+                self.fire(node, NodeEvent::Membership(MembershipEvent::Lost));
+            }
+        }
     }
 
     fn deliver(&mut self, node: usize, envelope: &Envelope<Message>) -> bool {

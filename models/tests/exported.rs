@@ -96,9 +96,13 @@ fn exported_counterexamples_violate_the_same_property() {
         let model = catalogue::find(model).expect("mutants name models of the catalogue");
         if matches!(
             model.family(),
-            Family::Observed | Family::Outage | Family::Handshake | Family::Readers
+            Family::Observed
+                | Family::Outage
+                | Family::Handshake
+                | Family::Readers
+                | Family::Changes
         ) {
-            // Scenarios have no feeds, held replies, handshakes, readers or replicas that stay down.
+            // Scenarios have no feeds, held replies, handshakes, readers, changes or replicas that stay down.
             continue;
         }
         let tables = tables(model, Some(mutant));

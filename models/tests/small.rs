@@ -66,7 +66,10 @@ pub fn bugs_of(small: &Model) -> impl Iterator<Item = Bug> {
     let can_show = |mutant: &Mutant| match mutant.expected {
         Expected::Killed { model, .. } => catalogue::find(model).is_some_and(|model| {
             model.service.has_order() == small.service.has_order()
-                && !matches!(model.family(), Family::Observed | Family::Handshake | Family::Readers)
+                && !matches!(
+                    model.family(),
+                    Family::Observed | Family::Handshake | Family::Readers | Family::Changes
+                )
         }),
         Expected::Equivalent(_) => true,
     };

@@ -11,6 +11,7 @@ use crate::{
     verify::ModelResult,
 };
 use chinwag_models::{
+    changes::Changes,
     engine::{Expectation, Report},
     model::{ExpectedVerdict, Family, Model},
     mutants::Mutant,
@@ -328,6 +329,12 @@ fn as_expected(all: &[ModelResult]) -> String {
     if late > 0 {
         let models = plural(late, "model");
         sentences.push(format!("In {models}, timers send gossip only after the last fault."));
+    }
+    let is_bounded = |changes: Changes| changes.early_gossip.is_some() || changes.prompt_votes;
+    let changing = all.iter().filter(|one| is_bounded(one.model.changes)).count();
+    if changing > 0 {
+        let models = plural(changing, "model");
+        sentences.push(format!("In {models} with changes of the members, early gossip uses only some links, or votes arrive at once."));
     }
     let outages = all.iter().filter(|one| !one.model.outage.is_empty()).count();
     if outages > 0 {

@@ -58,12 +58,17 @@ fn compare_all(models: &[&Model]) -> (usize, u64) {
     sum.into_inner().expect("no other thread panicked")
 }
 
-/// The proofs cover no immediate updates, feeds, held replies, handshakes or readers. The
-/// models of an outage have low limits.
+/// The proofs cover no immediate updates, feeds, held replies, handshakes, readers or changes of the
+/// members. The models of an outage have low limits.
 fn is_beyond_proofs(model: &Model) -> bool {
     matches!(
         model.family(),
-        Family::Immediate | Family::Observed | Family::Outage | Family::Handshake | Family::Readers
+        Family::Immediate
+            | Family::Observed
+            | Family::Outage
+            | Family::Handshake
+            | Family::Readers
+            | Family::Changes
     )
 }
 

@@ -99,6 +99,7 @@ pub const LEAVE_IMMEDIATE: Model = Model {
     scripts: &["u", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 0]),
     service: ServiceKind::Bank("id"),
+    restarts: 1,
     changes: Changes::of(&[Leave(0).at(0)]).with_gossip(&[]),
     ..DEFAULTS
 };

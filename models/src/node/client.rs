@@ -181,6 +181,7 @@ impl ClientNode {
         // The session has seen a lost update, so no repetition can succeed.
         if let Input::Message(_, Message::Refused { reason: Refusal::Restored, .. }) = input {
             next.unanswered_retries = UNANSWERED_RETRIES_MAX;
+            return (next, Vec::new());
         }
         if let Input::Message(Sender::FrontEnd(from), Message::Tell { body, .. }) = &input {
             self.receive_client_message(&mut next, from.0, body);

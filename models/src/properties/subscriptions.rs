@@ -67,7 +67,7 @@ fn unseen(replica: &ReplicaNodeState, seen: Tags) -> impl Iterator<Item = Tag> {
 /// See `docs/properties.md#a-settled-update-is-applied-everywhere`.
 pub fn settled_updates_are_applied(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((i, a), (j, b))| {
-        let matters = view.waits_for(i, j);
+        let matters = view.waits_for(i, j) && !a.has_removed(b);
         settled(a)
             .map(|r| r.update.op.tag)
             .all(|tag| a.applied().contains(tag) && (!matters || b.applied().contains(tag)))

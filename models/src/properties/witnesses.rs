@@ -9,7 +9,7 @@ use crate::{
     node::{Dependencies, ReplicaNodeState},
     view::{Record, View},
 };
-use chinwag::protocol::{HeldReplies, RecordKey};
+use chinwag::protocol::HeldReplies;
 
 /// A replica has applied an update.
 pub fn an_update_is_applied(view: &View<'_>) -> bool {
@@ -132,12 +132,7 @@ pub fn covered_out_of_order(view: &View<'_>) -> bool {
     view.replica_pairs().any(|((_, a), (_, b))| {
         let value_ts = a.state.replica.value_ts();
         let ran = a.applied();
-        value_ts.entries().any(|(origin, count)| {
-            (1..=count).any(|seq| {
-                let record = b.received.get(&RecordKey { origin, seq });
-                record.is_some_and(|r| !ran.contains(r.update.op.tag))
-            })
-        })
+        b.records().any(|r| r.key().seq <= value_ts.get(r.origin) && !ran.contains(r.update.op.tag))
     })
 }
 

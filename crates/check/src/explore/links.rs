@@ -76,6 +76,10 @@ const WITNESS_MODELS: &[(&str, &str)] = &[
     ("a new leader completes the proposal of another one", "bank-competing"),
     ("a subscriber can change to a replica with further updates", "subscribers"),
     ("an update is settled", "settled"),
+    ("a new member records an update", "join"),
+    ("a member is removed", "leave"),
+    ("a new member takes the entry of an earlier one", "replace"),
+    ("an update is applied without its lost dependency", "remove"),
     ("a reader takes a copy", "reader"),
     ("a reply waits for another replica", "held-replies"),
 ];
