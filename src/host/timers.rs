@@ -158,7 +158,7 @@ mod tests {
     fn leader_timeout_doubles_until_an_update_is_ordered() {
         let mut timers = Timers::new(ReplicaId(0), SECOND);
         let mut timeout = |position, round| {
-            timers.back_off.update(position, round);
+            timers.back_off.update(position, View { round, ..View::NONE });
             timers.leader_timeout()
         };
 
@@ -166,5 +166,15 @@ mod tests {
             [timeout(0, 0), timeout(0, 1), timeout(0, 2), timeout(0, 99), timeout(1, 99)];
 
         assert_eq!(timeouts, [1, 1, 2, 32, 1].map(|factor| factor * LEADER_TIMEOUT));
+    }
+
+    #[test]
+    fn new_epoch_resets_the_leader_timeout() {
+        let mut timers = Timers::new(ReplicaId(0), SECOND);
+        timers.back_off.update(0, View::NONE);
+
+        timers.back_off.update(0, View { round: View::first_of(1).round + 1, ..View::NONE });
+
+        assert_eq!(timers.leader_timeout(), LEADER_TIMEOUT);
     }
 }

@@ -253,8 +253,8 @@ impl<S: Service> Sessions<S> {
         Ok(client)
     }
 
-    /// Lets new and idle sessions find the cluster after all members that they know have left. Beside a replica,
-    /// each session learns the group from that replica.
+    /// Lets new and idle sessions find the cluster after all members that they know have left. Beside a
+    /// replica, each session learns the group from that replica.
     fn exchange_group(&self, client: &AsyncConnection<S>) {
         if self.in_process.is_some() {
             return;

@@ -384,8 +384,8 @@ rules! {
     /// The causal updates of a new member run after all earlier immediate updates.
     fn first_barrier(ordered: u64) -> u64 { ordered }
 
-    /// A member that enters an epoch raises its barrier if a record waits for a position. The only member with
-    /// that barrier can be gone, and no leader would fill the position then.
+    /// A member that enters an epoch raises its barrier if a record waits for a position. The only member
+    /// with that barrier can be gone, and no leader would fill the position then.
     fn inherits_barrier(awaited: u64, ordered: u64) -> bool { awaited > ordered }
 
     /// The entry of a lost member is closed only after all members have confirmed the newest group. Any one

@@ -69,8 +69,8 @@ pub struct ClientSetup {
     pub incarnation: u32,
     /// The encoding of the cluster's messages.
     pub codec: Codec,
-    /// The addresses to start from, or `None` before their lookup: one for each place in the membership of `codec`.
-    /// The session learns the present members by itself.
+    /// The addresses to start from, or `None` before their lookup: one for each place in the membership of
+    /// `codec`. The session learns the present members by itself.
     pub replicas: Vec<Option<SocketAddr>>,
     /// How long to wait for a reply before asking another replica.
     pub retry_after: Duration,
@@ -488,15 +488,15 @@ impl<S: Service> Session<S> {
         self.replicas.needs_lookup()
     }
 
-    /// Returns the host names of the members that the configuration lacks, if they have changed since the last
-    /// call. The caller looks them up, and passes each with its number to [`Session::handle_lookup`].
+    /// Returns the host names of the members that the configuration lacks, if they have changed since the
+    /// last call. The caller looks them up, and passes each with its number to [`Session::handle_lookup`].
     pub fn take_names(&mut self) -> Option<Vec<(u16, String)>> {
         let names = self.replicas.take_names()?;
         Some(names.into_iter().map(|(contact, name)| (contact.0, name)).collect())
     }
 
-    /// Handles the result of the lookup of a name. `number` is its place in [`ClientSetup::replicas`], or comes
-    /// from [`Session::take_names`]. Requests in flight go to a new address at once.
+    /// Handles the result of the lookup of a name. `number` is its place in [`ClientSetup::replicas`], or
+    /// comes from [`Session::take_names`]. Requests in flight go to a new address at once.
     pub fn handle_lookup(
         &mut self,
         now: Duration,

@@ -231,7 +231,8 @@ impl Roster {
         self.all_at(address).max_by_key(|contact| self.is_in_use(*contact))
     }
 
-    /// Returns the contact from which a reply has come. Without a known address, the name of a member decides.
+    /// Returns the contact from which a reply has come. Without a known address, the name of a member
+    /// decides.
     pub fn sender(&self, name: MemberName, from: Option<SocketAddr>) -> Option<Contact> {
         let named = self.all().find(|contact| self.name_of(*contact) == Some(name));
         let Some(from) = from else { return named };
@@ -262,8 +263,8 @@ impl Roster {
         names
     }
 
-    /// Records the result of a lookup. Returns whether the requests to this contact must be sent again. After a
-    /// failure, an old address is kept, because it may still be right.
+    /// Records the result of a lookup. Returns whether the requests to this contact must be sent again. After
+    /// a failure, an old address is kept, because it may still be right.
     pub fn on_lookup(&mut self, contact: Contact, name: String, found: Option<SocketAddr>) -> bool {
         let is_configured = self.is_configured(contact);
         let is_current = |entry: &&mut Entry| is_configured || entry.name.as_ref() == Some(&name);
@@ -304,7 +305,8 @@ impl Roster {
         self.is_confirmed
     }
 
-    /// Handles a reply. Returns whether to ask its sender for the group. No reply does so again for `patience`.
+    /// Handles a reply. Returns whether to ask its sender for the group. No reply does so again for
+    /// `patience`.
     pub fn on_reply(
         &mut self,
         now: Duration,
@@ -409,7 +411,8 @@ impl Roster {
         }
     }
 
-    /// Adds the address of a member. A contact that was in use `before` is kept, because requests refer to it.
+    /// Adds the address of a member. A contact that was in use `before` is kept, because requests refer to
+    /// it.
     fn add(&mut self, name: MemberName, address: &str, before: &[Role]) {
         let entry = Entry {
             name: Some(address.into()),

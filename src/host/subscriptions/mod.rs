@@ -132,8 +132,8 @@ impl<S: Service> Subscribers<S> {
         self.set_issuer(replica);
     }
 
-    /// Shows a new epoch to the subscribers in other processes, because this replica may be the only member that
-    /// they know, and may leave before their polls expire.
+    /// Shows a new epoch to the subscribers in other processes, because this replica may be the only member
+    /// that they know, and may leave before their polls expire.
     pub fn on_epoch(&mut self, now: Duration) {
         self.polls.answer_all(now, self.feed.reached());
     }
