@@ -51,6 +51,7 @@ impl Summary {
         self.virtual_ms += outcome.virtual_ms;
         self.checks += outcome.checks;
         self.updates += plan.updates() as u64;
+        self.updates += outcome.counts.changes.get("updates acknowledged").unwrap_or(&0);
         self.healed_ms_max = self.healed_ms_max.max(outcome.healed_ms.unwrap_or(0));
         match &outcome.end {
             End::Passed => {}
@@ -94,6 +95,7 @@ fn named_counts(outcome: &RunResult) -> Vec<(String, u64)> {
     .into_iter()
     .map(|(name, count)| (name.to_owned(), count))
     .collect::<Vec<_>>();
+    all.extend(counts.changes.iter().map(|(name, count)| (format!("changes: {name}"), *count)));
     all.extend(
         counts.faults.iter().map(|(kind, count)| (format!("fault {}", kind.name()), *count)),
     );

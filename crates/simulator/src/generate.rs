@@ -5,6 +5,7 @@ mod end_to_end;
 
 pub use crate::plan::{BANK, INTEREST};
 use crate::{
+    changes,
     fault::{Fault, Kind},
     plan::{Action, CLIENTS_MAX, Operation, Plan, REPLICAS_MAX, Settings},
     random::Random,
@@ -56,6 +57,18 @@ pub fn plan(seed: u64, large: bool) -> Plan {
     }
     let is_bank = Random::of(&[seed, u64::from(large), 0xba4c]).chance(150);
     of_service(seed, large, is_bank)
+}
+
+/// Returns a plan in which the members change.
+pub fn with_changes(seed: u64) -> Plan {
+    Plan {
+        seed,
+        settings: changes::settings(seed),
+        serves: ServiceKind::Transcript,
+        level: DurabilityLevel::Fsync,
+        operations: Vec::new(),
+        faults: Vec::new(),
+    }
 }
 
 /// Returns a plan with ordered updates, in which leaders lose power during and between their votes.

@@ -5,6 +5,7 @@
 //! A run depends on its [`Plan`] and on nothing else.
 
 pub mod campaign;
+pub mod changes;
 pub mod checker;
 pub mod cluster;
 pub mod disk;

@@ -222,6 +222,13 @@ impl Plan {
     fn fits_its_checks(&self) -> Result<(), String> {
         let Settings { large, corrupt, subscribers, log_records_max, .. } = self.settings;
         let mut kinds = self.faults.iter().map(|fault| fault.kind);
+        let is_listed = !self.operations.is_empty() || !self.faults.is_empty();
+        let is_special = self.settings.rate + corrupt + large > 0 || self.is_end_to_end();
+        if self.settings.changes > 0 && (is_listed || is_special) {
+            return Err("a run with changes has no `do`, `fault`, `rate`, `corrupt`, `large` or \
+                 `gateways`: set changes to 0"
+                .into());
+        }
         if log_records_max > 0 && kinds.clone().any(|kind| kind == Kind::Sever) {
             return Err("a severed link fills the logs: set log_records_max to 0".into());
         }

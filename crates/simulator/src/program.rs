@@ -29,6 +29,7 @@ const AFTER: &str = "Examples:
   simulate --seed 7 --story              the same, event by event
   simulate --seeds 10000 --threads 2     many runs, with a first seed from the clock
   simulate --seeds 20 --large            runs of thousands of updates
+  simulate --seeds 20 --changes          runs in which the members change
   simulate --seed 7 --record DIR         record one run for `check explore DIR`
   simulate --plan FILE                   repeat the plan that a failing run printed
   simulate --mutants                     how soon the seeded bugs are found
@@ -64,6 +65,9 @@ struct Cli {
     /// Use ordered updates in every run, and cut the power of their leaders again and again.
     #[arg(long, conflicts_with = "plan")]
     kill_leaders: bool,
+    /// Let replicas join, leave and be removed in every run.
+    #[arg(long, conflicts_with_all = ["plan", "large", "kill_leaders"])]
+    changes: bool,
     /// The number of threads.
     #[arg(long, default_value_t = 1)]
     threads: usize,
@@ -92,6 +96,9 @@ struct Cli {
 
 impl Cli {
     fn generate(&self, seed: u64) -> Plan {
+        if self.changes {
+            return generate::with_changes(seed);
+        }
         let generate =
             if self.kill_leaders { generate::with_crashing_leaders } else { generate::plan };
         generate(seed, self.large)
@@ -230,7 +237,7 @@ fn one(plan: &Plan, mutation: Option<Mutation>, cli: &Cli) -> Result<u8, Failure
     if !matches!(outcome.end, End::Violated(_)) {
         return Ok(0);
     }
-    if !cli.no_shrink {
+    if !cli.no_shrink && plan.settings.changes == 0 {
         let (small, runs) = shrink::shrink(plan, mutation);
         let with = cli.mutant.as_ref().map(|name| format!(" --mutant \"{name}\""));
         println!("\n# the smallest plan found in {runs} runs; again by");
@@ -257,6 +264,9 @@ fn fresh(directory: &Path, plan: &Plan) -> Result<(), Failure> {
         let why =
             "an end-to-end run is not recorded, because the model has no restores and upgrades";
         return Err(wrong(why.into()));
+    }
+    if plan.settings.changes > 0 {
+        return Err(wrong("a run with changes of the members is not recorded".into()));
     }
     std::fs::create_dir_all(directory).map_err(|error| wrong(error.to_string()))?;
     let mut files = std::fs::read_dir(directory).map_err(|error| wrong(error.to_string()))?;
@@ -296,6 +306,7 @@ fn write_json(path: &Path, summary: &Summary, first: u64, cli: &Cli) -> Result<(
     };
     let size = if cli.large { ", large" } else { "" };
     let leaders = if cli.kill_leaders { ", killing leaders" } else { "" };
+    let leaders = if cli.changes { ", changing members" } else { leaders };
     let bug = cli.mutant.as_ref().map_or_else(String::new, |bug| format!(" with \"{bug}\""));
     let broken =
         summary.failures.iter().take(100).map(|(seed, what)| json!({ "seed": seed, "what": what }));

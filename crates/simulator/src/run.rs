@@ -2,6 +2,7 @@
 
 pub use crate::outcome::{Counts, End, RunResult};
 use crate::{
+    changes,
     checker::full::FullChecker,
     checker::incremental::IncrementalChecker,
     checker::{Checker, Phase},
@@ -10,6 +11,7 @@ use crate::{
     mutations::Mutation,
     plan::Plan,
 };
+use chinwag::protocol::rules::STANDARD;
 use std::{panic, path::Path};
 
 /// The time limit for convergence after the faults, and also for one more request, in milliseconds of virtual
@@ -70,7 +72,13 @@ pub fn run(plan: &Plan, mutation: Option<Mutation>, logs_events: bool) -> RunRes
         Some(Mutation::Runtime(bug)) => Some(bug.activate()),
         _ => None,
     };
-    if plan.is_end_to_end() {
+    if plan.settings.changes > 0 {
+        let rules = match mutation {
+            Some(Mutation::Rules(mutant)) => mutant.rules,
+            _ => &STANDARD,
+        };
+        changes::run(plan.seed, plan.settings, rules, logs_events)
+    } else if plan.is_end_to_end() {
         complete(EndToEnd::new(plan, mutation, logs_events))
     } else if plan.settings.large == 1 {
         complete(Cluster::<IncrementalChecker>::new(plan, mutation, logs_events, None))

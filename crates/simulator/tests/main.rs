@@ -3,6 +3,7 @@
 mod support;
 
 mod blocked;
+mod changes;
 mod client;
 mod end_to_end;
 mod large;
