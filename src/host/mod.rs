@@ -398,8 +398,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.machine.state()
     }
 
-    /// Returns the newest group that the replica knows. The caller must look up the addresses of new members, and
-    /// pass them to [`Host::set_peer`].
+    /// Returns the newest group that the replica knows. The caller must look up the addresses of new members,
+    /// and pass them to [`Host::set_peer`].
     pub fn group(&self) -> &Group {
         &self.group
     }
@@ -809,6 +809,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 Change::Enter { group, .. } => {
                     info!("{:?}: has entered {group}", self.machine.node().id);
                     self.follow_group(now, false);
+                    self.subscribers.on_epoch(now);
                     let peers = self
                         .machine
                         .node()

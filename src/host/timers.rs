@@ -1,6 +1,6 @@
 //! The timers of the protocol and their durations. The other parts have deadlines of their own.
 
-use crate::protocol::{Effects, ManagerState, Phase, ReplicaId, Service, Timer};
+use crate::protocol::{Effects, ManagerState, Phase, ReplicaId, Service, Timer, View};
 use std::{collections::BTreeMap, time::Duration};
 
 /// How long an ordered update may wait before its replica tries to replace the leader, beside four round
@@ -67,8 +67,7 @@ impl Timers {
         state: &ManagerState<S>,
         fx: &mut Effects<S>,
     ) {
-        self.back_off
-            .update(state.replica.replica_ts().ordered(), state.replica.votes().view.round);
+        self.back_off.update(state.replica.replica_ts().ordered(), state.replica.votes().view);
         for timer in fx.start_timers.drain(..) {
             let duration = match (timer, &state.sequencer.phase) {
                 (Timer::Order, Phase::Follower) => self.leader_timeout(),
@@ -135,10 +134,12 @@ impl Timers {
 }
 
 impl LeaderBackOff {
-    fn update(&mut self, position: u64, round: u64) {
-        self.round = round;
-        if self.progress.is_none_or(|(known, _)| known != position) {
-            self.progress = Some((position, round));
+    fn update(&mut self, position: u64, view: View) {
+        // A group record is progress too, and the rounds of its epoch begin far above the earlier ones.
+        let is_new_epoch = View::first_of(view.epoch()).round > self.round;
+        self.round = view.round;
+        if is_new_epoch || self.progress.is_none_or(|(known, _)| known != position) {
+            self.progress = Some((position, view.round));
         }
     }
 
@@ -157,7 +158,7 @@ mod tests {
     fn leader_timeout_doubles_until_an_update_is_ordered() {
         let mut timers = Timers::new(ReplicaId(0), SECOND);
         let mut timeout = |position, round| {
-            timers.back_off.update(position, round);
+            timers.back_off.update(position, View { round, ..View::NONE });
             timers.leader_timeout()
         };
 
@@ -165,5 +166,15 @@ mod tests {
             [timeout(0, 0), timeout(0, 1), timeout(0, 2), timeout(0, 99), timeout(1, 99)];
 
         assert_eq!(timeouts, [1, 1, 2, 32, 1].map(|factor| factor * LEADER_TIMEOUT));
+    }
+
+    #[test]
+    fn new_epoch_resets_the_leader_timeout() {
+        let mut timers = Timers::new(ReplicaId(0), SECOND);
+        timers.back_off.update(0, View::NONE);
+
+        timers.back_off.update(0, View { round: View::first_of(1).round + 1, ..View::NONE });
+
+        assert_eq!(timers.leader_timeout(), LEADER_TIMEOUT);
     }
 }

@@ -69,6 +69,7 @@ impl Checker for FullChecker {
             let empty = Replica::empty(membership.writable.into());
             let node = ReplicaManager::new(id, membership);
             ReplicaNodeState {
+                changes: None,
                 state: node.start(empty.clone(), &mut Effects::default()),
                 disk: empty,
                 unwritten: Vec::new(),
@@ -84,6 +85,7 @@ impl Checker for FullChecker {
                 feed: None,
                 handshake: None,
                 reader: None,
+                changes: None,
                 has_copied: false,
                 panic: None,
                 violations: 0,
