@@ -258,6 +258,42 @@ pub const BUGS: &[Bug] = bugs! {
     "never discards records", "disk is cheap",
         { discardable: |known, _, _| Timestamp::zero(known[0].len()) } => killed("two-clients", "logs are eventually empty");
 
+    // ---- changes of the members ----
+    "hears removed members", "a record is a record",
+        { hears: |_| true } => killed("remove-four", "gossip terminates");
+    "takes a fragment as a confirmation", "the sender has the new group",
+        { confirms_epoch: |_, _| true } => killed("remove-fragments", "gossip terminates");
+    "discards before a lost entry is closed", "a lost member needs no records",
+        { blocks_discard: |peer, membership| membership.is_member(peer) } => killed("remove-duplicates", "a late duplicate is never recorded again");
+    "lets a reader keep lost records", "more records do no harm",
+        { reader_drops_lost: || false } => killed("replace", "gossip terminates");
+    "carries out stale commands", "the operator still wants it",
+        { is_command_current: |_, _| true } => killed("leave-and-join", "gossip terminates");
+    "records updates while it leaves", "gossip will hand them over",
+        { may_record: |_| true } => killed("leave", "only a lost member loses records");
+    "hands over only its own records", "each origin has its own records",
+        { handed_over: |held, me| Timestamp::zero(held.len()).with(me, held.get(me)) } => killed("leave-only-copy", "only a lost member loses records");
+    "never resumes after a failed leave", "a leave always succeeds",
+        { resumes_recording: |_, _| false } => killed("leave-both", "gossip terminates");
+    "ends as soon as it has left", "one member can tell the others",
+        { has_handed_over: |_, _| true } => killed("leave-four", "gossip terminates");
+    "keeps its votes in a new epoch", "most voters stay the same",
+        { votes_anew: || false } => killed("join-forced", "gossip terminates");
+    "closes an entry without confirmations", "the leader has all records",
+        { may_close: |_, _| true } => killed("remove-four", "gossip terminates");
+    "reuses an entry without a gap", "nobody has the lost records",
+        { end_of_gap: |last| last } => killed("remove", "every update is eventually applied everywhere");
+    "keeps its value before a gap", "no record was applied",
+        { value_after_gap: |applied, _| applied } => killed("remove", "every change of the members is finished");
+    "serves sessions with lost updates", "the value timestamp covers them",
+        { refuses_lost: || false } => killed("remove", "read your writes");
+    "forgets the barrier of a lost member", "all members have raised theirs",
+        { barrier_awaits_lost: |_| false } => killed("remove-immediate", "an immediate update has one place among all updates");
+    "compares ballots of earlier epochs", "an accepted proposal stays",
+        { has_forgotten: |made, kept| made.view > kept.view || made.ballot > kept.ballot || made.barrier > kept.barrier } => killed("leave", "a replica stops if a peer knows that it has lost state");
+    "forgets the barrier of a member that left", "the leader asks all members",
+        { inherits_barrier: |_, _| false } => killed("leave-immediate", "every change of the members is finished");
+
     // ---- readers ----
     "never tells a reader that it is too old", "the log has all records that anyone lacks",
         { is_too_old: |_, _| false } => killed("reader-crash", "gossip terminates");
@@ -403,29 +439,12 @@ pub const BUGS: &[Bug] = bugs! {
         { learn: |known, ts, _, covered| { let mut known = known.clone(); if covered { known.merge(ts); } known } } => test;
 
     // ---- found by tests: changes of the members ----
-    "hears removed members", { hears: |_| true } => test;
-    "takes a fragment as a confirmation", { confirms_epoch: |_, _| true } => test;
     "takes the table of another epoch", { takes_table: |_, _| true } => test;
-    "discards before a lost entry is closed", { blocks_discard: |peer, membership| membership.is_member(peer) } => test;
-    "lets a reader keep lost records", { reader_drops_lost: || false } => test;
-    "carries out stale commands", { is_command_current: |_, _| true } => test;
-    "records updates while it leaves", { may_record: |_| true } => test;
-    "hands over only its own records", { handed_over: |held, me| Timestamp::zero(held.len()).with(me, held.get(me)) } => test;
-    "never resumes after a failed leave", { resumes_recording: |_, _| false } => test;
-    "ends as soon as it has left", { has_handed_over: |_, _| true } => test;
     "enters an epoch without its cut", { may_enter: |_, _| true } => test;
-    "keeps its votes in a new epoch", { votes_anew: || false } => test;
     "counts votes of other epochs", { counts_in_epoch: |_, _| true } => test;
     "becomes a member before it has caught up", { may_become_member: |_, _, _| true } => test;
-    "forgets the barrier of a member that left", { inherits_barrier: |_, _| false } => test;
     "votes for a group without its cut", { may_vote: |prev, held| held.ordered() >= prev.ordered() } => test;
     "joins without a barrier", { first_barrier: |_| 0 } => test;
-    "closes an entry without confirmations", { may_close: |_, _| true } => test;
-    "reuses an entry without a gap", { end_of_gap: |last| last } => test;
-    "keeps its value before a gap", { value_after_gap: |applied, _| applied } => test;
-    "serves sessions with lost updates", { refuses_lost: || false } => test;
-    "forgets the barrier of a lost member", { barrier_awaits_lost: |_| false } => test;
-    "compares ballots of earlier epochs", { has_forgotten: |made, kept| made.view > kept.view || made.ballot > kept.ballot || made.barrier > kept.barrier } => test;
 
     // ---- found by the simulator ----
     "host: starts without a grace period", { Host(HostMutation::NoGracePeriod) } => simulator;

@@ -122,6 +122,10 @@ const EXCLUSIVE: &[(&[&str], &str)] = &[
         "the properties cannot tell a lost update from an invented one",
     ),
     (&["join", "leave", "remove", "subscribers"], "only the runtime follows a feed over a gap"),
+    (
+        &["join", "leave", "remove", "fragments"],
+        "a voter pulls the cut without end if the last fragment always comes first",
+    ),
     (&["leave", "remove", "one-replica"], "a cluster needs one member at least"),
     (&["leave", "remove", "held-replies"], "a single member cannot wait for a second one"),
     (&["old-copy", "outage"], "both stop the first replica"),

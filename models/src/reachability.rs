@@ -29,6 +29,8 @@ const COPIED: &str = "a reader takes a copy";
 const ORDERED: &str = "an ordered update is applied at two replicas";
 const IMMEDIATE: &str = "an immediate update is applied at two replicas";
 const COMPETE: &str = "two proposals compete for one position";
+const NEW_MEMBER: &str = "a new member records an update";
+const REMOVED: &str = "a member is removed";
 const INHERITED: &str = "a new leader completes the proposal of another one";
 
 const REQUIRED: &[(&[&str], &[&str])] = &[
@@ -71,6 +73,18 @@ const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["read-only-retry", "two-read-only"], &[DISCARDED]),
     (&["blocked-query"], &[QUERY_WAITS]),
     (&["client-message-race"], &[CLIENT_MESSAGE]),
+    (&["join"], &[OWN_WRITES, COPIED]),
+    (&["join-two"], &[DISCARDED]),
+    (&["join-duplicates"], &[NEW_MEMBER, RECORDED_TWICE]),
+    (&["join-immediate"], &[NEW_MEMBER, IMMEDIATE]),
+    (&["join-forced"], &[ORDERED]),
+    (&["leave", "leave-both", "leave-and-join", "leave-four", "leave-only-copy"], &[REMOVED]),
+    (&["leave-forced"], &[REMOVED, ORDERED]),
+    (&["leave-immediate"], &[REMOVED, UPDATE_WAITS]),
+    (&["remove"], &[REMOVED, "an update is applied without its lost dependency"]),
+    (&["remove-three", "remove-four", "remove-fragments", "remove-immediate"], &[REMOVED]),
+    (&["remove-duplicates"], &[REMOVED, RECORDED_TWICE]),
+    (&["replace"], &[NEW_MEMBER, "a new member takes the entry of an earlier one"]),
     (&["reader", "reader-crash"], &[COPIED, OWN_WRITES, QUERY_WAITS]),
     (&["reader-sent-twice"], &[COPIED, RECORDED_TWICE]),
     (&["reader-vote"], &[COPIED, ORDERED]),

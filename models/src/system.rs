@@ -287,8 +287,12 @@ impl engine::System for System {
                     // Gossip to a stopped replica would never end.
                     Timer::Gossip { to } => !self.model.outage.contains(&to.0),
                     Timer::Order | Timer::Retry { .. } => {
-                        may_go_on
-                            && !self.fire(node, local, &NodeEvent::Timer(*timer)).sends.is_empty()
+                        // The last member votes alone, without a message.
+                        let acts = |step: Transition<Self>| {
+                            !step.sends.is_empty()
+                                || manager.changes.is_some() && step.local != *local
+                        };
+                        may_go_on && acts(self.fire(node, local, &NodeEvent::Timer(*timer)))
                     }
                 };
                 let timers = self.replica(node).due_timers(manager).filter(is_useful);

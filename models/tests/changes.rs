@@ -68,7 +68,8 @@ fn random_model(random: &mut Xoshiro256PlusPlus) -> Model {
         limits.answer_records = 1;
         limits.reader_records = 1;
     }
-    if random.random_ratio(1, 6) {
+    // A single member has no timer that continues a limited discard.
+    if random.random_ratio(1, 6) && removals == 0 {
         limits.discard_records = 1;
     }
     let orders = ["d", "d", "ddw", "dwdid", "didd"][random.random_range(0..5)];

@@ -5,7 +5,7 @@ use crate::{
         Changes,
         GroupChange::{Expel, Join, Leave, Lose},
     },
-    model::{DEFAULTS, Links, Model, ReplicaChoice, ServiceKind},
+    model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},
 };
 
 /// The founding member discards records while the new replica catches up.
@@ -13,8 +13,10 @@ pub const JOIN: Model = Model {
     name: "join",
     purpose: "a reader that joins a single member, while a session uses both",
     writable: 1,
-    scripts: &["uuq"],
+    scripts: &["uq"],
+    replica_choice: ReplicaChoice::Route(&[&[0, 1]]),
     changes: Changes::of(&[Join.at(0)]),
+    expected_size: (22_762, 31),
     ..DEFAULTS
 };
 
@@ -24,7 +26,8 @@ pub const JOIN_TWO: Model = Model {
     purpose: "a reader that joins two members, which discard a record meanwhile",
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[1]),
-    changes: Changes::of(&[Join.at(0)]).with_gossip(&[(1, 0), (0, 1), (0, 2)]),
+    changes: Changes::of(&[Join.at(0)]).with_gossip(&[(1, 0), (0, 1), (0, 2)]).with_prompt_votes(),
+    expected_size: (66_947, 35),
     ..DEFAULTS
 };
 
@@ -36,7 +39,8 @@ pub const JOIN_DUPLICATES: Model = Model {
     scripts: &["uu"],
     replica_choice: ReplicaChoice::Home(&[0]),
     copies: 2,
-    changes: Changes::of(&[Join.at(0)]),
+    changes: Changes::of(&[Join.at(0)]).with_gossip(&[(0, 1)]),
+    expected_size: (50_203, 33),
     ..DEFAULTS
 };
 
@@ -48,7 +52,20 @@ pub const JOIN_IMMEDIATE: Model = Model {
     scripts: &["u", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     service: ServiceKind::Bank("id"),
-    changes: Changes::of(&[Join.at(0)]),
+    changes: Changes::of(&[Join.at(0)]).with_gossip(&[(0, 1)]),
+    expected_size: (2_834, 27),
+    ..DEFAULTS
+};
+
+/// The withdrawal can need the vote of the new member.
+pub const JOIN_FORCED: Model = Model {
+    name: "join-forced",
+    purpose: "a join during a withdrawal",
+    scripts: &["u"],
+    replica_choice: ReplicaChoice::Home(&[1]),
+    service: ServiceKind::Bank("w"),
+    changes: Changes::of(&[Join.at(0)]).with_gossip(&[]),
+    expected_size: (262, 16),
     ..DEFAULTS
 };
 
@@ -59,6 +76,7 @@ pub const LEAVE: Model = Model {
     scripts: &["uq"],
     crashes: &[1, 1],
     changes: Changes::of(&[Leave(0).at(0)]).with_early_end(),
+    expected_size: (23_992, 20),
     ..DEFAULTS
 };
 
@@ -68,6 +86,7 @@ pub const LEAVE_BOTH: Model = Model {
     purpose: "the last two members, which both want to leave",
     scripts: &["u"],
     changes: Changes::of(&[Leave(0).at(0), Leave(1).at(1)]),
+    expected_size: (2_947, 16),
     ..DEFAULTS
 };
 
@@ -78,6 +97,7 @@ pub const LEAVE_AND_JOIN: Model = Model {
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[0]),
     changes: Changes::of(&[Leave(0).at(0), Join.at(1)]).with_gossip(&[]),
+    expected_size: (402, 17),
     ..DEFAULTS
 };
 
@@ -89,6 +109,7 @@ pub const LEAVE_FORCED: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     service: ServiceKind::Bank("w"),
     changes: Changes::of(&[Leave(0).at(0)]).with_gossip(&[]),
+    expected_size: (0, 0),
     ..DEFAULTS
 };
 
@@ -101,6 +122,7 @@ pub const LEAVE_IMMEDIATE: Model = Model {
     service: ServiceKind::Bank("id"),
     restarts: 1,
     changes: Changes::of(&[Leave(0).at(0)]).with_gossip(&[]),
+    expected_size: (0, 0),
     ..DEFAULTS
 };
 
@@ -113,7 +135,7 @@ pub const LEAVE_FOUR: Model = Model {
     changes: Changes::of(&[Leave(0).at(0), Lose(1).at(2).after(1)])
         .with_gossip(&[])
         .with_early_end(),
-    broken_links: &[(0, 3)],
+    expected_size: (25_292, 30),
     ..DEFAULTS
 };
 
@@ -124,9 +146,8 @@ pub const LEAVE_ONLY_COPY: Model = Model {
     writable: 3,
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[0]),
-    changes: Changes::of(&[Join.at(2), Leave(1).at(1).after(1), Expel(0).at(2).after(2)])
-        .with_gossip(&[(0, 1)])
-        .with_prompt_votes(),
+    changes: Changes::of(&[Leave(1).at(1), Expel(0).at(2).after(1)]).with_gossip(&[(0, 1)]),
+    expected_size: (0, 0),
     ..DEFAULTS
 };
 
@@ -137,6 +158,7 @@ pub const REMOVE: Model = Model {
     scripts: &["uuq"],
     replica_choice: ReplicaChoice::Route(&[&[0, 1, 1]]),
     changes: Changes::of(&[Expel(0).at(1)]),
+    expected_size: (3_002, 21),
     ..DEFAULTS
 };
 
@@ -148,32 +170,55 @@ pub const REMOVE_THREE: Model = Model {
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[0]),
     changes: Changes::of(&[Lose(0).at(1)]).with_gossip(&[(0, 2), (2, 1)]),
+    expected_size: (3_488, 26),
     ..DEFAULTS
 };
 
-/// One record of the first update is that of the lost member, and arrives after the acknowledgement.
+/// A majority of the remaining members can lack the record.
+pub const REMOVE_FOUR: Model = Model {
+    name: "remove-four",
+    purpose: "one of four members is removed, and its gossip to one other is late",
+    writable: 4,
+    changes: Changes::of(&[Expel(0).at(1)])
+        .with_gossip(&[(0, 3), (3, 1), (2, 1)])
+        .with_prompt_votes(),
+    expected_size: (230, 17),
+    ..REMOVE_THREE
+};
+
+/// A fragment shows the new epoch, but not all records of the lost member.
+pub const REMOVE_FRAGMENTS: Model = Model {
+    name: "remove-fragments",
+    purpose: "the same with two records, which travel in fragments",
+    scripts: &["uu"],
+    records_per_gossip_max: 1,
+    expected_size: (4_097, 28),
+    ..REMOVE_FOUR
+};
+
+/// Each update has a record at both members, and those of the removed one can be lost.
 pub const REMOVE_DUPLICATES: Model = Model {
     name: "remove-duplicates",
-    purpose: "a lost member with a second record of an update that the others could forget",
-    writable: 3,
+    purpose: "a removed member with a second record of an update",
     scripts: &["uu"],
-    replica_choice: ReplicaChoice::Home(&[1]),
+    replica_choice: ReplicaChoice::Home(&[0]),
     copies: 2,
-    changes: Changes::of(&[Lose(2).at(1)])
-        .with_gossip(&[(2, 0), (1, 0), (0, 1)])
-        .with_prompt_votes(),
+    changes: Changes::of(&[Expel(0).at(1)]).with_prompt_votes(),
+    expected_size: (60_141, 25),
     ..DEFAULTS
 };
 
-/// The lost member has recorded a deposit without a barrier.
+/// The lost member has recorded a deposit without a barrier, and only the reader has it.
 pub const REMOVE_IMMEDIATE: Model = Model {
     name: "remove-immediate",
     purpose: "an immediate update while the entry of a lost member is not closed",
     writable: 3,
+    has_reader: true,
     scripts: &["u", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     service: ServiceKind::Bank("di"),
-    changes: Changes::of(&[Lose(0).at(1)]).with_gossip(&[(0, 2)]).with_prompt_votes(),
+    changes: Changes::of(&[Expel(0).at(1)]).with_gossip(&[(0, 3), (1, 3)]).with_prompt_votes(),
+    expected_size: (1_771, 19),
     ..DEFAULTS
 };
 
@@ -186,19 +231,6 @@ pub const REPLACE: Model = Model {
     changes: Changes::of(&[Expel(0).at(1), Join.at(1).after(1)])
         .with_gossip(&[(0, 2), (1, 2)])
         .with_prompt_votes(),
-    ..DEFAULTS
-};
-
-/// An old table has a row for the entry that the new member takes.
-pub const REPLACE_RING: Model = Model {
-    name: "replace-ring",
-    purpose: "a leave and a join on a ring, whose gossip forwards timestamp tables",
-    writable: 3,
-    scripts: &["u"],
-    replica_choice: ReplicaChoice::Home(&[2]),
-    links: Links::Ring,
-    changes: Changes::of(&[Leave(0).at(0), Join.at(2).after(1)])
-        .with_gossip(&[(2, 0), (0, 1), (1, 2), (2, 3)])
-        .with_prompt_votes(),
+    expected_size: (3_961, 29),
     ..DEFAULTS
 };

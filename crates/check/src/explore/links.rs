@@ -76,7 +76,7 @@ const WITNESS_MODELS: &[(&str, &str)] = &[
     ("a new leader completes the proposal of another one", "bank-competing"),
     ("a subscriber can change to a replica with further updates", "subscribers"),
     ("an update is settled", "settled"),
-    ("a new member records an update", "join"),
+    ("a new member records an update", "join-immediate"),
     ("a member is removed", "leave"),
     ("a new member takes the entry of an earlier one", "replace"),
     ("an update is applied without its lost dependency", "remove"),
