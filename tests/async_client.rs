@@ -49,6 +49,7 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
         readers: Vec::new(),
         group: None,
         value_bytes_max: None,
+        joining_ack_replicas: None,
         congestion_control: None,
         key_file: None,
         replica: None,

@@ -14,5 +14,6 @@ mod gossip;
 mod leading;
 mod limits;
 mod messages;
+mod recovery;
 mod restoring;
 mod subscribers;

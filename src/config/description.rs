@@ -103,6 +103,7 @@ impl Config {
         }
         self.replicas = shared.replicas;
         self.value_bytes_max = shared.value_bytes_max;
+        self.joining_ack_replicas = self.joining_ack_replicas.or(shared.joining_ack_replicas);
         self.group = shared.group;
         Ok(())
     }
@@ -145,7 +146,9 @@ impl Config {
 
     /// Returns the text of a configuration file with the settings that all processes share.
     pub(crate) fn description(&self) -> String {
+        let own = self.replica.as_ref().map(|replica| replica.durability.ack_replicas);
         let shared = Self {
+            joining_ack_replicas: self.joining_ack_replicas.or(own.filter(|count| *count > 1)),
             readers: Vec::new(),
             key_file: None,
             congestion_control: None,

@@ -65,6 +65,10 @@ pub struct Config {
     /// The size of the largest value, in bytes: 16 KiB to 8 MiB. The default is 1 MiB.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value_bytes_max: Option<usize>,
+    /// The `ack_replicas` of a replica that joins and sets none itself. A member tells it its own number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub joining_ack_replicas: Option<u16>,
     /// How this process finds the rate at which it sends: `"cubic"`, the default, or `"bbr"`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
@@ -94,7 +98,8 @@ pub struct ReplicaConfig {
     /// addresses in `replicas` are tried too. After the join, the setting has no effect.
     ///
     /// A replica that also has the `id` of a founding member, and creates its directory, first tries to be
-    /// that member. It joins only if the cluster has already begun without this directory.
+    /// that member. It joins only if the cluster has already begun without this directory. This needs several
+    /// founders.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub join: Option<String>,
     /// The name or the address of a lost member, which is removed before the join. Updates that only that

@@ -56,8 +56,16 @@ pub enum HostError {
         member: MemberName,
     },
     /// A new replica should replace a member that the cluster never had.
-    #[error("--replacing: the cluster never had a member {0}. `chinwag members` shows the names")]
-    NoSuchMember(MemberName),
+    #[error(
+        "--replacing: the cluster never had a member {0}. `chinwag members` shows names and addresses"
+    )]
+    NoSuchMember(String),
+    /// A new replica should replace a member that keeps answering.
+    #[error(
+        "--replacing: {0} answers, so it is not lost. Join without this option, and then let it leave with \
+         `chinwag remove {0}`. The members have not changed"
+    )]
+    NotLost(MemberName),
     /// No majority of the members has reached the address of a new replica.
     #[error(
         "the members {by:?} do not reach this replica at {address}, so it has not joined. Check that they \

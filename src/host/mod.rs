@@ -71,9 +71,9 @@ use crate::{
     },
     storage::{Storage, catch_read_failure},
     wire::{
-        ChunkRequest, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, GROUP_BYTES_MAX,
-        GroupReply, GroupRequest, InstanceId, LAGS_MAX, LinkError, Packet, Readiness, RestoreOffer,
-        Schema, Status, description, payload,
+        ChunkRequest, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, Evidence, GROUP_BYTES_MAX,
+        GroupReply, GroupRequest, InstanceId, LAGS_MAX, LinkError, Packet, Readiness, Rejection,
+        RestoreOffer, Schema, Status, description, payload,
     },
 };
 use admission::{Admission, Decision, Denial};
@@ -91,7 +91,7 @@ use status::Statistics;
 use std::{mem, net::SocketAddr, task::Waker, time::Duration};
 use subscriptions::Subscribers;
 use timers::Timers;
-use tracing::info;
+use tracing::{info, warn};
 use value_digests::ValueDigests;
 
 /// Maximum number of inputs that share one write to the journal.
@@ -227,6 +227,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         // A replica without peers completes its restore at once.
         host.advance_restore()?;
         host.follow_group(now, false);
+        host.warn_of_too_few_members();
         host.update_issuer();
         host.pull_from_all();
         host.observer.stepped(&Step {
@@ -562,7 +563,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             return self.departure.on_notice(peer, (members, kept), &self.machine).map(|()| None);
         }
         if let Sender::Replica(peer) = sender
-            && let Some(why) = self.verify_membership(envelope, peer, &packet)
+            && let Some(why) = self.verify_membership(envelope, peer, &packet)?
         {
             return Ok(Some(why));
         }
@@ -810,6 +811,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                     info!("{:?}: has entered {group}", self.machine.node().id);
                     self.follow_group(now, false);
                     self.subscribers.on_epoch(now);
+                    self.warn_of_too_few_members();
                     let peers = self
                         .machine
                         .node()
@@ -828,6 +830,18 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 | Change::Accept { .. }
                 | Change::RaiseBarrier { .. } => {}
             }
+        }
+    }
+
+    fn warn_of_too_few_members(&self) {
+        let needed = self.clients.ack_replicas();
+        let members = self.group.members().count();
+        if usize::from(needed) > members && self.following.is_none() {
+            warn!(
+                "{:?}: acknowledges no update, because `ack_replicas` is {needed} and the cluster has \
+                 {members} members. Add members, or lower the setting",
+                self.machine.node().id
+            );
         }
     }
 
@@ -855,16 +869,51 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         envelope: Envelope<'_>,
         peer: ReplicaId,
         packet: &Packet<S>,
-    ) -> Option<DropReason> {
+    ) -> Handled {
         let Envelope { now, from, bytes, .. } = envelope;
         let node = self.machine.node();
         if peer == ReplicaId::READER || node.is_reader() {
-            return None;
+            return Ok(None);
         }
         let codec = *self.outbox.codec();
-        let standing = codec.evidence_in(bytes).standing;
+        let Evidence { standing, timeline, .. } = codec.evidence_in(bytes);
         match node.relation(self.machine.replica(), peer, standing) {
             Relation::Member => {}
+            Relation::Newer | Relation::Removed
+                if standing.epoch > 0 && timeline < codec.timeline =>
+            {
+                if !matches!(packet, Packet::Rejected { .. }) {
+                    let why = Rejection::OtherDirectory;
+                    let rejected = Packet::Rejected {
+                        to: InstanceId::of(bytes),
+                        why,
+                        other: None,
+                        timeline: codec.timeline,
+                    };
+                    self.outbox.queue_addressed(from, &rejected);
+                }
+                return Ok(Some(DropReason::NoMember));
+            }
+            // A sole founder has no peer to ask whether its cluster exists already.
+            Relation::Newer
+                if codec.standing.epoch == 0
+                    && !codec.is_of_same_history(bytes)
+                    && !self.awaits_data() =>
+            {
+                if self.machine.replica().replica_ts().weight() == 0 {
+                    return Err(HostError::OtherDirectory {
+                        peer,
+                        from: from.socket,
+                        accepted: false,
+                    });
+                }
+                return Ok(Some(self.peers.on_other_cluster(
+                    now,
+                    peer,
+                    from.socket,
+                    &mut self.observer,
+                )));
+            }
             Relation::Newer
                 if codec.is_of_same_history(bytes) && peer != node.id && !self.awaits_data() =>
             {
@@ -878,11 +927,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                     let to = InstanceId::of(bytes);
                     self.outbox.queue_addressed(from, &Packet::Removed { to, members, kept });
                 }
-                return Some(DropReason::NoMember);
+                return Ok(Some(DropReason::NoMember));
             }
-            Relation::Newer | Relation::Removed => return Some(DropReason::NoMember),
+            Relation::Newer | Relation::Removed => return Ok(Some(DropReason::NoMember)),
         }
-        (!self.peers.knows(peer, standing.generation)).then_some(DropReason::NoMember)
+        Ok((!self.peers.knows(peer, standing.generation)).then_some(DropReason::NoMember))
     }
 
     /// Drops the packet unless its sender is the known process of this peer, with the same history.
@@ -1358,7 +1407,7 @@ mod tests {
         protocol::ClientId,
         services::Counter,
         storage::Durability,
-        wire::{Codec, Rejection, Since},
+        wire::{Codec, Since},
     };
     use fixtures::{MEMBERS, MS, PEER, Parts, SECOND, TestStorage, address, config, update};
 

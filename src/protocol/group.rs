@@ -331,7 +331,9 @@ impl Group {
             GroupAction::RemoveLost { id } => next.entries[id.index()].state = MemberState::Lost,
             GroupAction::Recover { survivors, floor } => {
                 next.epoch = self.epoch + rules.epochs_of_recovery();
-                next.floor = self.floor.max(*floor);
+                // After a restore or a recovery, gaps can have taken the numbers ahead of the clock.
+                let highest = next.cut.entries().map(|(_, count)| count).fold(self.floor, u64::max);
+                next.floor = (highest + u64::from(MEMBERS_MAX) * GAP_NUMBERS).max(*floor);
                 next.gaps = vec![next.gap_of(rules, ReplicaId::SEQUENCER)];
                 // The lost members can have given a free entry to a further one.
                 for (id, _) in self.places().filter(|(id, _)| !survivors.contains(id)) {

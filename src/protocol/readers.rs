@@ -127,7 +127,7 @@ impl ReplicaManager {
         // The reader learns only the gaps that the newest group names.
         let named = replica.group().map(|group| group.all_gaps()).unwrap_or_default();
         let is_unknown = |gap: &Gap| held.get(gap.origin) < gap.end && !named.contains(gap);
-        let has_lost = replica.gaps().iter().any(|gap| gap.has_lost(held));
+        let has_lost = replica.has_lost_with_member(held);
         if has_lost && self.rules().reader_drops_lost() || replica.gaps().iter().any(is_unknown) {
             return ReaderReply::TooOld;
         }

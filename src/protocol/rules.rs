@@ -402,8 +402,12 @@ rules! {
     fn refuses_lost() -> bool { true }
 
     /// In a recovery, all survivors together take the place of a majority. So two recoveries with a survivor
-    /// in common cannot both succeed, and the leader learns every proposal that a survivor has accepted.
+    /// in common cannot both succeed.
     fn is_unanimous(silent_survivors: usize) -> bool { silent_survivors == 0 }
+
+    /// Survivors without a majority choose nothing but a recovery. The lost members can have chosen another
+    /// proposal in the place of one that a survivor has accepted.
+    fn survivors_may_choose(is_recovery: bool) -> bool { is_recovery }
 
     /// A survivor votes only for a recovery that keeps all of its ordered updates.
     fn may_vote_for_gaps(holds_lost: bool) -> bool { !holds_lost }

@@ -21,7 +21,9 @@ pub(super) fn join<S: Service>(
 ) -> Result<Config, ServerError> {
     let replica = config.replica.clone().expect("only a replica joins");
     let found = FileStorage::identity_in(&replica.data_dir).map_err(HostError::Storage)?;
-    start.init &= found.is_none() && usize::from(replica.id) < config.replicas.len();
+    // A sole founder has no peers that would refuse it, so it would begin a second cluster.
+    let founders = config.replicas.len();
+    start.init &= found.is_none() && usize::from(replica.id) < founders && founders > 1;
     let id = match found.map(|found| found.replica) {
         None if start.init => ReplicaId(replica.id),
         None | Some(ReplicaId::READER) => {
@@ -35,7 +37,11 @@ pub(super) fn join<S: Service>(
             id
         }
     };
-    Ok(Config { replica: Some(ReplicaConfig { id: id.0, ..replica }), group: None, ..config })
+    let mut replica = ReplicaConfig { id: id.0, ..replica };
+    if replica.durability.ack_replicas == 1 {
+        replica.durability.ack_replicas = config.joining_ack_replicas.unwrap_or(1);
+    }
+    Ok(Config { replica: Some(replica), group: None, ..config })
 }
 
 /// Returns whether a replica that has stopped with this error can join instead: it has tried to be a founding

@@ -174,13 +174,6 @@ impl<S: Service> Server<S> {
         drop(pages);
         let observer = (telemetry, recorder::<S>(&config, replica)?);
         let host = event_loop::open_with::<S, _, _>(&config, applicant, storage, observer, &clock)?;
-        let members = host.group().members().count();
-        if replica.follow.is_none() && ack_replicas > members {
-            warn!(
-                "{id:?}: acknowledges no update, because `ack_replicas` is {ack_replicas} and the cluster \
-                 has {members} members"
-            );
-        }
         let subscriptions = host.subscriptions(transport.waker());
         #[cfg(feature = "http")]
         http.start_api(&config, &subscriptions, &start.reload)?;

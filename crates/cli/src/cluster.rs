@@ -333,6 +333,7 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
         readers,
         group: None,
         value_bytes_max: None,
+        joining_ack_replicas: None,
         congestion_control: None,
         key_file: Some(KEYS.into()),
         replica: None,

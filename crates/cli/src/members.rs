@@ -142,6 +142,13 @@ fn check(survey: &Survey, name: MemberName, args: &RemoveArgs) -> Result<(), Cli
         (true, Some(_)) => {
             refused(format!("it answers at {address}. Leave out --lost, and nothing is lost"))
         }
+        (true, None) if 2 * answering(survey).len() <= survey.group.members().count() => {
+            refused(format!(
+                "no majority answers. The members are {}. Start them, or use `chinwag recover` if they are \
+                 gone for good",
+                listed(survey)
+            ))
+        }
         (true, None) => {
             eprintln!(
                 "{name} does not answer at {address}. Updates that only {name} has are lost for good, even \

@@ -57,10 +57,18 @@ pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
         return Err(refusal(&format!("{keeper} does not answer as a member"), &survey));
     }
     let is_done = lost.is_empty() && survey.group.floor > 0;
+    if is_done && !survey.unconfirmed().is_empty() {
+        let behind = texts(&survey.unconfirmed()).join(", ");
+        return Err(CliError::new(
+            3,
+            format!(
+                "{behind} has not confirmed the recovery yet. Repeat the command, or replace it"
+            ),
+        ));
+    }
     if !is_done {
         if survivors.len() > lost.len() {
-            let why =
-                "a majority of the members answers. `chinwag remove --lost` removes the others";
+            let why = "a majority of the members answers, so `chinwag remove --lost` works";
             return Err(refusal(why, &survey));
         }
         let [survivors, lost] = [&survivors, &lost].map(|names| texts(names).join(", "));

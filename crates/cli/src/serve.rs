@@ -37,7 +37,7 @@ pub struct ReplicaArgs {
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "follow")]
     join: Option<String>,
     /// With --join: first remove this lost member, given by its name or its address. Updates that only that
-    /// member had are lost. The replica waits while the member answers.
+    /// member had are lost. The replica gives up if the member still answers after 30 s.
     #[arg(long, value_name = "MEMBER")]
     replacing: Option<String>,
     /// With --join: the address at which others reach this replica, if it differs from --listen.
@@ -234,7 +234,10 @@ fn exit_code(error: &HostError) -> u8 {
             | StateError::Panicked { .. }
             | StateError::ServiceFailed(_) => 4,
         },
-        HostError::OpaqueType(_) | HostError::AddressInUse { .. } | HostError::NoSuchMember(_) => 2,
+        HostError::OpaqueType(_)
+        | HostError::AddressInUse { .. }
+        | HostError::NoSuchMember(_)
+        | HostError::NotLost(_) => 2,
         // A name or a route can appear later.
         HostError::Unreached { .. } | HostError::Joined(_) | HostError::MustJoin => 1,
         HostError::Left => 0,

@@ -8,6 +8,7 @@ use chinwag::{
     Config, net,
     protocol::Group,
     services::{OrSet, Store},
+    storage::DurabilityConfig,
 };
 use std::{
     collections::BTreeSet,
@@ -112,6 +113,56 @@ fn new_member_starts_again_without_its_peers() {
     assert_eq!(elements(&cluster, "ann", "1"), set(["early", "late"]));
 }
 
+#[test]
+fn new_member_takes_over_ack_replicas() {
+    let durability = DurabilityConfig { ack_replicas: 2, ..DurabilityConfig::default() };
+    let cluster = Cluster::start_at::<OrSet>(2, 0, durability);
+    let address = free_address();
+
+    let _new = spawn(&mut joining(&cluster, 0, &address));
+
+    wait_for_members(&cluster, &address, &["rm0", "rm1", "rm2"]);
+    wait_until("rm2 needs a second replica", || {
+        cluster.status::<OrSet>(2).is_some_and(|status| status.ack_replicas == 2)
+    });
+}
+
+/// Returns a cluster of one founder, and the address of a member that has joined and is stopped.
+fn grown_from_one() -> (Cluster, String) {
+    let cluster = Cluster::start::<OrSet>(1, 0);
+    add(&cluster, "ann", "0", "early");
+    let address = free_address();
+    let _new = spawn(&mut joining(&cluster, 0, &address));
+    wait_for_members(&cluster, &address, &["rm0", "rm1"]);
+    (cluster, address)
+}
+
+#[test]
+fn sole_founder_with_an_empty_directory_stops() {
+    let (mut cluster, address) = grown_from_one();
+    cluster.kill(0);
+    fs::remove_dir_all(cluster.file("rm0")).unwrap();
+    let _member = spawn(&mut joining(&cluster, 0, &address));
+
+    cluster.run(0, true);
+
+    assert_eq!(cluster.exit(0).code(), Some(5));
+}
+
+#[test]
+fn member_from_before_a_restore_stops() {
+    let (mut cluster, address) = grown_from_one();
+    text(&run(&cluster, &["backup", "monday", "--replica", "0"]));
+    cluster.kill(0);
+    fs::remove_dir_all(cluster.file("rm0")).unwrap();
+    text(&run(&cluster, &["restore", "monday"]));
+    cluster.run(0, false);
+
+    let old = spawn(&mut joining(&cluster, 0, &address));
+
+    assert_eq!(old.wait().code(), Some(5));
+}
+
 /// etcd-io/etcd#6420: a wrong address must not take the majority from a cluster of one.
 #[test]
 fn wrong_address_never_becomes_a_member() {
@@ -137,6 +188,7 @@ fn wrong_arguments_of_a_new_replica_are_explained() {
     for (address, options, expected) in [
         (taken, &[][..], "If its data directory is lost, add --replacing rm2"),
         (free, &["--replacing", "rm7"], "never had a member rm7"),
+        (free, &["--replacing", "127.0.0.1:9"], "never had a member 127.0.0.1:9"),
         (free, &["--replacing", "two"], "use a name such as rm1"),
         (&"0.0.0.0:7400".into(), &[], "--advertise"),
     ] {

@@ -59,6 +59,7 @@ fn config() -> Config {
         replicas: addresses.iter().map(|address| address.to_string()).collect(),
         readers: Vec::new(),
         value_bytes_max: None,
+        joining_ack_replicas: None,
         congestion_control: None,
         key_file: None,
         replica: None,

@@ -172,6 +172,7 @@ impl ClusterConfig {
             group: None,
             key_file: None,
             value_bytes_max: None,
+            joining_ack_replicas: None,
             congestion_control: None,
             replica: Some(replica),
             client: Default::default(),

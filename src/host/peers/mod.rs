@@ -202,6 +202,17 @@ impl Peers {
         }
     }
 
+    /// Records that a replica of another cluster with the same name counts this one as its member.
+    pub fn on_other_cluster<S: Service>(
+        &mut self,
+        now: Duration,
+        id: ReplicaId,
+        from: SocketAddr,
+        observer: &mut impl Observer<S>,
+    ) -> DropReason {
+        self.all[id.index()].record_conflict(now, from, Conflict::OtherCluster, observer)
+    }
+
     /// Returns whether the state for this entry is that for this member, and not for a later one.
     pub fn knows(&self, id: ReplicaId, generation: u32) -> bool {
         self.all[id.index()].generation == generation

@@ -24,6 +24,9 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a reader waits for the entry of a lost member, before it takes another one.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long the member to replace may still answer.
+const NOT_LOST_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// How often a warning about the same obstacle is repeated.
 const WARN_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -50,6 +53,8 @@ pub(in crate::host) struct Joining {
     probed_at: Option<Duration>,
     /// When the reader began to wait for the closing of an entry.
     open_since: Option<Duration>,
+    /// When a member has said first and last that the member to replace answers.
+    not_lost: Option<(Duration, Duration)>,
     warned: Option<(Objection, Duration)>,
     /// The member that this reader becomes when its journal is durable.
     joined: Option<MemberName>,
@@ -63,6 +68,7 @@ impl Joining {
             reached_by: BTreeSet::new(),
             probed_at: None,
             open_since: None,
+            not_lost: None,
             warned: None,
             joined: None,
         }
@@ -109,6 +115,10 @@ impl Joining {
             following.send_to_source(&Packet::GroupRequest(request), outbox);
         };
         if let Some(lost) = self.replaced_member(&group)? {
+            // Otherwise a later restart of a healthy member would remove it.
+            if self.not_lost.is_some_and(|(first, last)| last >= first + NOT_LOST_TIMEOUT) {
+                return Err(HostError::NotLost(lost));
+            }
             submit(GroupAction::RemoveLost { id: lost.id });
         } else if let Some((name, _)) =
             group.members().find(|(_, member)| member.address == address)
@@ -146,6 +156,9 @@ impl Joining {
             GroupReply::Submitted | GroupReply::Refused(Objection::Changed) => return,
             GroupReply::Refused(objection) => objection,
         };
+        if objection == Objection::NotLost {
+            self.not_lost = Some((self.not_lost.map_or(now, |(first, _)| first), now));
+        }
         if self.warned.is_none_or(|(last, at)| last != objection || now >= at + WARN_INTERVAL) {
             self.warned = Some((objection, now));
             warn!("new replica: waits, because {objection}");
@@ -157,13 +170,19 @@ impl Joining {
         2 * reached.count() > group.members().count()
     }
 
-    /// Returns the member to remove first. Errors: the cluster never had a member of that name.
+    /// Returns the member to remove first. Errors: the cluster never had such a member.
     fn replaced_member(&self, group: &Group) -> Result<Option<MemberName>, HostError> {
         let Some(text) = &self.applicant.replacing else { return Ok(None) };
-        if let Ok(name) = text.parse::<MemberName>()
-            && !group.has_had(name)
-        {
-            return Err(HostError::NoSuchMember(name));
+        let is_known = match text.parse() {
+            Ok(name) => group.has_had(name),
+            // A container names its own address at each start.
+            Err(_) => {
+                *text == self.applicant.address
+                    || group.entries.iter().any(|last| last.address == *text)
+            }
+        };
+        if !is_known {
+            return Err(HostError::NoSuchMember(text.clone()));
         }
         Ok(group.find(text))
     }

@@ -156,8 +156,7 @@ impl<S: Service> Replica<S> {
 
     /// Returns whether this timestamp contains updates that were lost in a restore, or with a member.
     pub fn has_lost(&self, prev: &Timestamp) -> bool {
-        self.restores.iter().any(|restore| restore.lacks(prev))
-            || self.gaps().iter().any(|gap| gap.has_lost(prev))
+        self.restores.iter().any(|restore| restore.lacks(prev)) || self.has_lost_with_member(prev)
     }
 
     /// Sets the common `start` of a restored cluster, which is the highest `start` of all its replicas.

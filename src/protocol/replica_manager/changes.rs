@@ -134,6 +134,9 @@ impl ReplicaManager {
         let view = state.replica.votes().view;
         let recovers = Self::survivors(state).is_some();
         match state.sequencer.phase {
+            Phase::Leader { .. } if recovers && self.needs_majority(state) => {
+                self.start_view(state, fx)
+            }
             // The votes that this replica has can suffice now.
             Phase::Leader { .. } | Phase::Candidate { .. } if recovers => {
                 self.choose_if_accepted(state, fx);

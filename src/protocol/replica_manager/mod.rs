@@ -362,7 +362,7 @@ impl ReplicaManager {
     }
 
     fn depends_on_lost<S: Service>(&self, replica: &Replica<S>, prev: &Timestamp) -> bool {
-        self.rules.refuses_lost() && replica.gaps().iter().any(|gap| gap.has_lost(prev))
+        self.rules.refuses_lost() && replica.has_lost_with_member(prev)
     }
 
     /// Requests the first missing record of a request from the replica that made it, or from the leader of

@@ -22,24 +22,37 @@ impl ReplicaManager {
         self.members(replica).is_writable(self.id) && !self.is_removed(replica)
     }
 
-    /// Whether the replicas that have answered in the present phase are a majority, including this one. In a
-    /// recovery, all survivors are enough.
-    fn has_quorum<S: Service>(&self, state: &ManagerState<S>) -> bool {
-        let has_answered = |peer: &ReplicaId| match &state.sequencer.phase {
-            _ if *peer == self.id => true,
-            Phase::Candidate { joined } => joined.contains_key(peer),
-            Phase::Leader { accepted_by, .. } => accepted_by.contains(peer),
-            Phase::Follower => false,
-        };
+    /// Whether the replicas that have answered in the present phase are a majority, including this one.
+    fn has_majority<S: Service>(&self, state: &ManagerState<S>) -> bool {
         let answers = match &state.sequencer.phase {
             Phase::Candidate { joined } => joined.len(),
             Phase::Leader { accepted_by, .. } => accepted_by.len() + 1,
             Phase::Follower => 0,
         };
+        self.rules.is_majority(answers, self.voters(&state.replica).count() + 1)
+    }
+
+    /// Whether the answers in the present phase suffice: those of a majority, or of all survivors for their
+    /// recovery.
+    fn has_quorum<S: Service>(&self, state: &ManagerState<S>) -> bool {
+        let has_answered = |peer: &ReplicaId| match &state.sequencer.phase {
+            Phase::Candidate { joined } => joined.contains_key(peer),
+            Phase::Leader { accepted_by, .. } => *peer == self.id || accepted_by.contains(peer),
+            Phase::Follower => false,
+        };
         let silent =
             |survivors: &[ReplicaId]| survivors.iter().filter(|id| !has_answered(id)).count();
-        self.rules.is_majority(answers, self.voters(&state.replica).count() + 1)
-            || Self::survivors(state).is_some_and(|all| self.rules.is_unanimous(silent(all)))
+        let is_unanimous =
+            Self::survivors(state).is_some_and(|all| self.rules.is_unanimous(silent(all)));
+        self.has_majority(state) || is_unanimous && !self.needs_majority(state)
+    }
+
+    /// Whether the leader has a proposal that the survivors cannot choose by themselves.
+    pub(super) fn needs_majority<S: Service>(&self, state: &ManagerState<S>) -> bool {
+        let Phase::Leader { proposal: Some(own), .. } = &state.sequencer.phase else {
+            return false;
+        };
+        !self.rules.survivors_may_choose(own.is_recovery())
     }
 
     pub(super) fn to_voters<S: Service>(
@@ -244,14 +257,19 @@ impl ReplicaManager {
             return;
         }
         let accepted = joined.iter().filter_map(|(peer, last)| Some((*peer, last.as_ref()?)));
+        // The gap of a recovery covers the position of any other proposal.
+        let has_majority = self.has_majority(state);
+        let accepted = accepted.filter(|(_, last)| {
+            self.fits(&state.replica, last)
+                && (has_majority || self.rules.survivors_may_choose(last.is_recovery()))
+        });
         let newest = accepted.reduce(|one, other| {
             let is_newer = self.rules.is_newer(other.1.ballot, one.1.ballot);
             if is_newer { other } else { one }
         });
         let held = state.replica.replica_ts();
-        let open = newest.filter(|(_, last)| match last.group {
-            Some(_) => self.fits(&state.replica, last),
-            None => self.rules.is_open(last.last(), held.ordered()),
+        let open = newest.filter(|(_, last)| {
+            last.group.is_some() || self.rules.is_open(last.last(), held.ordered())
         });
         let mut proposal = None;
         if let Some((peer, open)) = open {

@@ -445,6 +445,7 @@ fn shared_config(settings: &Settings) -> Config {
         group: None,
         key_file: None,
         value_bytes_max: None,
+        joining_ack_replicas: None,
         congestion_control: None,
         replica: Some(replica),
         client: Default::default(),
