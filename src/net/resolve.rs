@@ -68,6 +68,8 @@ fn resolve_members(
     receiver
 }
 
+type Addresses = Receiver<(ReplicaId, SocketAddr)>;
+
 /// The addresses of the members of a replica's group.
 ///
 /// The configuration has the addresses of founding members, which can differ between hosts. Group records
@@ -79,7 +81,7 @@ pub(crate) struct AddressBook {
     /// The members at the last update.
     members: Vec<Member>,
     /// The lookups of later members, with the flag that ends them.
-    lookups: Option<(Receiver<(ReplicaId, SocketAddr)>, Arc<AtomicBool>)>,
+    lookups: Option<(Addresses, Arc<AtomicBool>)>,
 }
 
 impl AddressBook {
@@ -240,7 +242,8 @@ impl Lookups {
     /// Must a new client wait for more results, after this time and with the results `found` so far?
     pub fn must_wait(&self, found: &[Found], waited: Duration) -> bool {
         let has_one = found.iter().any(|found| found.address.is_some());
-        !self.running.is_empty() && !(has_one && waited >= FURTHER_NAMES_TIMEOUT)
+        let has_enough = has_one && waited >= FURTHER_NAMES_TIMEOUT;
+        !self.running.is_empty() && !has_enough
     }
 
     /// Returns when to begin or to take results, if the caller would otherwise wait until `end`.

@@ -91,9 +91,11 @@ struct Row {
     rates: Option<(f64, f64)>,
 }
 
+type Answer = (KnownReplica, Option<Status>);
+
 struct Poller {
     client: StatusClient,
-    last: Option<(Duration, Vec<(KnownReplica, Option<Status>)>)>,
+    last: Option<(Duration, Vec<Answer>)>,
 }
 
 impl Poller {
@@ -103,7 +105,7 @@ impl Poller {
         let statuses = with_replicas(&self.client, &statuses);
         let now = CLOCK.with(Clock::now);
         let last = self.last.replace((now, statuses.clone()));
-        let row = |(replica, status): (KnownReplica, Option<Status>)| {
+        let row = |(replica, status): Answer| {
             let before = last.as_ref().and_then(|(at, all)| {
                 let (_, status) = all.iter().find(|(earlier, _)| *earlier == replica)?;
                 Some((*at, status.as_ref()?))
