@@ -102,9 +102,9 @@ fn blocked_records_leave_room_for_other_updates() {
     let cluster = cluster();
     for client in 0..3 * LOG_RECORDS_MAX {
         cluster.send_update(
-            (client % 3) as u16,
+            (client % 4) as u16,
             Update {
-                prev: Timestamp::zero(4).with(ReplicaId(((client + 1) % 3) as u16), 1 << 40),
+                prev: Timestamp::zero(4).with(ReplicaId(((client + 1) % 4) as u16), 1 << 40),
                 ..after_rm0(client, 0)
             },
         );
@@ -120,5 +120,5 @@ fn blocked_records_leave_room_for_other_updates() {
     cluster.pass(2_000 * MS);
 
     assert!(matches!(too_early, ClientError::Refused(Refusal::Overloaded)), "{too_early}");
-    assert_eq!(contents(&cluster), [(302, 30, 2); 4], "half of the log is blocked");
+    assert_eq!(contents(&cluster), [(302, 28, 2); 4], "each replica blocks an eighth of the log");
 }

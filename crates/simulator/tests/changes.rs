@@ -86,7 +86,7 @@ fn wrong_address_leaves_a_group_of_one_unchanged() {
 fn loss_during_the_copy_leaves_the_group_unchanged() {
     let mut world = cluster(1);
     world.act(Action::Join);
-    world.pass(10);
+    world.pass(2);
     assert!(world.processes[1].host.as_ref().unwrap().awaits_data());
 
     world.act(Action::Vanish(1));
@@ -202,7 +202,7 @@ fn join_ends_after_a_power_loss_at_any_step() {
 
 #[test]
 fn copy_ends_after_its_source_or_receiver_is_killed() {
-    for (victim, after_ms) in [0, 1].into_iter().flat_map(|p| [3, 8, 12].map(|ms| (p, ms))) {
+    for (victim, after_ms) in [0, 1].into_iter().flat_map(|p| [2, 5, 8].map(|ms| (p, ms))) {
         let mut world = cluster(1);
         world.act(Action::Join);
         world.pass(after_ms);

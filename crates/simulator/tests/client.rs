@@ -386,7 +386,10 @@ fn token_is_valid_only_in_its_cluster() {
     reader.merge_token(&token).unwrap();
     assert_eq!(reader.query(()).unwrap(), 5, "it waits for gossip if it must");
 
-    let mut other = Shared::<Counter>::new(3).client(0, TIMEOUT, PLAIN);
+    let (mut setup, _) = cluster.socket(0);
+    setup.codec.cluster = chinwag::wire::ClusterId::of("other", "any");
+    let zero = setup.codec.membership.zero();
+    let mut other = chinwag::session::Session::<Counter>::new(setup, zero);
     assert!(other.merge_token(&token).is_err());
     assert!(matches!("nonsense".parse::<SessionToken>(), Err(SessionError::NotAToken)));
     assert!(serde_json::from_str::<SessionToken>("\"cw0\"").is_err());
