@@ -288,8 +288,8 @@ impl World {
         let is_taken = self.listener(process.address).is_some();
         let group = self.ask_any_member().map(|(_, group)| group);
         let process = &mut self.processes[index];
-        if is_taken && !is_member && !is_reader {
-            return self.end(index, "former members whose address was taken");
+        if is_taken && !is_member {
+            return self.end(index, "processes whose address was taken");
         }
         if is_taken || is_reader && group.is_none() && process.promoted.is_none() {
             return self.after(200, Scheduled::Start(index));

@@ -85,7 +85,6 @@ impl Checker for FullChecker {
                 feed: None,
                 handshake: None,
                 reader: None,
-                changes: None,
                 has_copied: false,
                 panic: None,
                 violations: 0,
