@@ -81,7 +81,8 @@ impl ReplicaManager {
         directory: u32,
     ) -> Option<MemberName> {
         let name = replica.group()?.owner_of(directory)?;
-        let has_all = replica.replica_ts().covers(&reply.ts);
+        // The timestamp of a fragment counts only its own records.
+        let has_all = reply.complete && replica.replica_ts().covers(&reply.ts);
         self.rules
             .may_become_member(has_all, reply.group.sender.epoch, replica.epoch())
             .then_some(name)
