@@ -263,8 +263,6 @@ pub const BUGS: &[Bug] = bugs! {
         { hears: |_| true } => killed("remove-four", "gossip terminates");
     "takes a fragment as a confirmation", "the sender has the new group",
         { confirms_epoch: |_, _| true } => killed("remove-fragments", "gossip terminates");
-    "discards before a lost entry is closed", "a lost member needs no records",
-        { blocks_discard: |peer, membership| membership.is_member(peer) } => killed("remove-duplicates", "a late duplicate is never recorded again");
     "lets a reader keep lost records", "more records do no harm",
         { reader_drops_lost: || false } => killed("replace", "gossip terminates");
     "carries out stale commands", "the operator still wants it",
@@ -440,6 +438,7 @@ pub const BUGS: &[Bug] = bugs! {
 
     // ---- found by tests: changes of the members ----
     "takes the table of another epoch", { takes_table: |_, _| true } => test;
+    "discards before a lost entry is closed", { blocks_discard: |peer, membership| membership.is_member(peer) } => test;
     "enters an epoch without its cut", { may_enter: |_, _| true } => test;
     "counts votes of other epochs", { counts_in_epoch: |_, _| true } => test;
     "becomes a member before it has caught up", { may_become_member: |_, _, _| true } => test;

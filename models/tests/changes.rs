@@ -7,7 +7,7 @@ use chinwag_models::{
     changes::{ChangeRequest, Changes, GroupChange},
     engine::{Envelope, Evaluation, Expectation, System as _, Transition},
     explain::describe,
-    model::{DEFAULTS, Links, Model, ServiceKind},
+    model::{DEFAULTS, Links, Model, ReplicaChoice, ServiceKind},
     mutants::rules_of,
     node::{DriverMutation, MembershipEvent, NodeState},
     properties::TERMINATION,
@@ -16,6 +16,9 @@ use chinwag_models::{
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus, seq::SliceRandom};
 
 type Message = chinwag::protocol::Message<Application>;
+
+/// The number of runs in each test.
+const WALKS: u64 = 200;
 
 /// Maximum number of random steps in one run.
 const STEPS_MAX: usize = 400;
@@ -43,20 +46,23 @@ fn random_model(random: &mut Xoshiro256PlusPlus) -> Model {
     let mut requests = Vec::new();
     for member in 0..writable {
         let other = (member + 1) % writable;
-        let has_failure = requests.iter().any(|r: &ChangeRequest| matches!(r.change, GroupChange::Lose(_)));
+        let has_failure =
+            requests.iter().any(|r: &ChangeRequest| matches!(r.change, GroupChange::Lose(_)));
         // The last member is never removed as lost, because no other one may be left to submit that.
         requests.extend(match random.random_range(0..6) {
-            0 | 1 if !has_failure || member + 1 < writable => Some(GroupChange::Leave(member).at(member)),
+            0 | 1 if !has_failure || member + 1 < writable => {
+                Some(GroupChange::Leave(member).at(member))
+            }
             2 if member + 1 < writable => Some(GroupChange::Expel(member).at(other)),
             3 if member == 0 && writable >= 3 => Some(GroupChange::Lose(member).at(other)),
             _ => None,
         });
     }
-    let is_lost = |r: &ChangeRequest| matches!(r.change, GroupChange::Expel(_) | GroupChange::Lose(_));
+    let is_lost =
+        |r: &ChangeRequest| matches!(r.change, GroupChange::Expel(_) | GroupChange::Lose(_));
     if requests.iter().any(is_lost) {
         requests.retain(|request| request.change != GroupChange::Leave(writable - 1));
     }
-    // Two concurrent commands could otherwise take the majority away, together with the failure.
     let removals = requests.len() as u64;
     for _ in 0..random.random_range(u64::from(removals == 0)..=2) {
         let after = random.random_range(0..=removals.min(u64::from(writable) - 1));
@@ -101,12 +107,19 @@ impl Walk {
         let mut model = random_model(&mut random);
         if model.copies > 1 || random.random() {
             let homes = (0..3).map(|_| random.random_range(0..model.writable)).collect::<Vec<_>>();
-            model.replica_choice = chinwag_models::model::ReplicaChoice::Home(homes.leak());
+            model.replica_choice = ReplicaChoice::Home(homes.leak());
         }
         let system = System::new(&model, rules, DriverMutation::None);
         let starts: Vec<_> = (0..system.nodes()).map(|node| system.start(node)).collect();
         let locals = starts.iter().map(|start| start.local.clone()).collect();
-        let mut walk = Self { system, random, locals, in_flight: Vec::new(), verdict: Evaluation::NOTHING, story };
+        let mut walk = Self {
+            system,
+            random,
+            locals,
+            in_flight: Vec::new(),
+            verdict: Evaluation::NOTHING,
+            story,
+        };
         for (node, start) in starts.into_iter().enumerate() {
             walk.take(node, start, || "starts".to_owned());
         }
@@ -194,7 +207,10 @@ impl Walk {
             }
             if is_silent {
                 let locals: Vec<_> = self.locals.iter().collect();
-                self.verdict = self.verdict.and(self.system.check_idle(&locals)).and(self.system.check_final(&locals));
+                self.verdict = self
+                    .verdict
+                    .and(self.system.check_idle(&locals))
+                    .and(self.system.check_final(&locals));
                 return;
             }
         }
@@ -220,8 +236,12 @@ impl Walk {
 
     fn deliver(&mut self, node: usize, envelope: &Envelope<Message>) -> bool {
         let Envelope { src, message, .. } = envelope;
-        let Some(step) = self.system.deliver(node, &self.locals[node], *src, message) else { return false };
-        self.take(node, step, || format!("gets from node {src}: {}", chinwag_models::explain::label(message)));
+        let Some(step) = self.system.deliver(node, &self.locals[node], *src, message) else {
+            return false;
+        };
+        self.take(node, step, || {
+            format!("gets from node {src}: {}", chinwag_models::explain::label(message))
+        });
         true
     }
 
@@ -241,13 +261,15 @@ impl Walk {
         }
         self.verdict = self.verdict.and(self.system.check_node(node, &step.local));
         for (other, local) in self.locals.iter().enumerate().filter(|(other, _)| *other != node) {
-            self.verdict = self.verdict.and(self.system.check_pair(node, &step.local, other, local));
+            self.verdict =
+                self.verdict.and(self.system.check_pair(node, &step.local, other, local));
         }
         self.locals[node] = step.local;
     }
 
     fn violated(&self) -> Vec<&'static str> {
-        let invariants = self.system.properties().iter().filter(|p| p.expectation != Expectation::Sometimes);
+        let invariants =
+            self.system.properties().iter().filter(|p| p.expectation != Expectation::Sometimes);
         let names = invariants.filter(|p| p.is_found_by(self.verdict)).map(|p| p.name);
         let is_endless = self.verdict.violated >> chinwag_models::engine::TERMINATION != 0;
         names.chain(is_endless.then_some(TERMINATION.name)).collect()
@@ -261,4 +283,35 @@ fn story_of(seed: u64, rules: &'static Rules) -> String {
     let states = walk.locals.iter().map(|local| describe(local).to_string());
     let lines: Vec<_> = walk.story.iter().flatten().cloned().chain(states).collect();
     format!("{}\n{model}\nseed {seed} violates {:?}", lines.join("\n"), walk.violated())
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn random_changes_keep_every_property() {
+    for seed in 0..WALKS {
+        let walk = Walk::run(seed, &STANDARD, None);
+
+        assert!(walk.violated().is_empty(), "{}", story_of(seed, &STANDARD));
+    }
+}
+
+/// These bugs need more steps than the search of a model can afford.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn random_changes_find_their_seeded_bugs() {
+    let bugs = [
+        ("discards before a lost entry is closed", "a late duplicate is never recorded again"),
+        ("enters an epoch without its cut", "replica state is well-formed"),
+        ("counts votes of other epochs", "each epoch has one group"),
+        (
+            "becomes a member before it has caught up",
+            "a log record is discarded only after every replica has it",
+        ),
+        ("votes for a group without its cut", "an ordered update survives the loss of a replica"),
+    ];
+
+    for (bug, property) in bugs {
+        let finds = |seed| Walk::run(seed, rules_of(bug), None).violated().contains(&property);
+        assert!((0..WALKS).any(finds), "no run finds `{bug}`");
+    }
 }

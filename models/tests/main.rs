@@ -6,6 +6,7 @@ mod support;
 
 mod agreement;
 mod brute_force;
+mod changes;
 mod consistency;
 mod decomposition;
 mod engines;

@@ -109,7 +109,7 @@ pub const LEAVE_FORCED: Model = Model {
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     service: ServiceKind::Bank("w"),
     changes: Changes::of(&[Leave(0).at(0)]).with_gossip(&[]),
-    expected_size: (0, 0),
+    expected_size: (3_637, 21),
     ..DEFAULTS
 };
 
@@ -122,7 +122,7 @@ pub const LEAVE_IMMEDIATE: Model = Model {
     service: ServiceKind::Bank("id"),
     restarts: 1,
     changes: Changes::of(&[Leave(0).at(0)]).with_gossip(&[]),
-    expected_size: (0, 0),
+    expected_size: (1_396, 18),
     ..DEFAULTS
 };
 
@@ -147,7 +147,7 @@ pub const LEAVE_ONLY_COPY: Model = Model {
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[0]),
     changes: Changes::of(&[Leave(1).at(1), Expel(0).at(2).after(1)]).with_gossip(&[(0, 1)]),
-    expected_size: (0, 0),
+    expected_size: (787, 21),
     ..DEFAULTS
 };
 
