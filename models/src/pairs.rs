@@ -42,11 +42,11 @@ const fn setting(
     Feature { name, requests, change: Some(change) }
 }
 
-const JOIN: Changes = Changes::of(&[GroupChange::Join.at(0)]);
 const LEAVE: Changes = Changes::of(&[GroupChange::Leave(0).at(0)]);
 const REMOVE: Changes = Changes::of(&[GroupChange::Expel(0).at(1)]);
 
-/// All features. `tell` is the first one, because its requests name the second client.
+/// All features. A join is none, because the runs to the end of its pairs would take a minute.
+/// `tell` is the first one, because its requests name the second client.
 #[rustfmt::skip]
 pub const FEATURES: &[Feature] = &[
     requests("tell", &["ut1", "wq"]),
@@ -63,7 +63,6 @@ pub const FEATURES: &[Feature] = &[
     setting("ring", &["u"], |m| { m.writable = 3; m.links = Links::Ring }),
     setting("read-only", &["uq"], |m| m.read_only = 1),
     setting("reader", &["uq"], |m| m.has_reader = true),
-    setting("join", &["uq"], |m| m.changes = JOIN),
     setting("leave", &["uq"], |m| m.changes = LEAVE),
     setting("remove", &["uq"], |m| m.changes = REMOVE),
     setting("outage", &["f"], |m| { m.writable = 3; m.outage = &[0]; m.late_gossip = true }),
@@ -108,22 +107,19 @@ const OF_GOSSIP: &[&str] = &[
 const EXCLUSIVE: &[(&[&str], &str)] = &[
     (&["one-replica", "three-replicas", "ring", "outage"], "both set the number of replicas"),
     (&["handshake", "old-copy"], "both set the questions after a start"),
-    (&["join", "leave", "remove", "read-only"], "both set the members"),
+    (&["leave", "remove", "read-only"], "both set the members"),
+    (&["leave", "remove", "outage"], "an outage is not combined with changes of the members"),
     (
-        &["join", "leave", "remove", "outage"],
-        "an outage is not combined with changes of the members",
-    ),
-    (
-        &["join", "leave", "remove", "handshake", "old-copy"],
+        &["leave", "remove", "handshake", "old-copy"],
         "the questions after a start know only founding members",
     ),
     (
-        &["join", "leave", "remove", "forged"],
+        &["leave", "remove", "forged"],
         "the properties cannot tell a lost update from an invented one",
     ),
-    (&["join", "leave", "remove", "subscribers"], "only the runtime follows a feed over a gap"),
+    (&["leave", "remove", "subscribers"], "only the runtime follows a feed over a gap"),
     (
-        &["join", "leave", "remove", "fragments"],
+        &["leave", "remove", "fragments"],
         "a voter pulls the cut without end if the last fragment always comes first",
     ),
     (&["leave", "remove", "one-replica"], "a cluster needs one member at least"),

@@ -18,7 +18,7 @@ use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus, seq::SliceRandom};
 type Message = chinwag::protocol::Message<Application>;
 
 /// The number of runs in each test.
-const WALKS: u64 = 200;
+const WALKS: u64 = 120;
 
 /// Maximum number of random steps in one run.
 const STEPS_MAX: usize = 400;

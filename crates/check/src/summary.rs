@@ -334,7 +334,10 @@ fn as_expected(all: &[ModelResult]) -> String {
     let changing = all.iter().filter(|one| is_bounded(one.model.changes)).count();
     if changing > 0 {
         let models = plural(changing, "model");
-        sentences.push(format!("In {models} with changes of the members, early gossip uses only some links, or votes arrive at once."));
+        sentences.push(format!(
+            "In {models} with changes of the members, early gossip uses only some links, or \
+             votes arrive at once."
+        ));
     }
     let outages = all.iter().filter(|one| !one.model.outage.is_empty()).count();
     if outages > 0 {
