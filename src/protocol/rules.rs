@@ -384,8 +384,8 @@ rules! {
     /// The causal updates of a new member run after all earlier immediate updates.
     fn first_barrier(ordered: u64) -> u64 { ordered }
 
-    /// A member that enters an epoch raises its barrier if a record waits for a position. The only member with
-    /// that barrier can be gone, and no leader would fill the position then.
+    /// A member that enters an epoch raises its barrier if a record waits for a position. The only member
+    /// with that barrier can be gone, and no leader would fill the position then.
     fn inherits_barrier(awaited: u64, ordered: u64) -> bool { awaited > ordered }
 
     /// The entry of a lost member is closed only after all members have confirmed the newest group. Any one
@@ -402,8 +402,12 @@ rules! {
     fn refuses_lost() -> bool { true }
 
     /// In a recovery, all survivors together take the place of a majority. So two recoveries with a survivor
-    /// in common cannot both succeed, and the leader learns every proposal that a survivor has accepted.
+    /// in common cannot both succeed.
     fn is_unanimous(silent_survivors: usize) -> bool { silent_survivors == 0 }
+
+    /// Survivors without a majority choose nothing but a recovery. The lost members can have chosen another
+    /// proposal in the place of one that a survivor has accepted.
+    fn survivors_may_choose(is_recovery: bool) -> bool { is_recovery }
 
     /// A survivor votes only for a recovery that keeps all of its ordered updates.
     fn may_vote_for_gaps(holds_lost: bool) -> bool { !holds_lost }

@@ -69,15 +69,14 @@ fn join(cluster: &Cluster, through: &str) -> Joined {
     Joined { process, address, api }
 }
 
-/// Adds 1 through the HTTP API, and returns the body of the response.
-fn add_by_http(api: &str) -> Value {
+/// Adds 1 through the HTTP API.
+fn add_by_http(api: &str) {
     let mut stream = TcpStream::connect(api).unwrap();
     let head = "Connection: close\r\nContent-Type: application/json\r\nContent-Length: 1";
     write!(stream, "POST /v1/update HTTP/1.1\r\nHost: {api}\r\n{head}\r\n\r\n1").unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-    response.split_once("\r\n\r\n").unwrap().1.parse().unwrap()
 }
 
 /// Sets a flag when it is dropped, so that the threads of a failing test end.
@@ -189,8 +188,18 @@ fn api_and_gateway_outlive_the_founding_member() {
     text(&call(&cluster, &first, &["remove", "rm0"]));
     cluster.exit(0);
 
-    for (id, member) in (1..).zip(&members) {
-        assert_eq!(add_by_http(&member.api)["ts"][id], 1, "rm{id} records the update itself");
+    let recorded = || {
+        let statuses = text(&call(&cluster, &members[0].address, &["status", "--json"]));
+        let count = |line: &str| line.parse::<Value>().unwrap()["status"]["updates"].as_u64();
+        statuses.lines().filter_map(count).collect::<Vec<_>>()
+    };
+    for (own, member) in members.iter().enumerate() {
+        let mut expected = recorded();
+        expected[own] += 5;
+        for _ in 0..5 {
+            add_by_http(&member.api);
+        }
+        assert_eq!(recorded(), expected, "the API uses its own replica");
     }
     // Requests at the same time need new sessions.
     thread::scope(|scope| {
