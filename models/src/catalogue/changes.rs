@@ -146,8 +146,10 @@ pub const LEAVE_ONLY_COPY: Model = Model {
     writable: 3,
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[0]),
-    changes: Changes::of(&[Leave(1).at(1), Expel(0).at(2).after(1)]).with_gossip(&[(0, 1)]),
-    expected_size: (787, 21),
+    changes: Changes::of(&[Join.at(2), Leave(1).at(1).after(1), Expel(0).at(2).after(2)])
+        .with_gossip(&[(0, 1)])
+        .with_prompt_votes(),
+    expected_size: (47, 8),
     ..DEFAULTS
 };
 
