@@ -169,7 +169,11 @@ impl Walk {
             NodeEvent::Timer(chinwag::protocol::Timer::Order) => 3,
             NodeEvent::Timer(_) | NodeEvent::Membership(_) => 1,
         };
-        if self.random.random_ratio(1, rarity) {
+        // A reader sends this poll only once, so it must not be lost.
+        let is_last_poll = event == NodeEvent::Membership(MembershipEvent::Poll(None))
+            && self.system.model.has_reader
+            && node == usize::from(self.system.model.writable);
+        if self.random.random_ratio(1, rarity) && !is_last_poll {
             self.fire(node, event);
         }
     }

@@ -49,11 +49,14 @@ pub fn changes_are_finished(view: &View<'_>) -> bool {
 pub fn unfinished(view: &View<'_>, local: &ReplicaNodeState) -> Option<&'static str> {
     let goal = local.changes.as_ref()?.goal;
     let replica = &local.state.replica;
+    let running = view.replicas.iter().filter(|(_, m)| m.member_name().is_some()).count();
     let Some(group) = replica.group() else {
-        return (goal != Goal::Left || view.replicas.len() > 1).then_some("has no group record");
+        // The only member cannot leave.
+        let is_alone = running == 1 && matches!(goal, Goal::Left | Goal::Reader);
+        let has_changed = view.replicas.iter().any(|(_, m)| m.state.replica.epoch() > 0);
+        return (!is_alone || has_changed).then_some("has no group record");
     };
     let is_member = local.member_name().is_some_and(|name| group.name_of(name.id) == Some(name));
-    let running = view.replicas.iter().filter(|(_, m)| m.member_name().is_some()).count();
     let has_goal = match goal {
         Goal::Member => is_member,
         Goal::Reader => true,
