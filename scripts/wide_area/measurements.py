@@ -1,14 +1,17 @@
 """The measurements. Each compares chinwag with a peer or a limit on the same links."""
 
+import collections
 import contextlib
 import dataclasses
 import http.client
 import math
 import os
 import statistics
+import sys
 import threading
 import time
 
+from . import changes
 from .network import SATELLITE, THREE_SITES, Network, now, until
 from .systems import Chinwag, Etcd
 
@@ -214,6 +217,16 @@ def many_readers():
         assert until(10, lambda: all(cluster.held(i) >= last for i in range(3, 103))), "a reader lags"
 
 
+def hundred_changes():
+    """Members join, leave, are killed and are replaced, while all sites write."""
+    with Network() as net:
+        kinds, load, missing = changes.run(net, 100)
+        print(f"changes: {dict(kinds)}; acknowledged: {len(load.written)} causal and {len(load.won)} ordered updates; "
+              f"errors: {dict(collections.Counter(load.failures))}", file=sys.stderr)
+        count = len(load.written) + len(load.won)
+        yield Row("updates after 100 changes", "updates", count - len(missing), "acknowledged", count, at_least=1)
+
+
 ALL = [request_times, without_token, large_data, large_data_with_loss, sustained, overhead, fairness, ordered,
-       many_replicas, many_readers]
+       many_replicas, many_readers, hundred_changes]
 NEED_ETCD = [request_times, ordered]

@@ -53,9 +53,10 @@ class ChinwagClient(Http):
 
 
 class Chinwag:
-    """Replicas of the key-value store with a key ring. `places` has the site of each replica."""
+    """Replicas of the key-value store with a key ring. `places` has the site of each replica, and
+    `settings` further lines of its section."""
 
-    def __init__(self, net, places=(0, 1, 2), control="cubic"):
+    def __init__(self, net, places=(0, 1, 2), control="cubic", settings=""):
         self.net, self.places, self.program = net, places, os.environ["CHINWAG"]
         addresses = [f"{address(site)}:{UDP_PORT + i}" for i, site in enumerate(places)]
         common = (f'cluster = "wan"\nservice = "kv"\nreplicas = {json.dumps(addresses)}\n'
@@ -66,7 +67,7 @@ class Chinwag:
         for i, site in enumerate(places):
             (directory / f"rm{i}.toml").write_text(
                 f'{common}[replica]\nid = {i}\ndata_dir = "rm{i}"\n'
-                f'api = "{API_PORT + i}"\nhttp_listen = "{METRICS_PORT + i}"\n')
+                f'api = "{API_PORT + i}"\nhttp_listen = "{METRICS_PORT + i}"\n{settings}')
             with open(directory / f"rm{i}.log", "w") as log:
                 net.start(site, self.program, "serve", "--init", "--config", f"rm{i}.toml", stderr=log)
         for i in range(len(places)):

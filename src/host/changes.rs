@@ -21,12 +21,13 @@ pub(super) struct Departure {
 }
 
 impl Departure {
-    /// Handles the notice of one of this number of members, which has `kept` records of this replica. Errors:
+    /// Handles the notice of one of this number of members, which has `kept` records of this replica and
+    /// knows this number of `changes`. Errors:
     /// the replica must end now.
     pub fn on_notice<S: Service>(
         &mut self,
         from: ReplicaId,
-        (members, kept): (u16, u64),
+        (members, kept, changes): (u16, u64, u64),
         machine: &StateMachine<S>,
     ) -> Result<(), HostError> {
         self.told_by.insert(from);
@@ -35,7 +36,10 @@ impl Departure {
         if replica.count_of(machine.node().id) > kept {
             return Err(HostError::Removed { peer: from });
         }
-        if !machine.node().may_end(replica, self.told_by.len(), members.into()) {
+        let node = machine.node();
+        if !node.may_end(replica, self.told_by.len(), members.into())
+            && !node.is_superseded(replica, changes)
+        {
             return Ok(());
         }
         Err(if replica.leave().is_some() {

@@ -554,13 +554,18 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn on_packet(&mut self, envelope: Envelope<'_>, packet: Packet<S>) -> Handled {
         let Envelope { now, sender, from, bytes } = envelope;
         // The sender can have the entry of this replica by now.
-        if let (Sender::Replica(peer), &Packet::Removed { to, members, kept }) = (sender, &packet) {
+        if let (Sender::Replica(peer), &Packet::Removed { to, members, kept, changes }) =
+            (sender, &packet)
+        {
             let codec = self.outbox.codec();
             if to != codec.instance || !codec.is_of_same_history(bytes) || self.following.is_some()
             {
                 return Ok(Some(DropReason::Unexpected));
             }
-            return self.departure.on_notice(peer, (members, kept), &self.machine).map(|()| None);
+            return self
+                .departure
+                .on_notice(peer, (members, kept, changes), &self.machine)
+                .map(|()| None);
         }
         if let Sender::Replica(peer) = sender
             && let Some(why) = self.verify_membership(envelope, peer, &packet)?
@@ -925,7 +930,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 let members = node.membership.members().map(|_| 1).sum();
                 if let Some(kept) = changes::kept_of(peer, packet, self.machine.replica()) {
                     let to = InstanceId::of(bytes);
-                    self.outbox.queue_addressed(from, &Packet::Removed { to, members, kept });
+                    let changes = self.group.changes;
+                    self.outbox
+                        .queue_addressed(from, &Packet::Removed { to, members, kept, changes });
                 }
                 return Ok(Some(DropReason::NoMember));
             }

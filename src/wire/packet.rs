@@ -135,6 +135,8 @@ pub enum Packet<S: Service> {
         members: u16,
         /// The number of the last record of the receiver that the cluster has.
         kept: u64,
+        /// The number of commands in the group of the sender.
+        changes: u64,
     },
     /// The receiver is not accepted as the replica that it claims to be.
     Rejected {

@@ -310,7 +310,8 @@ pub(crate) fn read<S: Service>(
         (KIND_GROUP_REPLY, Sender::Replica(_)) => return reader.take().map(Packet::GroupReply),
         (KIND_REMOVED, Sender::Replica(_)) => {
             let to = InstanceId::from_bytes(reader.array()?);
-            return Ok(Packet::Removed { to, members: reader.take()?, kept: reader.take()? });
+            let (members, kept, changes) = reader.take()?;
+            return Ok(Packet::Removed { to, members, kept, changes });
         }
         (KIND_REJECTED, Sender::Replica(_)) => {
             let to = InstanceId::from_bytes(reader.array()?);
@@ -408,7 +409,9 @@ pub(crate) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>) {
         Packet::SnapshotChunk(part) | Packet::BackupChunk(part) => write_chunk(out, part),
         Packet::GroupRequest(request) => out.put(request),
         Packet::GroupReply(reply) => out.put(reply),
-        Packet::Removed { to, members, kept } => out.raw(&to.bytes()).put(members).put(kept),
+        Packet::Removed { to, members, kept, changes } => {
+            out.raw(&to.bytes()).put(members).put(kept).put(changes)
+        }
         Packet::OfferRequest | Packet::RestoresRequest => out,
         Packet::Rejected { to, why, other, timeline } => {
             out.raw(&to.bytes()).put(why).put(other).put(timeline)

@@ -281,7 +281,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
             Packet::ValueReport(round, ValueReport { types: TYPES, value_ts, digest })
         }),
         prop_oneof![
-            instance().prop_map(|to| Packet::Removed { to, members: 3, kept: 7 }),
+            instance().prop_map(|to| Packet::Removed { to, members: 3, kept: 7, changes: 2 }),
             command().prop_map(|command| Packet::GroupRequest(GroupRequest::Submit(command))),
             any::<u32>()
                 .prop_map(|directory| Packet::GroupReply(GroupReply::Reached { directory })),

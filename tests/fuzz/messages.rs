@@ -99,7 +99,7 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
         ("restore-offer", replica, Packet::Offer { to, offer: proposal }),
         ("restores-request", client, Packet::RestoresRequest),
         ("restores", replica, Packet::Restores(vec![restore])),
-        ("removed", replica, Packet::Removed { to, members: 3, kept: 7 }),
+        ("removed", replica, Packet::Removed { to, members: 3, kept: 7, changes: 2 }),
         ("group-request", replica, Packet::GroupRequest(GroupRequest::Submit(command))),
         ("group-reply", replica, Packet::GroupReply(GroupReply::Submitted)),
         ("gossip-group", replica, message(Message::Gossip(Gossip { group, ..gossip(1, false) }))),

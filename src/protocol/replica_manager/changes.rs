@@ -72,6 +72,12 @@ impl ReplicaManager {
         replica.leave().is_none() || self.rules.has_handed_over(told, known)
     }
 
+    /// Returns whether a member that has left can end at once, because its successors have made this number
+    /// of changes. A majority of them must have had its removal to make a further one.
+    pub fn is_superseded<S: Service>(&self, replica: &Replica<S>, changes: u64) -> bool {
+        replica.leave().is_some_and(|leave| changes > leave.changes + 1)
+    }
+
     /// Returns the member that this reader must become now, after it has handled `reply` of a member.
     /// `directory` is the number in its request to join.
     pub fn joins_as<S: Service>(

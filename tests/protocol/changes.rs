@@ -1,0 +1,177 @@
+//! Changes of the members in situations that the models are too small for.
+
+use crate::common::{rm, ts};
+use chinwag::{
+    ReplicaId, RequestId,
+    protocol::{
+        Change, ClientId, Effects, GAP_NUMBERS, GAPS_MAX, Gap, Gossip, Group, GroupAction,
+        GroupCommand, GroupReport, Input, MEMBERS_MAX, ManagerState, MemberName, Membership,
+        Message, Objection, Replica, ReplicaManager, Rules, Sender, Sequencing, Serial, Standing,
+        Update, rules::STANDARD,
+    },
+    services::{BankAccount, BankOp},
+};
+use chinwag_models::mutants::rules_of;
+
+/// A replica with its state.
+struct Played(ReplicaManager, ManagerState<BankAccount>);
+
+impl Played {
+    fn start(
+        id: ReplicaId,
+        founders: u16,
+        rules: &'static Rules,
+        saved: Replica<BankAccount>,
+    ) -> Self {
+        let node = ReplicaManager::new(id, Membership::of(founders)).with_rules(rules);
+        let state = node.start(saved, &mut Effects::default());
+        Self(node, state)
+    }
+
+    fn handle(&mut self, from: Sender, message: Message<BankAccount>) -> Effects<BankAccount> {
+        let mut fx = Effects::default();
+        self.0.handle(&mut self.1, Input::Message(from, message), &mut fx);
+        fx
+    }
+
+    fn update(&mut self, client: u64, op: BankOp) {
+        let id = RequestId { front_end: ClientId(client), serial: Serial::default() };
+        let update = Update { id, acknowledged: id.serial, prev: ts([0]), op };
+        self.handle(Sender::FrontEnd(id.front_end), Message::Update(update));
+    }
+
+    fn submit(&mut self, action: GroupAction) {
+        let command = GroupCommand { changes: self.0.group(&self.1.replica).changes, action };
+        self.handle(Sender::Replica(self.0.id), Message::Sequencing(Sequencing::Command(command)));
+    }
+}
+
+fn join(directory: u32) -> GroupAction {
+    GroupAction::Join { address: format!("new:{directory}"), directory }
+}
+
+fn founding(members: u16) -> Group {
+    Group::founding(Membership::of(members), &[])
+}
+
+#[test]
+fn new_member_records_behind_earlier_immediate_updates() {
+    let position_awaited = |rules| {
+        let mut founder = Played::start(rm(0), 1, rules, Replica::empty(1));
+        founder.update(1, BankOp::Interest(10));
+        founder.submit(join(7));
+        let mut copy = founder.1.replica.clone();
+        founder.0.adopt_copy(&mut copy);
+        founder.0.promote(&mut copy, MemberName { id: rm(1), generation: 0 });
+        let mut new = Played::start(rm(1), 1, rules, copy);
+        new.update(2, BankOp::Deposit(5));
+        new.1.replica.records_after(rm(1), 0).next().unwrap().ts.ordered()
+    };
+
+    assert_eq!([&STANDARD, rules_of("joins without a barrier")].map(position_awaited), [1, 0]);
+}
+
+/// The row in the old table is that of the earlier member with this entry.
+#[test]
+fn table_of_an_earlier_epoch_says_nothing_about_a_new_member() {
+    let row_of_new_member = |rules| {
+        let mut group = Group { epoch: 2, changes: 2, ..founding(3) };
+        group.entries[2].generation = 1;
+        let mut saved = Replica::empty(3);
+        saved.commit(rules, &Change::Enter { group: group.into(), is_member: true });
+        let mut member = Played::start(rm(0), 3, rules, saved);
+        member.update(1, BankOp::Deposit(5));
+        let held = ts([1, 0, 0]);
+        let table = vec![held.clone(); 3];
+        let group = GroupReport { sender: Standing::default(), record: None };
+        let late = Gossip { log: Vec::new(), ts: held, complete: true, asks: false, table, group };
+        member.handle(Sender::Replica(rm(1)), Message::Gossip(late));
+        member.1.known_by_peer[2].weight()
+    };
+
+    assert_eq!(
+        [&STANDARD, rules_of("takes the table of another epoch")].map(row_of_new_member),
+        [0, 1]
+    );
+}
+
+#[test]
+fn recovery_loses_the_entries_that_no_survivor_knows() {
+    let mut survivor = Played::start(rm(0), 2, &STANDARD, Replica::empty(2));
+
+    survivor.submit(GroupAction::Recover { survivors: vec![rm(0)], floor: 1 << 50 });
+
+    let replica = &survivor.1.replica;
+    assert_eq!(replica.value_ts(), &ts([0, 1 << 50]).with(ReplicaId::SEQUENCER, 1 << 50));
+    let sessions = [ts([0, 1, 0]), ts([0, 0, 1]), ts([0, 0, 1 << 50]), ts([0, 1 << 50, 0])];
+    assert_eq!(sessions.map(|session| replica.has_lost(&session)), [true, true, false, false]);
+}
+
+#[test]
+fn old_gaps_are_merged_and_stay_lost() {
+    let mut replica = Replica::<BankAccount>::empty(2);
+    let count = 2 * GAPS_MAX as u64;
+
+    for end in (1..=count).map(|number| number * GAP_NUMBERS) {
+        let gap = Gap { origin: rm(1), last: end - GAP_NUMBERS, end };
+        replica.commit(&STANDARD, &Change::PassGap { gap });
+        replica.commit(&STANDARD, &Change::Discard { upto: ts([0, end]) });
+    }
+
+    assert!(replica.gaps().len() == GAPS_MAX && replica.is_sound());
+    assert!((0..count).all(|number| replica.has_lost(&ts([0, number * GAP_NUMBERS + 1]))));
+    assert!(!replica.has_lost(&ts([0, (count - 1) * GAP_NUMBERS])));
+}
+
+#[test]
+fn impossible_commands_are_refused() {
+    let objection = |group: &Group, changes, action| {
+        group.objection(&STANDARD, &GroupCommand { changes, action })
+    };
+    let remove = |id| GroupAction::RemoveLost { id: rm(id) };
+    let mut joined = founding(2);
+    joined.entries[1].directory = 7;
+
+    assert_eq!(objection(&joined, 0, remove(1)), None);
+    assert_eq!(objection(&joined, 1, remove(1)), Some(Objection::Changed));
+    assert_eq!(objection(&joined, 0, remove(2)), Some(Objection::NoMember));
+    assert_eq!(objection(&joined, 0, join(7)), Some(Objection::InUse(rm(1))));
+    assert_eq!(objection(&founding(1), 0, remove(0)), Some(Objection::LastMember));
+    assert_eq!(objection(&founding(MEMBERS_MAX - 1), 0, join(7)), None);
+    assert_eq!(objection(&founding(MEMBERS_MAX), 0, join(7)), Some(Objection::NoFreeEntry));
+}
+
+#[test]
+fn unwise_commands_are_refused() {
+    let leave = GroupAction::Leave { id: rm(0), held: ts([0]) };
+    let lost = GroupAction::RemoveLost { id: rm(2) };
+    let recover = GroupAction::Recover { survivors: vec![rm(0)], floor: 0 };
+
+    for (members, answering, ack_replicas, action, expected) in [
+        (3, 3, 2, &leave, None),
+        (3, 3, 3, &leave, Some(Objection::TooFew(3))),
+        (3, 2, 1, &leave, Some(Objection::NoMajority)),
+        (3, 2, 3, &lost, None),
+        (3, 3, 1, &lost, Some(Objection::NotLost)),
+        (4, 2, 1, &lost, Some(Objection::NoMajority)),
+        (2, 1, 1, &join(7), Some(Objection::NoMajority)),
+        (2, 1, 1, &recover, None),
+        (3, 2, 1, &recover, Some(Objection::HasMajority)),
+        (4, 2, 1, &recover, Some(Objection::OtherSurvivors)),
+    ] {
+        let risk = founding(members).risk(action, ack_replicas, |id| id.0 < answering);
+        assert_eq!(risk, expected, "{action:?} with {answering} of {members}");
+    }
+}
+
+#[test]
+fn member_that_has_left_ends_after_a_later_change() {
+    let mut leaving = Played::start(rm(0), 3, &STANDARD, Replica::empty(3));
+
+    leaving.submit(GroupAction::Leave { id: rm(0), held: ts([0]) });
+
+    assert_eq!(
+        [1, 2].map(|changes| leaving.0.is_superseded(&leaving.1.replica, changes)),
+        [false, true]
+    );
+}
