@@ -35,7 +35,6 @@ pub struct Gossip<S: Service> {
     /// The timestamp table of the sender, if it forwards gossip for others. Otherwise empty.
     pub table: Vec<Timestamp>,
     /// The group of the sender.
-    #[serde(default, skip_serializing_if = "GroupReport::is_founding")]
     pub group: GroupReport,
 }
 
