@@ -239,7 +239,7 @@ fn fresh_read_and_doctor_name_the_missing_majority() {
     let says = |words: &[&str], text| format!("{:?}", cluster.call(words)).contains(text);
     let fresh = ["query", "--fresh", "--timeout-ms", "500", "balance"];
     wait_until("the read names the cause", || says(&fresh, "no majority"));
-    wait_until("doctor names the cause", || says(&["doctor"], "need 2 of the 2 writable replicas"));
+    wait_until("doctor names the cause", || says(&["doctor"], "need 2 of the 2 members"));
 }
 
 /// A service with ordered operations whose fence is causal, and therefore useless.
