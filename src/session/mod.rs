@@ -259,6 +259,9 @@ impl<S: Service> Session<S> {
     fn on_bytes(&mut self, now: Duration, from: Option<SocketAddr>, bytes: &[u8]) {
         match self.setup.codec.decode(bytes) {
             Ok((Sender::Replica(id), packet)) => self.on_packet(now, (id, from), packet, bytes),
+            Ok((Sender::FrontEnd(_), Packet::Message(Message::Tell { ts, .. }))) => {
+                self.requests.dispatcher_mut().observe(&ts);
+            }
             Ok((Sender::FrontEnd(_), _)) => {}
             Err(_) => match description::read_reply(bytes) {
                 Some(description) => self.replicas.on_description(from, description),
