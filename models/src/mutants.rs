@@ -277,6 +277,8 @@ pub const BUGS: &[Bug] = bugs! {
         { has_handed_over: |_, _| true } => killed("leave-four", "gossip terminates");
     "keeps its votes in a new epoch", "most voters stay the same",
         { votes_anew: || false } => killed("join-forced", "gossip terminates");
+    "changes the members without a majority", "the operator has decided",
+        { is_majority: |_, _| true } => killed("leave-both", "each epoch has one group");
     "closes an entry without confirmations", "the leader has all records",
         { may_close: |_, _| true } => killed("remove-four", "gossip terminates");
     "reuses an entry without a gap", "nobody has the lost records",

@@ -106,6 +106,8 @@ impl System {
         {
             sends.retain(|sent| sent.0 != chinwag::protocol::Destination::Replica(ReplicaId(*to)));
         }
+        // A member has no address for the number of the readers. Only a seeded bug makes it send there.
+        sends.retain(|sent| sent.0 != chinwag::protocol::Destination::Replica(ReplicaId::READER));
         if self.model.loses_forwards {
             sends.retain(|sent| !matches!(sent.1, Message::Sequencing(Sequencing::Forward(_))));
         }

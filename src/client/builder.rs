@@ -4,8 +4,8 @@ use super::{Client, Connection, QuicConnection};
 use crate::{
     config::{self, Config},
     net::{
-        ClientOptions, ClientTransport, Clock, Found, IN_PROCESS, InProcess, KeyFile, LOOKUP_POLL,
-        Lookups, SystemClock,
+        ClientOptions, ClientTransport, Clock, Found, InProcess, KeyFile, LOOKUP_POLL, Lookups,
+        SystemClock,
     },
     protocol::{ClientId, Service, Timestamp},
     session::{ClientSetup, Session},
@@ -124,7 +124,7 @@ impl<C> ClientBuilder<C> {
     #[cfg(feature = "http")]
     pub(crate) fn in_process(mut self, in_process: Option<InProcess>) -> Self {
         if let (Some(replica), Some(_)) = (&self.config.replica, &in_process) {
-            let own = IN_PROCESS.to_string();
+            let own = crate::net::IN_PROCESS.to_string();
             match self.config.replicas.get_mut(usize::from(replica.id)) {
                 // The founding members can have left, and this one always knows the others.
                 _ if replica.join.is_some() => {
