@@ -119,7 +119,7 @@ pub const INTEREST_TAKEOVER: Model = Model {
     takeovers: true,
     views: 2,
     crashes: &[1],
-    expected_size: (24_859, 34),
+    expected_size: (24_858, 34),
     ..DEFAULTS
 };
 
@@ -284,7 +284,7 @@ pub const INTEREST_OVERTAKEN: Model = Model {
     service: ServiceKind::Bank("iw"),
     links: Links::Only(&[(2, 0)]),
     late_gossip: true,
-    expected_size: (285_038, 36),
+    expected_size: (284_946, 36),
     ..COMPETING
 };
 
