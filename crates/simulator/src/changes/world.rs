@@ -365,6 +365,9 @@ impl World {
             HostError::AddressInUse { .. } | HostError::NoSuchMember(_) if !is_member => {
                 self.end(index, "joins refused by a member that lags");
             }
+            HostError::NotLost(_) if !is_member => {
+                self.end(index, "replacements of members that have returned");
+            }
             HostError::Left if !is_member => {
                 self.oracle.left.insert(index);
                 self.end(index, "processes ended after a leave");
