@@ -398,7 +398,7 @@ fn flattened_answers_count_towards_the_limit_of_a_step() {
 
     manager.on_update(
         &mut state,
-        Update { id, acknowledged: Serial::default(), prev, op },
+        Update { id, period: 0, acknowledged: Serial::default(), prev, op },
         &mut fx,
     );
 

@@ -117,7 +117,7 @@ fn sample_contains_every_kind_of_input_and_state() {
         let replica = &before.replica;
         count("pending", replica.pending_count() > 0);
         count("discarded", replica.discarded().entries().any(|(_, n)| n > 0));
-        count("forgotten", replica.value().0.len() > replica.executed().len());
+        count("forgotten", replica.value().0.len() > replica.executed_count());
         count("waiting", !before.waiting.is_empty());
         count("owed", before.pending_acks.contains(&true));
         count("read-only", !manager.membership.is_writable(manager.id));
@@ -149,7 +149,7 @@ fn indexes_of_blocked_requests_agree_with_the_log() {
             ids.retain(|id| id.front_end == front_end);
             ids.sort();
             assert!(replica.waiting_of(front_end).eq(ids));
-            let mark = replica.watermarks().get(&front_end).map(|mark| *mark);
+            let mark = replica.watermarks().find(|(of, _)| *of == front_end).map(|(_, mark)| mark);
             assert_eq!(mark.unwrap_or_default(), replica.finished(front_end));
         }
     }

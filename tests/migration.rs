@@ -119,7 +119,8 @@ fn send<S: Service>(host: &mut Host<S, FileStorage>, number: u64, op: S::Op) {
     let front_end = ClientId(5);
     let serial = Serial { incarnation: 0, number };
     let id = RequestId { front_end, serial };
-    let update = Update::<S> { id, acknowledged: serial, prev: Membership::of(1).zero(), op };
+    let update =
+        Update::<S> { id, period: 0, acknowledged: serial, prev: Membership::of(1).zero(), op };
     let packet = Packet::Message(Message::Update(update));
     let bytes = config(Path::new("")).codec().encode(Sender::FrontEnd(front_end), &packet).unwrap();
     let from = SocketAddr::from(([127, 0, 0, 1], 9));
@@ -213,6 +214,7 @@ fn earlier_version_with_other_types_is_refused() {
     let id = crate::common::hosts::request(1);
     let op = variants_sorted::Op::Check(7);
     let update = Update::<variants_sorted::List> {
+        period: 0,
         id,
         acknowledged: id.serial,
         prev: Membership::of(1).zero(),
@@ -263,6 +265,7 @@ fn updates_of_other_versions_are_converted_or_rejected() {
     let id = RequestId { front_end, serial };
     let prev = Membership::of(1).zero();
     let old = Update::<first::List> {
+        period: 3,
         id,
         acknowledged: serial,
         prev: prev.clone(),
@@ -276,7 +279,13 @@ fn updates_of_other_versions_are_converted_or_rejected() {
     };
     assert_eq!(read.op, second::Op::Check(7));
     let types = ServiceTypes { version: 2, fingerprint: 0 };
-    let new = Update::<second::List> { id, acknowledged: serial, prev, op: second::Op::Check(300) };
+    let new = Update::<second::List> {
+        id,
+        period: 3,
+        acknowledged: serial,
+        prev,
+        op: second::Op::Check(300),
+    };
     let bytes =
         codec.encode(Sender::FrontEnd(front_end), &Packet::Message(Message::Update(new))).unwrap();
     assert_eq!(codec.decode::<first::List>(&bytes).unwrap().1, Packet::OtherVersion { id, types });

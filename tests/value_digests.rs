@@ -279,8 +279,13 @@ impl Bench {
     fn add(&mut self, op: i64) {
         self.updates += 1;
         let id = hosts::request(self.updates);
-        let update =
-            chinwag::protocol::Update { id, acknowledged: id.serial, prev: GROUP.zero(), op };
+        let update = chinwag::protocol::Update {
+            id,
+            period: 0,
+            acknowledged: id.serial,
+            prev: GROUP.zero(),
+            op,
+        };
         self.send(&Packet::Message(chinwag::protocol::Message::Update(update)));
     }
 

@@ -113,7 +113,7 @@ fn record_of_lengths(lengths: &[usize]) -> Vec<Arc<LogRecord<Store>>> {
         let op = StoreOp::Put { key: "k".into(), value: "v".repeat(*length) };
         let serial = Serial { incarnation: 0, number: seq };
         let id = RequestId { front_end: ClientId(7), serial };
-        let update = Update { id, acknowledged: serial, prev: GROUP.zero(), op };
+        let update = Update { id, period: 0, acknowledged: serial, prev: GROUP.zero(), op };
         let origin = ReplicaId(0);
         Arc::new(LogRecord::new(origin, update.prev.with(origin, seq), update))
     };

@@ -126,6 +126,12 @@ script = [(428, "session_required", "a"), (502, None, "b"), (409, "declined", "c
 assert failure(client.delete, "k") == (409, "declined", True)
 assert tokens == ["", "a", "a"] and "c" in client.session, tokens
 
+# An expired token is replaced, but only while no attempt can be in effect.
+tokens = []
+script = [(428, "token_expired", "d"), (502, None, ""), (428, "token_expired", "e")]
+assert failure(client.delete, "k") == (428, "token_expired", True)
+assert tokens[1:] == ["d", "d"], tokens
+
 # A lost session is reported once.
 script = [(410, "session_lost", "")]
 assert failure(client.delete, "k") == (410, "session_lost", False) and client.session == ""

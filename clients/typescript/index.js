@@ -10,6 +10,9 @@ const PAUSE = 100;
 /** Milliseconds after which a watcher leaves a silent server. A server sends something every 15 seconds. */
 const SILENCE = 40_000;
 
+/** Milliseconds without a response after which the session token may be too old for an update. */
+const TOKEN_TRUSTED = 30_000;
+
 /** The greatest number in an idempotency key. */
 const KEY_NUMBER_MAX = 2 ** 30 - 1;
 
@@ -60,6 +63,7 @@ export class Client {
   #last = Promise.resolve();
   #name = Array.from(crypto.getRandomValues(new Uint32Array(4)), (part) => part.toString(16)).join("-");
   #number = 0;
+  #answeredAt = 0;
 
   /**
    * @param {string | string[]} urls Servers of the API. The client uses the first one that answers.
@@ -228,6 +232,7 @@ export class Client {
    */
   #change(method, path, body) {
     const run = async () => {
+      if (this.#seen.size && Date.now() > this.#answeredAt + TOKEN_TRUSTED) await this.#send("GET", "/v1/session");
       this.#number += 1;
       const series = Math.floor(this.#number / KEY_NUMBER_MAX);
       const key = { "Idempotency-Key": `${this.#name}-${series};n=${this.#number % KEY_NUMBER_MAX}` };
@@ -258,6 +263,11 @@ export class Client {
       } catch (problem) {
         if (problem instanceof ChinwagError) {
           if (problem.code === "session_required" && !sent.length && this.#seen.size) {
+            sent = [...this.#seen];
+            continue;
+          }
+          // With the new token, the request is another update. So no earlier attempt may be in effect.
+          if (problem.code === "token_expired" && !mayTakeEffect && Date.now() < end) {
             sent = [...this.#seen];
             continue;
           }
@@ -302,6 +312,7 @@ export class Client {
     if (token) {
       sent.forEach((old) => this.#seen.delete(old));
       this.#seen.add(token);
+      this.#answeredAt = Date.now();
     }
     if (response.ok) return await response.json();
     throw await this.#failure(response, sent, key !== undefined && sent.length > 0);

@@ -434,7 +434,7 @@ pub const BUGS: &[Bug] = bugs! {
 
     // ---- found by tests: gossip ----
     "never has news for a peer", { has_news: |_, _, _| false } => test;
-    "assumes at start that peers have its log", { knows_at_start: |_, held| held.clone() } => test;
+    "assumes at start that peers have its log", { knows_at_start: |_, _, held| held.clone() } => test;
     "updates its timestamp table from a fragment",
         { learn: |known, ts, _, covered| { let mut known = known.clone(); if covered { known.merge(ts); } known } } => test;
 

@@ -793,7 +793,7 @@ impl<S: Numbered, H: Hook<S>> TestCluster<S, H> {
             Message::Query { id, prev, query: S::query(self.last_request) }
         } else {
             let op = S::op(self.last_request);
-            Message::Update(Update { id, acknowledged: Serial::default(), prev, op })
+            Message::Update(Update { id, period: 0, acknowledged: Serial::default(), prev, op })
         };
         self.step_replica(at, Input::Message(Sender::FrontEnd(id.front_end), message));
     }
@@ -817,7 +817,7 @@ fn replica_at<S: Service>(membership: Membership, count: u64) -> Replica<S> {
         return empty;
     }
     let mut fields = serde_json::to_value(empty).expect("an empty replica is JSON");
-    for field in ["value_ts", "replica_ts", "discarded"] {
+    for field in ["value_ts", "replica_ts", "discarded", "everywhere"] {
         *fields.get_mut(field).expect("the replica has this field") =
             serde_json::json!(timestamp_at(membership, count));
     }

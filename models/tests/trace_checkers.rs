@@ -51,6 +51,7 @@ impl Hook<S> for Observer {
         let traced = match input.clone() {
             Input::Message(from, message) => TraceInput::Message { from, message },
             Input::Timer(timer) => TraceInput::Timer(timer),
+            Input::Trim(_) => unreachable!("these runs have no group records"),
             Input::Request(_) | Input::Cancel(_) => unreachable!("clients are not replicas"),
         };
         shadow.step(node.id.index(), &traced);

@@ -143,9 +143,20 @@ pub struct ReplicaConfig {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub record: Option<PathBuf>,
     /// Maximum number of log records. While peers are silent, the replica refuses updates at a share of this
-    /// number. The default depends on the available memory.
+    /// number. By default, only the disk limits the log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_records_max: Option<NonZeroU64>,
+    /// The number of log records that the replica keeps for an absent member, which otherwise returns by a
+    /// copy. Default: 500,000, or half of the room that `log_records_max` leaves.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backlog_records_max: Option<NonZeroU64>,
+    /// For how many seconds an update can be repeated at least. Default: 60.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry_window_s: Option<NonZeroU64>,
+    /// The number of remembered updates after which the replicas begin to forget old sessions. Default:
+    /// 100,000.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub period_updates_min: Option<NonZeroU64>,
     /// How to handle updates with missing dependencies.
     #[serde(default)]
     pub missing_dependencies: MissingDependencies,
@@ -377,6 +388,9 @@ impl ReplicaConfig {
             api_private_key: None,
             record: None,
             log_records_max: None,
+            backlog_records_max: None,
+            retry_window_s: None,
+            period_updates_min: None,
             missing_dependencies: MissingDependencies::default(),
             durability: DurabilityConfig::default(),
         }

@@ -1,6 +1,6 @@
 //! The settings of a host, and how they follow from a configuration file.
 
-use super::{Applicant, CHECKPOINT_BYTES_MIN, RECENT_BYTES_MAX};
+use super::{Applicant, CHECKPOINT_BYTES_MIN, RECENT_BYTES_MAX, Retention};
 use crate::{
     config::{Config, MissingDependencies, ReplicaConfig},
     protocol::{ClusterSecret, Group, ReplicaId, ReplicaManager},
@@ -36,6 +36,8 @@ pub struct HostConfig {
     /// silent, two thirds. A silent member may be taking updates too, and the log must hold those of all when
     /// it is heard again.
     pub log_records_max: Option<u64>,
+    /// When the replica trims its log and ends a period. With `None`, it does neither.
+    pub retention: Option<Retention>,
     /// A random number, with which peers tell this process from another one with a copy of its directory.
     pub process_id: u16,
     /// A random secret, which may become that of a new cluster. With `None`, a replica without a stored
@@ -76,6 +78,7 @@ impl HostConfig {
             ack_replicas,
             missing_dependencies: replica.missing_dependencies,
             log_records_max: replica.log_records_max.map(NonZeroU64::get),
+            retention: Some(Retention::of(replica)),
             process_id,
             proposed_secret: Some(ClusterSecret::new(random_secret)),
             checkpoint_bytes_min: CHECKPOINT_BYTES_MIN,
@@ -100,6 +103,7 @@ impl HostConfig {
             ack_replicas: 1,
             missing_dependencies: MissingDependencies::default(),
             log_records_max: None,
+            retention: None,
             process_id: 0,
             proposed_secret: None,
             checkpoint_bytes_min: CHECKPOINT_BYTES_MIN,

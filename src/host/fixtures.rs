@@ -36,7 +36,13 @@ pub fn config() -> HostConfig {
 /// Returns the first update of a client, which depends on this number of the peer's updates.
 pub fn update(client: u64, of_peer: u64) -> Update<Counter> {
     let id = RequestId { front_end: ClientId(client), serial: Serial::default() };
-    Update { id, acknowledged: id.serial, prev: MEMBERS.zero().with(PEER, of_peer), op: 1 }
+    Update {
+        id,
+        period: 0,
+        acknowledged: id.serial,
+        prev: MEMBERS.zero().with(PEER, of_peer),
+        op: 1,
+    }
 }
 
 pub fn from_client(now: Duration, client: ClientId) -> Envelope<'static> {

@@ -19,6 +19,7 @@
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 mod admission;
+mod catching_up;
 mod changes;
 mod clients;
 mod config;
@@ -32,6 +33,7 @@ mod observer;
 mod outbox;
 mod peers;
 mod readers;
+mod retention;
 mod snapshots;
 mod state_machine;
 mod status;
@@ -56,6 +58,7 @@ pub use readers::{
     Applicant, PROBE_MEMBERS_INTERVAL, PROBE_TIMEOUT, READER_POLL_HELD_FOR, READERS_MAX,
     RECENT_BYTES_MAX, SOURCE_TIMEOUT,
 };
+pub use retention::{BACKLOG_BYTES_MAX, Retention};
 pub use status::lagging_replicas;
 pub(crate) use status::{lags, recorded_by};
 pub use subscriptions::{MAILBOX_MAX, POLLS_MAX, Subscription, Subscriptions};
@@ -65,9 +68,9 @@ pub use value_digests::VALUE_DIGEST_REST_FACTOR;
 use crate::{
     net::{Address, Link},
     protocol::{
-        Change, Destination, Effects, Gossip, GossipWindow, Group, Input as NodeInput,
-        ManagerState, Message, Phase, Refusal, Relation, ReplicaId, RequestId, Sender, Sequencing,
-        Service, ServiceTypes, Timer, Update,
+        Change, Destination, Effects, Gossip, GossipWindow, Group, GroupCommand,
+        Input as NodeInput, ManagerState, Message, Phase, Refusal, Relation, ReplicaId,
+        ReplicaManager, RequestId, Sender, Sequencing, Service, ServiceTypes, Timer, Update,
     },
     storage::{Storage, catch_read_failure},
     wire::{
@@ -77,6 +80,7 @@ use crate::{
     },
 };
 use admission::{Admission, Decision, Denial};
+use catching_up::CatchingUp;
 use changes::Departure;
 use clients::Clients;
 use deferred::Deferred;
@@ -85,6 +89,7 @@ use lifecycle::Lifecycle;
 use outbox::Outbox;
 use peers::{Peers, Verdict};
 use readers::{CopyProgress, Following, Joining, Readers};
+use retention::{Surroundings, Upkeep};
 use snapshots::{Receiver, Snapshots};
 use state_machine::{InterruptedStep, StateMachine};
 use status::Statistics;
@@ -114,6 +119,8 @@ pub struct Host<S: Service, D, O = ()> {
     following: Option<Following<S>>,
     /// `Some` if this reader wants to become a member.
     joining: Option<Joining>,
+    catching_up: CatchingUp<S>,
+    upkeep: Upkeep,
     departure: Departure,
     /// When to drop the command to change the members that the protocol keeps.
     drop_command_at: Duration,
@@ -205,6 +212,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             readers: Readers::new(&config),
             following: Following::new(&config, &group, now, !lifecycle.awaits_data()),
             joining: config.applicant.clone().map(|applicant| Joining::new(applicant, now)),
+            catching_up: CatchingUp::new(config.process_id),
+            upkeep: Upkeep::new(config.retention, machine.replica().period(), now),
             departure: Departure::default(),
             drop_command_at: now,
             group,
@@ -283,6 +292,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 joining.ask(now, &self.machine, following, &mut self.outbox)?;
             }
         }
+        self.catching_up.ask(now, &mut self.outbox);
         let replica = self.machine.replica();
         let held = (replica.replica_ts(), replica.votes().view);
         self.peers.pull_missing(now, held, self.outbox.messages_mut());
@@ -304,6 +314,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let released = self.send(now, &mut messages)?;
         *self.outbox.messages_mut() = messages;
 
+        let Self { catching_up, machine, journal, observer, .. } = self;
+        let progress = catching_up.install(now, machine, journal, observer)?;
+        self.on_copy_progress(now, progress);
         if !self.is_installing() {
             self.journal.advance_checkpoint(now, self.machine.replica_mut(), &mut self.observer)?;
         }
@@ -333,6 +346,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Returns whether the running checkpoint is that of a copy, which has not replaced the state yet.
     fn is_installing(&self) -> bool {
         self.following.as_ref().is_some_and(Following::is_installing)
+            || self.catching_up.is_installing()
     }
 
     // ---- reports of the event loop ----
@@ -623,6 +637,19 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 }
                 return Ok(self.on_chunk_request(now, Receiver::Client(client, from), request));
             }
+            (Sender::Replica(peer), Packet::SnapshotRequest(request)) => {
+                if !self.lifecycle.is_serving() || self.is_installing() {
+                    return Ok(Some(DropReason::Starting));
+                }
+                let held = self.machine.replica().replica_ts();
+                self.upkeep.on_copy_request(now, peer, request.transfer, held);
+                return Ok(self.on_chunk_request(now, Receiver::Member(from), request));
+            }
+            (Sender::Replica(peer), Packet::SnapshotChunk(chunk)) => {
+                let files = (&mut self.journal, &mut self.outbox);
+                let progress = self.catching_up.on_chunk((peer, now), &chunk, files)?;
+                self.on_copy_progress(now, progress);
+            }
             (_, Packet::OtherVersion { id, types: client }) => {
                 self.clients.set_address(id.front_end, from, S::version());
                 let reason = Refusal::OtherVersion { client, replica: ServiceTypes::of::<S>() };
@@ -680,7 +707,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let Envelope { now, from, .. } = envelope;
         Ok(match packet {
             // The data may be old or incomplete.
-            _ if !self.lifecycle.is_serving() => Some(DropReason::Starting),
+            _ if !self.lifecycle.is_serving() || self.is_installing() => Some(DropReason::Starting),
             Packet::GroupRequest(request) => return self.on_group_request(envelope, request),
             // Its records end here, so its readers must turn to a member.
             _ if self.machine.node().is_removed(self.machine.replica()) => {
@@ -779,22 +806,43 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             if !self.journal.reserve_for_step(now, self.machine.state(), 2 * GROUP_BYTES_MAX)? {
                 return Ok(Some(DropReason::DiskFull));
             }
-            let me = Sender::Replica(self.machine.node().id);
-            self.step(
-                now,
-                NodeInput::Message(me, Message::Sequencing(Sequencing::Command(command))),
-            )?;
+            self.submit(now, command)?;
         }
         let reply = objection.map_or(GroupReply::Submitted, GroupReply::Refused);
         self.outbox.queue_addressed(from, &Packet::GroupReply(reply));
         Ok(None)
     }
 
+    fn submit(&mut self, now: Duration, command: GroupCommand) -> Result<(), HostError> {
+        let me = Sender::Replica(self.machine.node().id);
+        self.step(now, NodeInput::Message(me, Message::Sequencing(Sequencing::Command(command))))
+    }
+
+    /// Trims a long log by one step, and asks for a renewal if there is a reason.
+    fn keep_up(&mut self, now: Duration) -> Result<(), HostError> {
+        let Self { upkeep, machine, peers, admission, .. } = self;
+        let is_present = |peer| peers.answers(peer, now) && !peers.is_silent(peer, now);
+        let around = Surroundings { log_room: admission.log_room(), is_present };
+        let trim = upkeep.next_trim(now, machine, &around);
+        let renewal = upkeep.next_renewal(now, machine, &around);
+        if trim.is_none() && renewal.is_none() {
+            return Ok(());
+        }
+        if !self.journal.reserve_for_step(now, self.machine.state(), 2 * GROUP_BYTES_MAX)? {
+            self.upkeep.pause();
+            return Ok(());
+        }
+        if let Some(wanted) = trim {
+            self.step(now, NodeInput::Trim(wanted))?;
+        }
+        renewal.map_or(Ok(()), |command| self.submit(now, command))
+    }
+
     /// Lets all parts follow the group of the replica. After `is_copy`, its epoch can be an earlier one.
     fn follow_group(&mut self, now: Duration, is_copy: bool) {
         let node = self.machine.node();
         let replica = self.machine.replica();
-        self.outbox.set_group(node.membership, replica.standing());
+        self.outbox.set_group(node.membership, replica);
         self.lifecycle.on_group(node.membership);
         self.observer.started(node.membership);
         if let Some(group) = replica.group() {
@@ -813,10 +861,13 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         for change in changes {
             match change {
                 Change::Enter { group, .. } => {
+                    let is_change = group.changes != self.group.changes;
                     info!("{:?}: has entered {group}", self.machine.node().id);
                     self.follow_group(now, false);
-                    self.subscribers.on_epoch(now);
-                    self.warn_of_too_few_members();
+                    if is_change {
+                        self.subscribers.on_epoch(now);
+                        self.warn_of_too_few_members();
+                    }
                     let peers = self
                         .machine
                         .node()
@@ -831,6 +882,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 }
                 Change::Log { .. }
                 | Change::Discard { .. }
+                | Change::Trim { .. }
                 | Change::Join { .. }
                 | Change::Accept { .. }
                 | Change::RaiseBarrier { .. } => {}
@@ -978,8 +1030,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.clients.on_message::<S>(envelope);
         let is_foreign =
             matches!(sender, Sender::FrontEnd(_)) && self.outbox.codec().names_other_cluster(bytes);
+        let is_installing = self.catching_up.is_installing();
         let Self { admission, machine, lifecycle, journal, observer, .. } = self;
-        let candidate = admission::Candidate { envelope, message: &message, is_foreign };
+        let candidate =
+            admission::Candidate { envelope, message: &message, is_foreign, is_installing };
         match admission.check(&candidate, machine, lifecycle, journal, observer)? {
             Decision::Accept => self.accept(envelope, message)?,
             Decision::Refuse(id, denial) => self.refuse(id, denial, Some((sender, &message))),
@@ -993,11 +1047,14 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let Envelope { now, sender, .. } = envelope;
         let held = self.machine.replica().replica_ts();
         let mut gossip = None;
+        let mut report = None;
         match (sender, &message) {
-            (Sender::Replica(peer), Message::Gossip(Gossip { ts, complete, .. }))
+            (Sender::Replica(peer), Message::Gossip(Gossip { ts, complete, group, .. }))
                 if self.following.is_none() =>
             {
                 gossip = Some((peer, complete.then(|| ts.clone()), held.clone()));
+                report =
+                    (*complete && group.trimmed.is_some()).then(|| (ts.clone(), group.clone()));
             }
             (_, Message::Query { prev, .. } | Message::Update(Update { prev, .. })) => {
                 self.peers.on_dependencies(prev, held);
@@ -1006,6 +1063,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
         self.step(now, NodeInput::Message(sender, message))?;
         if let Some((peer, claim, before)) = gossip {
+            if let Some((theirs, report)) = report {
+                self.peers.on_trimmed(peer, report.trimmed.as_ref());
+                let time = (now, self.peers.longest_round_trip());
+                self.catching_up.on_gossip(time, (peer, &theirs, &report), &self.machine);
+            }
             let held = self.machine.replica().replica_ts();
             self.peers.on_gossip((peer, envelope), claim, (&before, held));
             if let Some(at) = self.peers.report_at(peer, held) {
@@ -1068,7 +1130,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if now >= self.drop_command_at {
             self.machine.drop_command();
         }
-        if matches!(input, NodeInput::Message(_, Message::Sequencing(Sequencing::Command(_)))) {
+        if let NodeInput::Message(_, Message::Sequencing(Sequencing::Command(command))) = &input
+            && !(command.action.is_renewal() && ReplicaManager::keeps_change(self.machine.state()))
+        {
             self.drop_command_at = now + COMMAND_KEPT_FOR;
         }
         self.machine.set_window(self.window_for(now, &input));
@@ -1140,7 +1204,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         // everything.
         let is_recovering = !self.lifecycle.accepts_updates(now);
         // The journal would replay these steps on the copy.
-        let is_copying = self.following.as_ref().is_some_and(Following::is_copying);
+        let is_copying =
+            self.following.as_ref().is_some_and(Following::is_copying) || self.is_installing();
         for timer in self.timers.due(now) {
             self.timers.cancel(timer);
             let is_throttled = match timer {
@@ -1159,6 +1224,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             } else {
                 self.step(now, NodeInput::Timer(timer))?;
             }
+        }
+        if is_recovering || is_copying || self.journal.is_behind() {
+            self.upkeep.pause();
+        } else {
+            self.keep_up(now)?;
         }
         self.clients.expire_blocked(now, &mut self.machine, &mut self.observer);
         self.peers.expire_problems(now);
@@ -1392,6 +1462,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let deadlines = [
             is_busy.then_some(now + BACKGROUND_POLL_INTERVAL),
             (!self.deferred.is_empty() && !self.journal.is_behind()).then_some(now),
+            self.upkeep.is_trimming().then_some(now),
+            self.catching_up.deadline(),
             self.timers.deadline(),
             self.journal.deadline(),
             self.peers.deadline(),

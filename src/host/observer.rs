@@ -307,6 +307,7 @@ impl From<Refusal> for DropReason {
             Refusal::ReadOnly
             | Refusal::Restored
             | Refusal::KeyReused
+            | Refusal::OutsideWindow { .. }
             | Refusal::UnknownSession
             | Refusal::Invalid
             | Refusal::ServiceFailed

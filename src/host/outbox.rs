@@ -7,8 +7,8 @@ use super::{DropReason, HostConfig, Observer};
 use crate::{
     net::Address,
     protocol::{
-        ClusterSecret, Destination, Gossip, Membership, Message, ReplicaId, Sender, Service,
-        Standing,
+        ClusterSecret, Destination, Gossip, Membership, Message, Replica, ReplicaId, Sender,
+        Service,
     },
     storage::digests::Digests,
     wire::{Codec, EncodeError, Flow, InstanceId, Packet, payload},
@@ -62,10 +62,12 @@ impl<S: Service> Outbox<S> {
         self.codec.timeline = timeline;
     }
 
-    /// Writes further messages as a replica with these members and this standing.
-    pub fn set_group(&mut self, membership: Membership, standing: Standing) {
+    /// Writes further messages as this replica, which has these members.
+    pub fn set_group(&mut self, membership: Membership, replica: &Replica<S>) {
         self.codec.membership = membership;
-        self.codec.standing = standing;
+        self.codec.standing = replica.standing();
+        self.codec.period = replica.period_of(self.me);
+        self.codec.has_founders = replica.group().is_none_or(|group| group.changes == 0);
     }
 
     // ---- queueing ----

@@ -1,5 +1,5 @@
-//! Sends the replica in chunks: to readers, and to a client as a backup.
-//! `storage/stream.rs` makes the bytes, and `lifecycle/copy.rs` receives them.
+//! Sends the replica in chunks: to readers and members, and to a client as a backup.
+//! `storage/stream.rs` makes the bytes, and `readers/copy.rs` receives them.
 
 use super::{DropReason, HostError, journal::Journal, outbox::Outbox};
 use crate::{
@@ -10,21 +10,23 @@ use crate::{
 };
 use std::{collections::VecDeque, time::Duration};
 
-/// Maximum number of readers that get a copy at once. The others repeat their requests.
-const READER_COPIES_MAX: usize = 2;
+/// Maximum number of readers that get a copy at once, and of members. The others repeat their requests.
+const COPIES_MAX: usize = 2;
 
 /// The snapshots in transfer. Each holds up to three chunks in memory.
 #[derive(Debug)]
 pub(super) struct Snapshots {
     background: Background,
     backup: Option<Transfer>,
-    for_readers: [Option<Transfer>; READER_COPIES_MAX],
+    for_readers: [Option<Transfer>; COPIES_MAX],
+    for_members: [Option<Transfer>; COPIES_MAX],
 }
 
 /// The receiver of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Receiver {
     Reader(Address),
+    Member(Address),
     Client(ClientId, Address),
 }
 
@@ -52,7 +54,12 @@ enum Source {
 
 impl Snapshots {
     pub fn new(background: Background) -> Self {
-        Self { background, backup: None, for_readers: Default::default() }
+        Self {
+            background,
+            backup: None,
+            for_readers: Default::default(),
+            for_members: Default::default(),
+        }
     }
 
     /// Notes a request, which [`Snapshots::advance`] answers. The snapshot is made at the first request of a
@@ -74,12 +81,14 @@ impl Snapshots {
                 return Some(DropReason::BackupInProgress);
             }
             (Receiver::Client(..), _) => &mut self.backup,
-            (Receiver::Reader(_), _) => {
+            (Receiver::Reader(_) | Receiver::Member(_), _) => {
+                let is_member = matches!(to, Receiver::Member(_));
+                let places = if is_member { &mut self.for_members } else { &mut self.for_readers };
                 let is_own =
                     |place: &Option<Transfer>| place.as_ref().is_some_and(|own| own.to == to);
-                let own = self.for_readers.iter().position(is_own);
-                match own.or_else(|| self.for_readers.iter().position(Option::is_none)) {
-                    Some(place) => &mut self.for_readers[place],
+                let own = places.iter().position(is_own);
+                match own.or_else(|| places.iter().position(Option::is_none)) {
+                    Some(place) => &mut places[place],
                     None => return Some(DropReason::Overloaded),
                 }
             }
@@ -134,8 +143,8 @@ impl Snapshots {
 
     /// Returns whether a receiver waits for a chunk that is being read.
     pub fn is_busy(&self) -> bool {
-        let for_readers = self.for_readers.iter().flatten();
-        self.backup.iter().chain(for_readers).any(|transfer| transfer.is_unanswered)
+        let copies = self.for_readers.iter().chain(&self.for_members).flatten();
+        self.backup.iter().chain(copies).any(|transfer| transfer.is_unanswered)
     }
 
     /// Frees snapshots that nobody asks for.
@@ -146,7 +155,7 @@ impl Snapshots {
     }
 
     fn places(&mut self) -> impl Iterator<Item = &mut Option<Transfer>> {
-        [&mut self.backup].into_iter().chain(&mut self.for_readers)
+        [&mut self.backup].into_iter().chain(&mut self.for_readers).chain(&mut self.for_members)
     }
 }
 
@@ -246,7 +255,9 @@ impl std::fmt::Debug for Source {
 
 fn send<S: Service>(to: Receiver, chunk: Chunk, outbox: &mut Outbox<S>) {
     match to {
-        Receiver::Reader(address) => outbox.queue_addressed(address, &Packet::SnapshotChunk(chunk)),
+        Receiver::Reader(address) | Receiver::Member(address) => {
+            outbox.queue_addressed(address, &Packet::SnapshotChunk(chunk))
+        }
         Receiver::Client(_, address) => {
             outbox.queue_addressed(address, &Packet::BackupChunk(chunk))
         }

@@ -66,7 +66,7 @@ impl Statistics {
             log: replica.log_len() as u64,
             pending: replica.pending_count() as u64,
             waiting: waiting.len() as u64,
-            dedup_entries: replica.executed().len() as u64,
+            dedup_entries: replica.executed_count() as u64,
             leads: matches!(sequencer.phase, Phase::Leader { .. }),
             lag: lags.map(|lag| u32::try_from(lag).unwrap_or(u32::MAX)).collect(),
             service_version: S::version(),

@@ -15,7 +15,7 @@ pub trait Reusable {
     fn restart(&mut self);
 }
 
-/// The idle sessions of a server. They are reused, because replicas keep an entry for each session forever.
+/// The idle sessions of a server. They are reused, because each session costs a row at every replica.
 #[derive(Debug)]
 pub struct Pool<C> {
     idle: Vec<C>,

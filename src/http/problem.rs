@@ -76,6 +76,9 @@ impl From<ClientError> for Problem {
                 Refusal::LogFull => (StatusCode::INSUFFICIENT_STORAGE, "log_full"),
                 Refusal::Restored | Refusal::UnknownSession => (StatusCode::GONE, "session_lost"),
                 Refusal::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "key_reused"),
+                Refusal::OutsideWindow { .. } => {
+                    (StatusCode::PRECONDITION_REQUIRED, "token_expired")
+                }
                 Refusal::OtherVersion { .. } => (unavailable, "other_version"),
             },
             ClientError::Invalid(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_operation"),

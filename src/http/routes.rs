@@ -14,7 +14,7 @@ use crate::{
         watch::{Local, watch},
     },
     protocol::Service,
-    protocol::{Datum, Order, RequestId},
+    protocol::{Datum, Order, Refusal, RequestId},
     services::{Cursor, ElementPage, Page, Store, StoreAnswer, StoreOp, StoreQuery},
     session::{ClientError, Output},
     wire::{SessionError, Status},
@@ -68,6 +68,7 @@ pub fn routes<S: Service>(
         .route("/v1/kv/{*key}", get(read::<S>).put(write::<S>).delete(delete::<S>))
         .route("/v1/elements/{*key}", get(elements::<S>))
         .route("/v1/watch", get(watch::<S>).layer(Extension(subscriptions.map(Local::new))))
+        .route("/v1/session", get(renew_token::<S>))
         .route("/v1/replicas", get(replicas::<S>))
         .route(
             "/v1/openapi.json",
@@ -130,7 +131,8 @@ async fn change<S: Service>(
         return Ok(seen.after(&session).mark(problem.into_response()));
     };
     let (session, result) = session.send_update(rights.client().clone(), operation).await?;
-    let needs_token = reveals_data(&result);
+    let is_expired = matches!(result, Err(ClientError::Refused(Refusal::OutsideWindow { .. })));
+    let needs_token = reveals_data(&result) || is_expired;
     let done = match result {
         Ok(Output::Acknowledged(done)) => done,
         Ok(_) => unreachable!("an update ends with its acknowledgement"),
@@ -304,6 +306,14 @@ async fn elements<S: Service>(
     let query = of_store::<S, _>(&StoreQuery::Elements(ElementPage { key, after, limit }))?;
     let (answer, seen) = ask(&api, &rights, &headers, query).await?;
     Ok(seen.respond(written(json::write_data::<S>(&answer))?))
+}
+
+/// Returns a token with the same updates and the present period, for updates with an idempotency key.
+async fn renew_token<S: Service>(State(api): Api<S>, rights: Rights, headers: HeaderMap) -> Result {
+    let mut session = api.begin(&rights).await?;
+    session.learn_period().await?;
+    let seen = Seen::of(&headers, &session, api.cluster())?;
+    Ok(seen.after(&session).respond("{}"))
 }
 
 /// Tells which replicas have applied everything that the session has seen.

@@ -291,6 +291,15 @@ async fn take_turn(turns: &Arc<Budget>, rights: &Rights) -> Result<Lease, Proble
 }
 
 impl<S: Service> Session<S> {
+    /// Asks the nearest replica for the present period. The session has seen nothing afterwards.
+    pub async fn learn_period(&mut self) -> Result<(), ClientError> {
+        self.execute(Operation::CatchUpNearest(None)).await?;
+        if let Some(own) = &mut self.own {
+            own.restart();
+        }
+        Ok(())
+    }
+
     /// Sends an update, and returns the session with the result. If the update makes the service panic, a
     /// replica has to reload its value, and the client gets a penalty.
     ///

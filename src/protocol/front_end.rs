@@ -3,7 +3,7 @@
 //! The paper calls this part the front end.
 
 use super::{
-    ClientId, Destination, Effects, Event, Limits, Membership, Message, Refusal, ReplicaId,
+    ClientId, Destination, Effects, Event, Limits, Membership, Message, Period, Refusal, ReplicaId,
     Request, RequestId, Rules, Serial, Service, Timer, Timestamp, Update, rules,
 };
 use crate::protocol::Hashable;
@@ -66,6 +66,8 @@ pub struct FrontEndState<S: Service> {
     pub in_flight: BTreeMap<u64, InFlight<S>>,
     /// The replica for the next request.
     pub contact: ReplicaId,
+    /// The period of the next update, as a replica has named it.
+    pub period: Period,
 }
 
 /// A request that is sent and not yet answered. A repetition is equal in every respect.
@@ -78,6 +80,8 @@ pub struct InFlight<S: Service> {
     pub prev: Timestamp,
     /// All requests before this one were finished.
     pub acknowledged: Serial,
+    /// The period of the client when it made the request.
+    pub period: Period,
 }
 
 impl FrontEnd {
@@ -108,7 +112,7 @@ impl FrontEnd {
         };
         let outbox = VecDeque::new();
         let in_flight = BTreeMap::new();
-        FrontEndState { ts, next, outbox, in_flight, contact }
+        FrontEndState { ts, next, outbox, in_flight, contact, period: 0 }
     }
 
     /// Queues a request, and returns without waiting for a reply.
@@ -181,7 +185,8 @@ impl FrontEnd {
         let oldest = state.in_flight.keys().next().copied().unwrap_or(number);
         let oldest = self.serial(oldest).first_unfinished();
         let acknowledged = self.rules.acknowledge(oldest, self.serial(state.next));
-        let in_flight = InFlight { request, prev: state.ts.clone(), acknowledged };
+        let in_flight =
+            InFlight { request, prev: state.ts.clone(), acknowledged, period: state.period };
         state.in_flight.insert(number, in_flight);
         self.transmit(state, number, number, self.copies, fx);
     }
@@ -195,20 +200,26 @@ impl FrontEnd {
         copies: u16,
         fx: &mut Effects<S>,
     ) {
-        let InFlight { request, prev, acknowledged } = state.in_flight[&number].clone();
-        let id = RequestId { front_end: self.id, serial: self.serial(under) };
-        let (message, copies) = match request {
-            Request::Update(op) | Request::Independent(op) => {
-                (Message::Update(Update { id, acknowledged, prev, op }), copies)
-            }
-            Request::Query(query) => (Message::Query { id, prev, query }, 1),
-            Request::Tell { .. } => unreachable!("`Tell` has no reply"),
-        };
+        let message = self.message(state, number, under);
+        let copies = if matches!(message, Message::Update(_)) { copies } else { 1 };
         for copy in 0..copies {
             let to = self.destination(&message, state.contact, copy);
             fx.sends.push((to, message.clone()));
         }
         fx.start_timers.push(Timer::Retry { number });
+    }
+
+    fn message<S: Service>(&self, state: &FrontEndState<S>, number: u64, under: u64) -> Message<S> {
+        let InFlight { request, prev, acknowledged, period } = state.in_flight[&number].clone();
+        let id = RequestId { front_end: self.id, serial: self.serial(under) };
+        match request {
+            Request::Update(op) | Request::Independent(op) => {
+                let period = self.rules.repeat_in(period, state.period);
+                Message::Update(Update { id, period, acknowledged, prev, op })
+            }
+            Request::Query(query) => Message::Query { id, prev, query },
+            Request::Tell { .. } => unreachable!("`Tell` has no reply"),
+        }
     }
 
     fn destination<S: Service>(
@@ -297,9 +308,33 @@ impl FrontEnd {
         reason: Refusal,
         fx: &mut Effects<S>,
     ) {
-        if self.is_mine(id) && reason == Refusal::ReadOnly {
+        if !self.is_mine(id) {
+            return;
+        }
+        if let Refusal::OutsideWindow { period } = reason {
+            state.period = period;
+        }
+        if reason == Refusal::ReadOnly {
             self.repeat(state, id.serial.number, 1, fx);
         }
+    }
+
+    /// Makes later updates belong to the period that a replica has named, unless the client knows a later
+    /// one. Only a refusal takes a client back, to the period of a member that was absent.
+    pub fn on_period<S: Service>(&self, state: &mut FrontEndState<S>, period: Period) {
+        state.period = state.period.max(period);
+    }
+
+    /// Moves a request in flight to the present period of the client. Returns its new message.
+    ///
+    /// Every earlier copy must have been refused, or the update can take effect once in each period.
+    pub fn renew<S: Service>(
+        &self,
+        state: &mut FrontEndState<S>,
+        number: u64,
+    ) -> Option<Message<S>> {
+        state.in_flight.get_mut(&number)?.period = state.period;
+        Some(self.message(state, number, number))
     }
 
     /// Handles a message from another client.

@@ -4,7 +4,10 @@
 //! record begins a new *epoch*, which has a vote of its own. A group record is complete, so a replica that
 //! was absent needs only the newest one, and gossip carries it until the peer has confirmed it.
 //!
-//! A cluster whose members have never changed has no group record. Its epoch is 0.
+//! A *renewal* is a group record that keeps the members. It brings a newer cut, up to which replicas may trim
+//! their logs, and moves the members to the newest period. `replica/deduplication.rs` explains periods.
+//!
+//! A cluster has no group record until its first change or renewal. Its epoch is 0 until then.
 
 use super::{MEMBERS_MAX, Membership, ReplicaId, Rules, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -19,12 +22,15 @@ pub const RECOVERY_EPOCHS: u64 = 1 << 16;
 /// Maximum length of the address of a member, in bytes: the longest name in the DNS, and a port.
 pub const ADDRESS_BYTES_MAX: usize = 260;
 
+/// The number of a span of time in the life of a cluster. Replicas forget the identifiers of old periods.
+pub type Period = u32;
+
 /// The members of a cluster in one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Group {
     /// The number of group records so far, including this one, plus the epochs that recoveries have skipped.
     pub epoch: u64,
-    /// The number of commands so far. A record that only closes entries has no command.
+    /// The number of commands so far. Renewals and records that only close entries do not count.
     pub changes: u64,
     /// The replica timestamp of the leader that proposed the record. A replica enters the epoch only when it
     /// holds these records.
@@ -36,6 +42,8 @@ pub struct Group {
     /// After a recovery: a number above all that the lost members can have used, in any entry. Otherwise
     /// zero.
     pub floor: u64,
+    /// The newest period.
+    pub period: Period,
 }
 
 /// The present or last member with one entry in timestamps.
@@ -52,6 +60,10 @@ pub struct Member {
     /// The first record of this entry has the number after this one. It is zero unless the entry was added
     /// after a restore or a recovery, whose lost sessions can have lower numbers.
     pub start: u64,
+    /// The period around which the member records updates. It stays behind while the member is absent.
+    pub period: Period,
+    /// The period of the member before its last move. It records around this one until it learns of the move.
+    pub previous_period: Period,
 }
 
 /// The state of one entry in timestamps.
@@ -125,6 +137,13 @@ pub enum GroupAction {
         /// The lowest [`Group::floor`]. The time in microseconds is above all earlier ones.
         floor: u64,
     },
+    /// The members stay, and get a group record with a newer cut. Members request this themselves.
+    Renew {
+        /// The epoch that the sender saw. After any other group record, the command has no effect.
+        epoch: u64,
+        /// Whether the next period begins.
+        ends_period: bool,
+    },
 }
 
 /// The reason why a member refuses a [`GroupCommand`].
@@ -170,6 +189,8 @@ pub struct GroupReport {
     pub sender: Standing,
     /// The newest group record of the sender, unless the receiver is known to have it.
     pub record: Option<Arc<Group>>,
+    /// The records that have left the log of the sender, if a member may lack some of them.
+    pub trimmed: Option<Timestamp>,
 }
 
 impl Group {
@@ -181,9 +202,31 @@ impl Group {
             address: addresses.get(id.index()).cloned().unwrap_or_default(),
             directory: 0,
             start: 0,
+            period: 0,
+            previous_period: 0,
         };
         let entries = membership.places().map(member).collect();
-        Self { epoch: 0, changes: 0, cut: membership.zero(), entries, gaps: Vec::new(), floor: 0 }
+        let cut = membership.zero();
+        Self { epoch: 0, changes: 0, cut, entries, gaps: Vec::new(), floor: 0, period: 0 }
+    }
+
+    /// Returns the founding group of a cluster that begins in this period, because it was restored.
+    pub(super) fn beginning_in(mut self, period: Period) -> Self {
+        self.period = period;
+        for member in &mut self.entries {
+            member.period = period;
+            member.previous_period = period;
+        }
+        self
+    }
+
+    /// Returns whether a further record of this period can arrive at a replica that holds the cut.
+    pub fn is_live(&self, rules: &Rules, period: Period) -> bool {
+        let may_record = |member: &Member| {
+            rules.keeps_window(member.state)
+                && rules.may_have_recorded(period, member.period, member.previous_period)
+        };
+        rules.is_recent(period, self.period) || self.entries.iter().any(may_record)
     }
 
     /// Returns the entries that have members.
@@ -253,6 +296,9 @@ impl Group {
                 let are_members = survivors.iter().all(|id| self.name_of(*id).is_some());
                 (survivors.is_empty() || !are_members).then_some(Objection::NoMember)
             }
+            GroupAction::Renew { epoch, .. } => {
+                (*epoch != self.epoch).then_some(Objection::Changed)
+            }
             GroupAction::Leave { id, .. } | GroupAction::RemoveLost { id } => {
                 match self.name_of(*id) {
                     None => Some(Objection::NoMember),
@@ -284,7 +330,7 @@ impl Group {
                 return (!self.members().all(|(name, _)| is_listed(name)))
                     .then_some(Objection::OtherSurvivors);
             }
-            GroupAction::Join { .. } => None,
+            GroupAction::Join { .. } | GroupAction::Renew { .. } => None,
             GroupAction::RemoveLost { id } if answers(id) => return Some(Objection::NotLost),
             GroupAction::RemoveLost { id } | GroupAction::Leave { id, .. } => Some(id),
         };
@@ -298,13 +344,14 @@ impl Group {
     }
 
     /// Returns the next group, in which an action without an [`Objection`] is carried out. `timeline` is
-    /// the start of the latest restore.
+    /// the start of the latest restore. `has_confirmed` tells whether the cut has all records that a member
+    /// made before this epoch.
     pub(super) fn after(
         &self,
         rules: &Rules,
         action: &GroupAction,
-        cut: Timestamp,
-        timeline: u64,
+        (cut, timeline): (Timestamp, u64),
+        has_confirmed: impl Fn(ReplicaId) -> bool,
     ) -> Self {
         let mut next =
             Self { epoch: self.epoch + 1, changes: self.changes + 1, cut, ..self.clone() };
@@ -321,6 +368,8 @@ impl Group {
                     address,
                     directory: *directory,
                     start,
+                    period: self.period,
+                    previous_period: self.period,
                 };
                 match next.entries.get_mut(place) {
                     Some(entry) => *entry = member,
@@ -338,6 +387,17 @@ impl Group {
                 // The lost members can have given a free entry to a further one.
                 for (id, _) in self.places().filter(|(id, _)| !survivors.contains(id)) {
                     next.entries[id.index()].state = MemberState::Lost;
+                }
+            }
+            GroupAction::Renew { ends_period, .. } => {
+                next.changes = self.changes;
+                next.period = self.period.saturating_add((*ends_period).into());
+                for (name, _) in
+                    self.members().filter(|(name, _)| rules.moves(has_confirmed(name.id)))
+                {
+                    let member = &mut next.entries[name.id.index()];
+                    member.previous_period = member.period;
+                    member.period = next.period;
                 }
             }
         }
@@ -383,6 +443,8 @@ impl Group {
             && self.entries.iter().all(|member| {
                 member.address.len() <= ADDRESS_BYTES_MAX
                     && u64::from(member.generation) <= self.epoch
+                    && member.previous_period <= member.period
+                    && member.period <= self.period
             })
     }
 
@@ -393,8 +455,15 @@ impl Group {
 
     /// Compares in an arbitrary total order, for sorting only.
     pub(super) fn total_cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.epoch, self.changes, self.floor, &self.entries, &self.gaps)
-            .cmp(&(other.epoch, other.changes, other.floor, &other.entries, &other.gaps))
+        (self.epoch, self.changes, self.floor, self.period, &self.entries, &self.gaps)
+            .cmp(&(
+                other.epoch,
+                other.changes,
+                other.floor,
+                other.period,
+                &other.entries,
+                &other.gaps,
+            ))
             .then_with(|| self.cut.total_cmp(&other.cut))
     }
 }
@@ -415,10 +484,27 @@ impl GroupCommand {
     }
 }
 
+impl GroupAction {
+    /// Returns whether the action keeps the members.
+    pub fn is_renewal(&self) -> bool {
+        matches!(self, Self::Renew { .. })
+    }
+}
+
 impl GroupReport {
-    /// Returns whether the members of the sender have never changed.
+    /// Returns whether the sender has no group record.
     pub fn is_founding(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Compares in an arbitrary total order, for sorting only.
+    pub(super) fn total_cmp(&self, other: &Self) -> std::cmp::Ordering {
+        let trimmed = || match (&self.trimmed, &other.trimmed) {
+            (Some(a), Some(b)) => a.total_cmp(b),
+            (a, b) => a.is_some().cmp(&b.is_some()),
+        };
+        let records = || groups_cmp(&self.record, &other.record);
+        self.sender.cmp(&other.sender).then_with(records).then_with(trimmed)
     }
 }
 
@@ -449,7 +535,11 @@ impl fmt::Display for Group {
             self.epoch,
             names.collect::<Vec<_>>().join(", "),
             self.cut
-        )
+        )?;
+        if self.period > 0 {
+            write!(f, " in period {}", self.period)?;
+        }
+        Ok(())
     }
 }
 

@@ -8,9 +8,8 @@
 //! | `Tell` | client | client |
 
 use super::{
-    GroupReport, LogRecord, Replica, RequestId, Sequencing, Service, ServiceTypes, Timestamp,
-    Update,
-    group::groups_cmp,
+    GroupReport, LogRecord, Period, Replica, RequestId, Sequencing, Service, ServiceTypes,
+    Timestamp, Update,
     record::{records_cmp, update_cmp},
 };
 use crate::protocol::Hashable;
@@ -84,8 +83,8 @@ pub enum Refusal {
     Overloaded,
     /// There is no room in the journal. Try again later, or at another replica.
     DiskFull,
-    /// The log has reached its limit, because it keeps records for an absent member. Try again when that
-    /// member is back or removed.
+    /// The log has reached its limit, because it keeps records for a member that is slow, or that is absent
+    /// while no majority answers. Try again later.
     LogFull,
     /// The request builds on updates that are lost: the cluster was restored from an older backup, or the
     /// only member that had them was removed. No replica will ever accept the request.
@@ -113,6 +112,12 @@ pub enum Refusal {
     /// The request would wait for a stored update on which the service has panicked at this replica. Another
     /// replica may have applied that update.
     DependencyFailed,
+    /// The period of the update is too old or too new for this replica, which therefore cannot tell whether
+    /// the update has taken effect before.
+    OutsideWindow {
+        /// The period of the replica.
+        period: Period,
+    },
 }
 
 impl Refusal {
@@ -256,7 +261,7 @@ fn gossip_cmp<S: Hashable>(a: &Gossip<S>, b: &Gossip<S>) -> Ordering {
     let records = || records_cmp(&a.log, &b.log);
     (a.group.sender, a.complete, a.asks)
         .cmp(&(b.group.sender, b.complete, b.asks))
-        .then_with(|| groups_cmp(&a.group.record, &b.group.record))
+        .then_with(|| a.group.total_cmp(&b.group))
         .then_with(|| a.ts.total_cmp(&b.ts))
         .then_with(records)
         .then_with(tables)
@@ -280,6 +285,9 @@ impl<S: Service> fmt::Debug for Gossip<S> {
                 write!(f, " in epoch {}", self.group.sender.epoch)?
             }
             None => {}
+        }
+        if let Some(trimmed) = &self.group.trimmed {
+            write!(f, " trimmed to {trimmed:?}")?;
         }
         if !self.table.is_empty() {
             write!(f, " table {:?}", self.table)?;

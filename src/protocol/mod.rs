@@ -36,7 +36,7 @@ pub use feed::{Feed, Unseen};
 pub use front_end::{Cancel, FrontEnd, FrontEndState, InFlight, Routing};
 pub use group::{
     ADDRESS_BYTES_MAX, GAP_NUMBERS, Gap, Group, GroupAction, GroupCommand, GroupReport, Member,
-    MemberName, MemberState, NoMemberName, Objection, RECOVERY_EPOCHS, Standing,
+    MemberName, MemberState, NoMemberName, Objection, Period, RECOVERY_EPOCHS, Standing,
 };
 pub use handshake::{Finding, Handshake, Loss, PeerEvidence, Promises};
 pub use held_replies::HeldReplies;
@@ -49,7 +49,7 @@ pub use node::{Input, Node, NodeState};
 pub use phase::{Barrier, OrderedRequest, Phase, Sequencer};
 pub use readers::{ReaderProgress, ReaderReply, RecentRecords};
 pub use record::{LogRecord, ProcessedRecord, Update};
-pub use replica::{Change, ClusterSecret, GAPS_MAX, RESTORES_MAX, Replica, Restore};
+pub use replica::{Change, ClusterSecret, CopyRefusal, GAPS_MAX, RESTORES_MAX, Replica, Restore};
 pub(crate) use replica_manager::UpdateClass;
 pub use replica_manager::{GossipWindow, ManagerState, Relation, ReplicaManager, WaitingQuery};
 pub use rules::Rules;

@@ -39,6 +39,8 @@ pub enum Input<S: Service> {
     Request(Request<S>),
     /// The program that uses a client gives up a request.
     Cancel(Cancel),
+    /// The runtime finds the log of a replica too long, and wants these records removed.
+    Trim(Timestamp),
 }
 
 impl Node {
@@ -107,6 +109,7 @@ impl ReplicaManager {
             }
             Input::Timer(Timer::Gossip { to }) => self.on_gossip_timer(state, to, fx),
             Input::Timer(Timer::Order) => self.on_order_timer(state, fx),
+            Input::Trim(wanted) => self.on_trim(state, &wanted, fx),
             Input::Message(..)
             | Input::Timer(Timer::Retry { .. })
             | Input::Request(_)
@@ -145,7 +148,9 @@ impl FrontEnd {
             Input::Message(Sender::FrontEnd(_), Message::Tell { ts, body }) => {
                 self.on_tell(state, ts, body, fx);
             }
-            Input::Message(..) | Input::Timer(Timer::Gossip { .. } | Timer::Order) => {}
+            Input::Message(..)
+            | Input::Timer(Timer::Gossip { .. } | Timer::Order)
+            | Input::Trim(_) => {}
         }
     }
 }

@@ -6,7 +6,7 @@
 //! reader that needs an older one takes a new copy.
 //!
 //! The reply to a poll is gossip, which the reader handles as any replica does. Its table says that every
-//! member has the records which the sender has discarded. By `Rules::learn`, the reader believes this only
+//! member has the records in the sender's `everywhere`. By `Rules::learn`, the reader believes this only
 //! when it holds all records of the sender, because it could otherwise forget an identifier too early.
 
 use super::{
@@ -40,7 +40,7 @@ impl ReaderProgress {
     pub fn of<S: Service>(replica: &Replica<S>) -> Self {
         Self {
             held: replica.replica_ts().clone(),
-            discarded: replica.discarded().clone(),
+            discarded: replica.everywhere().clone(),
             epoch: replica.epoch(),
         }
     }
@@ -145,7 +145,7 @@ impl ReplicaManager {
         }
         let limits = (self.limits.reader_records, self.limits.reader_bytes);
         let log = take_in_turns(queues, (held.clone(), &ts), limits, false);
-        let everywhere = self.rules().everywhere_for_reader(replica.discarded(), &ts);
+        let everywhere = self.rules().everywhere_for_reader(replica.everywhere(), &ts);
         let table = vec![everywhere; self.members(replica).replicas.into()];
         let group = Self::group_report(replica, reader.epoch);
         ReaderReply::Records(Gossip { log, ts, complete: true, asks: false, table, group })

@@ -1,6 +1,6 @@
 //! Updates and their log records. `message.rs` has the messages that carry them.
 
-use super::{RecordKey, ReplicaId, RequestId, Serial, Service, Timestamp};
+use super::{Period, RecordKey, ReplicaId, RequestId, Serial, Service, Timestamp};
 use crate::protocol::Hashable;
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
@@ -13,6 +13,10 @@ use std::{cmp::Ordering, fmt, sync::Arc};
 pub struct Update<S: Service> {
     /// The identifier of the request.
     pub id: RequestId,
+    /// The period in which the client made the request. Replicas remember the identifier for a few periods,
+    /// and refuse the request afterwards. All copies of a request have the same period.
+    #[serde(default)]
+    pub period: Period,
     /// The client will never again send a request before this one. At most `id.serial`.
     pub acknowledged: Serial,
     /// The dependencies: everything that the client had seen.
@@ -93,8 +97,8 @@ pub struct ProcessedRecord<S: Service> {
 }
 
 pub(super) fn update_cmp<S: Hashable>(a: &Update<S>, b: &Update<S>) -> Ordering {
-    (a.id, a.acknowledged, &a.op)
-        .cmp(&(b.id, b.acknowledged, &b.op))
+    (a.id, a.period, a.acknowledged, &a.op)
+        .cmp(&(b.id, b.period, b.acknowledged, &b.op))
         .then_with(|| a.prev.total_cmp(&b.prev))
 }
 
@@ -112,7 +116,11 @@ pub(super) fn records_cmp<S: Hashable>(
 /// `fe0#3 Add(1) after [0,0]`.
 impl<S: Service> fmt::Debug for Update<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} {:?} after {:?}", self.id, self.op, self.prev)
+        write!(f, "{:?} {:?} after {:?}", self.id, self.op, self.prev)?;
+        if self.period > 0 {
+            write!(f, " in period {}", self.period)?;
+        }
+        Ok(())
     }
 }
 

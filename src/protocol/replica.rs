@@ -5,17 +5,20 @@
 
 mod belonging;
 mod converting;
+mod copying;
+mod deduplication;
 mod failures;
 mod lineage;
 mod restoring;
 mod retired;
 
 pub use belonging::GAPS_MAX;
+pub use copying::CopyRefusal;
 pub use lineage::ClusterSecret;
 pub use restoring::{RESTORES_MAX, Restore};
 
 use super::{
-    AppliedUpdate, ClientId, Datum, Gap, Group, GroupCommand, Interruption, LogRecord,
+    AppliedUpdate, ClientId, Datum, Gap, Group, GroupCommand, Interruption, LogRecord, Period,
     ProcessedRecord, Proposal, RecordKey, ReplicaId, RequestId, Rules, Serial, Service,
     ServicePanic, Table, Tables, Timestamp, View, Votes,
     pending::Pending,
@@ -27,6 +30,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
     panic::resume_unwind,
     sync::Arc,
 };
@@ -81,6 +85,12 @@ pub enum Change<S: Service> {
         /// Its request, with its replica timestamp.
         command: Arc<GroupCommand>,
     },
+    /// Records leave the log as with `Discard`, although a member may lack them. That member then needs a
+    /// copy.
+    Trim {
+        /// The last record of each origin to leave. The cut of the newest group record covers it.
+        upto: Timestamp,
+    },
 }
 
 /// The data with its log and timestamps.
@@ -107,15 +117,13 @@ pub struct Replica<S: Service, V = S> {
     pending: Pending,
     /// The records in the log that were applied after `discarded` had passed them.
     applied_late: BTreeSet<RecordKey>,
-    /// The deduplication table: applied updates, each with the merged timestamps of its applied records.
-    ///
-    /// A repeated update is answered with this timestamp.
-    executed: Table<RequestId, Timestamp>,
-    /// For each client, the number below which all requests are finished. New requests below it are refused.
-    finished: Table<ClientId, Serial>,
-    /// The records that every replica is known to have, so this is a lower bound for the replica timestamp of
-    /// every member. They have left the log, except for those in `pending` or `applied_late`.
+    /// The identifiers of the updates, by which the replica applies each of them once.
+    deduplication: deduplication::Deduplication<S>,
+    /// The records that have left the log, except for those in `pending` or `applied_late`.
     discarded: Timestamp,
+    /// The discarded records that every member is known to have, so this is a lower bound for the replica
+    /// timestamp of every member. The other discarded records were trimmed.
+    everywhere: Timestamp,
     /// The backups from which the cluster was restored, oldest first.
     restores: Vec<Restore>,
     /// The entries of larger clusters from which this one was restored. Only the service sees them.
@@ -126,9 +134,6 @@ pub struct Replica<S: Service, V = S> {
     belonging: belonging::Belonging,
     /// Promises in the vote on ordered updates.
     votes: Votes<S>,
-    /// The decided operations of the ordered updates in `executed`, for replies to repeated requests.
-    /// `None` for a void record.
-    decided: Table<RequestId, Option<S::Op>>,
     /// The calls of the service that have panicked in this process, and are not repeated.
     #[serde(skip)]
     failures: Vec<Interruption>,
@@ -146,15 +151,14 @@ impl<S: Service> Replica<S> {
             log_bytes: 0,
             pending: Pending::default(),
             applied_late: BTreeSet::new(),
-            executed: Table::new(),
-            finished: Table::new(),
-            discarded: zero,
+            deduplication: deduplication::Deduplication::default(),
+            discarded: zero.clone(),
+            everywhere: zero,
             restores: Vec::new(),
             retired: retired::RetiredEntries::default(),
             lineage: lineage::Lineage::default(),
             belonging: belonging::Belonging::default(),
             votes: Votes::default(),
-            decided: Table::new(),
             failures: Vec::new(),
         }
     }
@@ -186,6 +190,7 @@ impl<S: Service> Replica<S> {
                 self.execute(rules, records.iter().map(|r| r.key()).collect(), processed);
             }
             Change::Discard { upto } => self.discard(rules, upto),
+            Change::Trim { upto } => self.remove_records(rules, upto),
             Change::Join { view } => self.votes.view = *view,
             Change::RaiseBarrier { position } => self.votes.barrier = *position,
             Change::PassGap { gap } => self.pass_gap(rules, *gap, processed),
@@ -199,12 +204,13 @@ impl<S: Service> Replica<S> {
     }
 
     fn add(&mut self, rules: &Rules, record: &Arc<LogRecord<S>>) {
-        let finished = self.finished.or_default(record.update.id.front_end);
-        *finished = (*finished).max(record.update.acknowledged);
+        let super::Update { id, period, acknowledged, .. } = record.update;
+        let finished = self.deduplication.of(period).finished.or_default(id.front_end);
+        *finished = (*finished).max(acknowledged);
         self.log_bytes += record.op_bytes();
         self.log.insert(record.key(), Arc::clone(record));
         self.pending.add(record.key());
-        self.forget(rules, record.update.id, record.update.acknowledged, false);
+        self.forget(rules, (period, id), acknowledged, false);
     }
 
     /// Applies all updates whose dependencies are met, in causal order, until none is left.
@@ -246,11 +252,13 @@ impl<S: Service> Replica<S> {
 
     fn run(&mut self, rules: &Rules, record: Arc<LogRecord<S>>) -> ProcessedRecord<S> {
         let key = record.key();
-        let super::Update { id, op, prev, .. } = &record.update;
+        let super::Update { id, period, op, prev, .. } = &record.update;
         let id = *id;
         let ts = &record.ts;
         self.pending.remove(key, id);
-        let earlier = self.executed.insert(id, ts.clone());
+        // Only the tables of this period count, because all replicas have them now.
+        let tables = self.deduplication.of(*period);
+        let earlier = tables.executed.insert(id, ts.clone());
         let fresh = rules.is_fresh(earlier.is_some(), ts, &self.value_ts);
         let service_prev = self.retired.translate(prev);
         let service_ts = self.retired.translate(ts);
@@ -267,12 +275,12 @@ impl<S: Service> Replica<S> {
             resume_unwind(Box::new(Interruption { record: Some((key, id)), panic }));
         }
         if let Some(earlier) = earlier
-            && let Some(merged) = self.executed.get_mut(&id)
+            && let Some(merged) = tables.executed.get_mut(&id)
         {
             merged.merge(&earlier.widened(ts.len()));
         }
         if key.origin == ReplicaId::SEQUENCER {
-            self.decided.insert(id, (!record.is_void).then(|| op.clone()));
+            tables.decided.insert(id, (!record.is_void).then(|| op.clone()));
         }
         rules.reflect(&mut self.value_ts, ts, fresh, &self.replica_ts);
         if key.seq <= self.discarded.get(key.origin) {
@@ -282,6 +290,11 @@ impl<S: Service> Replica<S> {
     }
 
     fn discard(&mut self, rules: &Rules, upto: &Timestamp) {
+        self.everywhere.merge(upto);
+        self.remove_records(rules, upto);
+    }
+
+    fn remove_records(&mut self, rules: &Rules, upto: &Timestamp) {
         let late = std::mem::take(&mut self.applied_late);
         let mut removed: Vec<_> =
             late.iter().filter_map(|key| Some((*key, self.log.remove(key)?))).collect();
@@ -292,16 +305,18 @@ impl<S: Service> Replica<S> {
             removed.extend(self.log.extract_if(keys, None, leaves));
         }
         // One search for each client is enough, because a later acknowledgement includes the earlier ones.
-        let mut latest = BTreeMap::<ClientId, (Serial, Serial)>::new();
+        let mut latest = BTreeMap::<(Period, ClientId), (Serial, Serial)>::new();
         for (key, record) in removed {
-            let super::Update { id, acknowledged, .. } = record.update;
+            let super::Update { id, period, acknowledged, .. } = record.update;
             self.log_bytes = self.log_bytes.saturating_sub(record.op_bytes());
             self.pending.remove(key, id);
-            let highest = latest.entry(id.front_end).or_default();
-            *highest = (highest.0.max(id.serial), highest.1.max(acknowledged));
+            if rules.is_common(key, &self.everywhere) {
+                let highest = latest.entry((period, id.front_end)).or_default();
+                *highest = (highest.0.max(id.serial), highest.1.max(acknowledged));
+            }
         }
-        for (front_end, (serial, acknowledged)) in latest {
-            self.forget(rules, RequestId { front_end, serial }, acknowledged, true);
+        for ((period, front_end), (serial, acknowledged)) in latest {
+            self.forget(rules, (period, RequestId { front_end, serial }), acknowledged, true);
         }
         self.discarded.merge(upto);
         self.settle(&rules.settled(&self.discarded, &self.value_ts));
@@ -325,14 +340,21 @@ impl<S: Service> Replica<S> {
     /// arrive. The proof is `egc_safe` in `proofs/coq`.
     ///
     /// Differs from the paper: Ladin et al. use clocks and a maximum message delay instead.
-    fn forget(&mut self, rules: &Rules, id: RequestId, acknowledged: Serial, everywhere: bool) {
+    fn forget(
+        &mut self,
+        rules: &Rules,
+        (period, id): (Period, RequestId),
+        acknowledged: Serial,
+        everywhere: bool,
+    ) {
         if !rules.collects_on_arrival(everywhere) {
             return;
         }
+        let Some(tables) = self.deduplication.existing(period) else { return };
         let first = RequestId { serial: Serial::default(), ..id };
         let last = RequestId { serial: id.serial.max(acknowledged), ..id };
         let end = RequestId { serial: Serial { incarnation: u128::MAX, number: u64::MAX }, ..id };
-        let forgotten = self.executed.extract_if(first..=last, Some(end), |candidate| {
+        let forgotten = tables.executed.extract_if(first..=last, Some(end), |candidate| {
             rules.forgets(Forgetting {
                 candidate: candidate.serial,
                 record: id.serial,
@@ -342,7 +364,22 @@ impl<S: Service> Replica<S> {
             })
         });
         for (id, _) in forgotten {
-            self.decided.remove(&id);
+            tables.decided.remove(&id);
+        }
+    }
+
+    /// Drops the identifiers of the periods of which no further record can arrive.
+    fn expire_periods(&mut self, rules: &Rules, group: &Group) {
+        let periods = self.deduplication.periods();
+        let expired: Vec<_> = periods.filter(|period| !group.is_live(rules, *period)).collect();
+        if expired.is_empty() {
+            return;
+        }
+        let blocked = self.pending().filter(|_| rules.keeps_blocked_identifiers());
+        let blocked: Vec<_> = blocked.map(|r| (r.update.period, r.update.id)).collect();
+        for period in expired {
+            let kept = blocked.iter().filter(|(of, _)| *of == period).map(|(_, id)| *id);
+            self.deduplication.expire(period, kept);
         }
     }
 
@@ -350,7 +387,7 @@ impl<S: Service> Replica<S> {
     pub fn known(&self, id: RequestId) -> Known {
         Known {
             finished: self.finished(id.front_end) > id.serial,
-            executed: self.executed.contains_key(&id),
+            executed: self.has_executed(id),
             waiting: self.pending.has(id),
         }
     }
@@ -358,7 +395,8 @@ impl<S: Service> Replica<S> {
     /// Returns the merged timestamps of all received records of an update, if the update is known.
     pub fn timestamp_of(&self, id: RequestId) -> Option<Timestamp> {
         let waiting = self.pending.of(id).map(|key| self.blocked(key).ts.clone());
-        let executed = self.executed.get(&id).map(|ts| ts.widened(self.replica_ts.len()));
+        let executed = self.deduplication.all().find_map(|tables| tables.executed.get(&id));
+        let executed = executed.map(|ts| ts.widened(self.replica_ts.len()));
         waiting.chain(executed).reduce(|mut ts, other| {
             ts.merge(&other);
             ts
@@ -376,7 +414,7 @@ impl<S: Service> Replica<S> {
     }
 
     fn decision(&self, id: RequestId) -> Option<Option<S::Op>> {
-        if let Some(decided) = self.decided.get(&id) {
+        if let Some(decided) = self.deduplication.all().find_map(|tables| tables.decided.get(&id)) {
             return Some(decided.into_owned());
         }
         let record =
@@ -396,7 +434,7 @@ impl<S: Service> Replica<S> {
     }
 
     /// Returns the records of one origin after the number `known`, in ascending order. It leaves out the
-    /// blocked records that [`Replica::discarded`] counts, because no peer lacks them.
+    /// blocked records that [`Replica::discarded`] counts, because a peer that lacks them needs a copy.
     ///
     /// The cost depends on the number of records that the caller takes, not on the length of the log.
     pub fn records_after(
@@ -448,10 +486,19 @@ impl<S: Service> Replica<S> {
         &self.replica_ts
     }
 
-    /// Returns the timestamp of the records that every replica is known to have. They have left the log,
-    /// unless they are blocked.
+    /// Returns the timestamp of the records that have left the log, unless they are blocked.
     pub fn discarded(&self) -> &Timestamp {
         &self.discarded
+    }
+
+    /// Returns the timestamp of the discarded records that every member is known to have.
+    pub fn everywhere(&self) -> &Timestamp {
+        &self.everywhere
+    }
+
+    /// Returns [`Replica::discarded`] if a member may lack some of these records.
+    pub fn trimmed(&self) -> Option<&Timestamp> {
+        (!self.everywhere.covers(&self.discarded)).then_some(&self.discarded)
     }
 
     /// Returns the log in ascending order of its keys.
@@ -514,27 +561,56 @@ impl<S: Service> Replica<S> {
         self.pending.of_front_end(front_end)
     }
 
-    /// Returns the deduplication table.
-    pub fn executed(&self) -> &Table<RequestId, Timestamp> {
-        &self.executed
+    /// Returns the deduplication table: applied updates, each with the merged timestamps of its applied
+    /// records. They are in ascending order within each period.
+    pub fn executed(&self) -> impl Iterator<Item = (RequestId, Timestamp)> {
+        let rows = self.deduplication.all().flat_map(|tables| tables.executed.iter());
+        rows.map(|(id, ts)| (*id, ts.into_owned()))
+    }
+
+    /// Returns the number of rows of [`Replica::executed`].
+    pub fn executed_count(&self) -> usize {
+        self.deduplication.all().map(|tables| tables.executed.len()).sum()
+    }
+
+    /// Returns whether the deduplication table has this update.
+    pub fn has_executed(&self, id: RequestId) -> bool {
+        self.deduplication.all().any(|tables| tables.executed.contains_key(&id))
+    }
+
+    /// Returns the updates of [`Replica::executed`] in a range.
+    pub fn executed_in(&self, ids: RangeInclusive<RequestId>) -> impl Iterator<Item = RequestId> {
+        self.deduplication.executed_in(ids)
+    }
+
+    /// Returns the number of updates in the deduplication table that further periods would remove. The
+    /// others belong to the windows of absent members.
+    pub fn recently_executed_count(&self) -> usize {
+        let first = self.period().saturating_sub(1);
+        self.deduplication.since(first).map(|tables| tables.executed.len()).sum()
+    }
+
+    /// Returns the periods of which the replica keeps identifiers, in ascending order.
+    pub fn kept_periods(&self) -> impl Iterator<Item = Period> {
+        self.deduplication.periods()
     }
 
     /// Returns the number below which all requests of a client are finished.
     pub fn finished(&self, front_end: ClientId) -> Serial {
-        self.finished.get(&front_end).as_deref().copied().unwrap_or_default()
+        let marks = self.deduplication.all().filter_map(|tables| tables.finished.get(&front_end));
+        marks.map(|mark| *mark).max().unwrap_or_default()
     }
 
-    /// Returns, for each known client, the number below which all of its requests are finished.
-    pub fn watermarks(&self) -> &Table<ClientId, Serial> {
-        &self.finished
+    /// Returns, for each known client and period, the number below which all of its requests are finished.
+    pub fn watermarks(&self) -> impl Iterator<Item = (ClientId, Serial)> {
+        let rows = self.deduplication.all().flat_map(|tables| tables.finished.iter());
+        rows.map(|(client, mark)| (*client, *mark))
     }
 
     /// Names the tables of the protocol, for checkpoints.
     pub(crate) fn own_tables(&mut self, tables: &mut Tables<'_>) {
-        tables.add("decided", &mut self.decided);
+        self.deduplication.tables(tables);
         tables.add("digests", &mut self.lineage.earlier_digests);
-        tables.add("executed", &mut self.executed);
-        tables.add("finished", &mut self.finished);
         tables.add("log", &mut self.log);
     }
 

@@ -7,8 +7,8 @@
 //! describes the situations for which they exist.
 
 use super::{
-    Ballot, GAP_NUMBERS, Membership, Promises, RECOVERY_EPOCHS, ReaderProgress, RecordKey,
-    Relation, ReplicaId, Serial, Timestamp, View,
+    Ballot, GAP_NUMBERS, MemberState, Membership, Period, Promises, RECOVERY_EPOCHS,
+    ReaderProgress, RecordKey, Relation, ReplicaId, Serial, Timestamp, View,
 };
 
 /// Knowledge of a replica about the identifier of an arriving update.
@@ -92,6 +92,9 @@ rules! {
     /// A repeated request keeps its number, because replicas recognise it by this number.
     /// See `docs/corner-cases.md#c21-repeating-a-request`.
     fn repeat_as(number: u64, next: u64) -> u64 { number }
+
+    /// A repeated request keeps its period, because replicas can have forgotten its identifier.
+    fn repeat_in(first: Period, latest: Period) -> Period { first }
 
     // ---- limits ----
 
@@ -248,8 +251,10 @@ rules! {
         membership.is_member(peer) || membership.is_lost(peer)
     }
 
-    /// At the start, a member is known to have the discarded records.
-    fn knows_at_start(discarded: &Timestamp, held: &Timestamp) -> Timestamp { discarded.clone() }
+    /// At the start, a member is known to have the records that were discarded because every member had them.
+    fn knows_at_start(everywhere: &Timestamp, discarded: &Timestamp, held: &Timestamp) -> Timestamp {
+        everywhere.clone()
+    }
 
     /// Collection passes all records that every member has. It does not stop at a blocked record, because
     /// that record can stay blocked forever.
@@ -278,7 +283,7 @@ rules! {
     /// See `docs/corner-cases.md#c11-a-late-duplicate-after-everything-was-collected`.
     fn forgets(f: Forgetting) -> bool { f.everywhere && f.candidate < f.acknowledged && !f.waiting }
 
-    /// The service learns that an update is settled when every replica has it and this one has applied it.
+    /// The service learns that an update is settled when it has left the log and this replica has applied it.
     ///
     /// `discarded` can cover the timestamp of a blocked record, but the value timestamp cannot.
     fn settled(discarded: &Timestamp, value_ts: &Timestamp) -> Timestamp {
@@ -286,6 +291,57 @@ rules! {
         settled.meet(value_ts);
         settled
     }
+
+    // ---- long absences ----
+
+    /// A replica trims its log only within the cut of its newest group record. Each cut covers the one
+    /// before, so of any two members, one holds all that the other has discarded.
+    fn trimmable(cut: &Timestamp, held: &Timestamp) -> Timestamp { cut.clone() }
+
+    /// Only a record that every member has lets a replica forget identifiers. A member that lacks a trimmed
+    /// record can still record the requests that this record acknowledges.
+    fn is_common(key: RecordKey, everywhere: &Timestamp) -> bool { key.seq <= everywhere.get(key.origin) }
+
+    /// A member needs a copy if a peer has trimmed records that it lacks.
+    fn needs_copy(trimmed: &Timestamp, held: &Timestamp) -> bool { !held.covers(trimmed) }
+
+    /// A member installs a copy only if the copy holds every record that has left its own log.
+    fn may_install(copied: &Timestamp, discarded: &Timestamp) -> bool { copied.covers(discarded) }
+
+    /// A member adds the records of its own log to a copy. It can have acknowledged them.
+    fn replays_log() -> bool { true }
+
+    /// A member keeps its own promises in the vote, and never takes over those in a copy.
+    fn keeps_own_votes() -> bool { true }
+
+    // ---- periods ----
+
+    /// A member records a new update only within one period of its own. The others keep the identifiers of
+    /// these periods for it, however long it is absent.
+    fn is_in_window(period: Period, own: Period) -> bool { period.abs_diff(own) <= 1 }
+
+    /// A renewal moves a member to the newest period only if it has confirmed the present group. The cut then
+    /// has all records that the member made in the window that it gives up.
+    fn moves(has_confirmed: bool) -> bool { has_confirmed }
+
+    /// The identifiers of the newest window stay, and those of later periods. Their records can arrive before
+    /// their group record.
+    fn is_recent(period: Period, newest: Period) -> bool { period.saturating_add(1) >= newest }
+
+    /// A member that has not learnt of its last move still records in its previous window.
+    fn may_have_recorded(period: Period, own: Period, previous: Period) -> bool {
+        period.abs_diff(own) <= 1 || period.abs_diff(previous) <= 1
+    }
+
+    /// The windows of a lost member count until its entry is closed, because further records of it can
+    /// arrive.
+    fn keeps_window(state: MemberState) -> bool { state != MemberState::Free }
+
+    /// The identifier of a blocked record outlasts its period, because the record can be a second one.
+    fn keeps_blocked_identifiers() -> bool { true }
+
+    /// An ordered update gets a position only while all replicas keep the identifiers of its period.
+    fn may_order(is_live: bool) -> bool { is_live }
 
     // ---- subscriptions ----
 
@@ -318,9 +374,8 @@ rules! {
     /// A reader needs a copy if its next record of an origin has left the log, and is not a recent one.
     fn is_too_old(known: u64, discarded: u64) -> bool { known < discarded }
 
-    /// A reader may discard only the records that its member has discarded, because it forgets identifiers
-    /// with them.
-    fn everywhere_for_reader(discarded: &Timestamp, held: &Timestamp) -> Timestamp { discarded.clone() }
+    /// A reader forgets identifiers only with the records that its member knows every member to have.
+    fn everywhere_for_reader(everywhere: &Timestamp, held: &Timestamp) -> Timestamp { everywhere.clone() }
 
     /// A reader that holds a lost record needs a copy. Otherwise it would differ from the members forever.
     fn reader_drops_lost() -> bool { true }

@@ -152,7 +152,8 @@ pub enum ClientError {
     /// retries for as long as it is used; the update takes effect at most once.
     ///
     /// This includes a refused update, if another copy of it got no reply. The session does not retry after
-    /// [`Refusal::ServiceFailed`] and [`Refusal::Invalid`], so its later updates can overtake this one.
+    /// [`Refusal::ServiceFailed`], [`Refusal::Invalid`] and [`Refusal::OutsideWindow`], so its later updates
+    /// can overtake this one.
     #[error("update {id:?} may or may not take effect: {}", unknown_cause(.refused, .missing))]
     OutcomeUnknown {
         /// The update.
@@ -239,10 +240,14 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
             "the request would have to wait, but too many are waiting at the replica, or it has \
              `missing_dependencies = \"reject\"`; or updates of this client made the service panic. Try again"
         }
+        Refusal::OutsideWindow { .. } => {
+            "the update or its session token is too old for the replica, or the replica has been cut off \
+             from the others for long. The replica cannot tell whether an earlier attempt has taken effect"
+        }
         Refusal::DiskFull => "its disk is full",
         Refusal::LogFull => {
             "its log is full of updates that an absent replica lacks. `chinwag doctor` names that replica; \
-             start it, or remove it with `chinwag remove --lost`"
+             start it, so that a majority of the members answers"
         }
         Refusal::UnknownSession => {
             "this cluster has not issued the session token or position: it was edited, or its cluster was \

@@ -203,7 +203,8 @@ impl<S: Service> Session<S> {
             Operation::Query(query) => requests.submit_request(&cx, id, Request::Query(query))?,
             Operation::Persistent(op) => requests.submit_persistent(&cx, id, op)?,
             Operation::Keyed { key, client, op } => {
-                let of_key = key.identifier::<S>(&requests.dispatcher().state().ts);
+                let of_key =
+                    key.identifier::<S>(&requests.dispatcher().state().ts, requests.token_period());
                 requests.submit_keyed(
                     &mut cx,
                     id,
@@ -326,7 +327,7 @@ impl<S: Service> Session<S> {
 
     /// Returns a token of all that the session has seen. Another session continues from it.
     pub fn token(&self) -> SessionToken {
-        self.trust.token(self.setup.codec.cluster, self.seen())
+        self.trust.token(self.setup.codec.cluster, self.seen(), self.state().period)
     }
 
     /// Continues after another session: from now on, this session sees all that the other one has seen.
@@ -359,6 +360,7 @@ impl<S: Service> Session<S> {
         let seen = &dispatcher.state().ts;
         if context.issuer.is_none_or(|issuer| self.trust.adopt(issuer, &context.seen, seen)) {
             dispatcher.observe(&context.seen);
+            dispatcher.observe_period(context.period);
             if let Some(group) = &context.group {
                 self.replicas.adopt_group(group);
             }
@@ -566,7 +568,8 @@ impl<S: Service> Session<S> {
         packet: Packet<S>,
         bytes: &[u8],
     ) {
-        let Evidence { secret, timeline, standing, .. } = self.setup.codec.evidence_in(bytes);
+        let Evidence { secret, timeline, standing, period, .. } =
+            self.setup.codec.evidence_in(bytes);
         let name = MemberName { id, generation: standing.generation };
         let Some(sender) = self.replicas.roster().sender(name, from) else { return };
         if let Packet::Restores(restores) = &packet {
@@ -583,6 +586,10 @@ impl<S: Service> Session<S> {
                 sender,
                 Sighting { name, epoch: standing.epoch, issuer, entries },
             );
+        }
+        if verdict == Verdict::Accepted {
+            let (requests, _, cx) = self.split(now);
+            requests.dispatcher_mut().on_period(&cx, period);
         }
         if !was_verified && issuer.is_some() && !(verdict == Verdict::Outdated && is_reader) {
             let (requests, _, mut cx) = self.split(now);

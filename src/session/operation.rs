@@ -2,7 +2,7 @@
 
 use super::{roster::KnownGroup, trust::Issuer};
 use crate::{
-    protocol::{ClientId, Order, ReplicaId, RequestId, Service, Timestamp},
+    protocol::{ClientId, Order, Period, ReplicaId, RequestId, Service, Timestamp},
     session::ClientError,
     wire::Status,
 };
@@ -126,6 +126,7 @@ pub struct CausalContext {
     pub(super) replica: Option<SocketAddr>,
     pub(super) group: Option<KnownGroup>,
     pub(super) issuer: Option<Issuer>,
+    pub(super) period: Period,
 }
 
 /// The name under which any client of the cluster can repeat an update.
@@ -148,11 +149,11 @@ impl IdempotencyKey {
         ClientId(u64::from_be_bytes(*name.first_chunk().expect("a digest has 32 bytes")))
     }
 
-    /// Returns the identifier of the update with these dependencies.
+    /// Returns the identifier of the update with these dependencies, in this period.
     ///
     /// Each replica applies the first record of an identifier that it gets. So the identifier covers all that
     /// `Service::apply` can see, including the version that gives the operation its meaning.
-    pub fn identifier<S: Service>(&self, prev: &Timestamp) -> RequestId {
+    pub fn identifier<S: Service>(&self, prev: &Timestamp, period: Period) -> RequestId {
         let name = Sha256::digest(&self.name);
         let mut digest = Sha256::new().chain_update(name).chain_update(self.operation);
         digest.update(self.number.to_be_bytes());
@@ -161,6 +162,7 @@ impl IdempotencyKey {
         if crate::testing::seeded::SeededBug::KeyOmitsDependencies.is_active() {
             return RequestId::of_key(self.client_id(), self.number, digest.finalize().into());
         }
+        digest.update(period.to_be_bytes());
         // A new member adds a zero, which must not change the identifier.
         for (origin, count) in prev.entries().filter(|(_, count)| *count > 0) {
             digest.update(origin.0.to_be_bytes());
@@ -201,7 +203,7 @@ mod tests {
         let all = [Timestamp::from_iter([1, 0]), Timestamp::from_iter([0, 1]), ordered];
 
         let ids: std::collections::BTreeSet<_> =
-            all.iter().map(|prev| key.identifier::<Counter>(prev)).collect();
+            all.iter().map(|prev| key.identifier::<Counter>(prev, 0)).collect();
 
         assert_eq!(ids.len(), 3);
     }

@@ -1,9 +1,12 @@
 mod members;
+mod periods;
 
 use super::*;
 use crate::{
-    protocol::{ClusterSecret, Membership, Restore, Update},
+    host::{Host, HostConfig},
+    protocol::{ClusterSecret, Membership, ReplicaManager, Restore, Update},
     services::Counter,
+    storage::MemoryStorage,
     wire::{Claim, ClusterId},
 };
 
@@ -29,6 +32,13 @@ fn address(port: u16) -> SocketAddr {
 
 fn session(port: Option<u16>) -> Session<Counter> {
     Session::new(setup(port), Membership::of(1).zero())
+}
+
+/// Returns the status of a single replica without updates.
+fn empty_status() -> Status {
+    let node = ReplicaManager::new(ReplicaId(0), Membership::of(1));
+    let config = HostConfig::without_handshake(node, setup(None).codec);
+    Host::<Counter, _>::open(config, MemoryStorage::default(), (), START).unwrap().status()
 }
 
 fn transmits(session: &mut Session<Counter>) -> Vec<Transmit> {
@@ -405,11 +415,7 @@ fn status_from_before_the_restore_is_forgotten() {
     let sent = transmits(&mut session);
     let request = session.setup.codec.decode::<Counter>(&sent[0].bytes);
     let Packet::StatusRequest { round } = request.unwrap().1 else { panic!("it asks") };
-    let node = crate::protocol::ReplicaManager::new(ReplicaId(0), Membership::of(1));
-    let config = crate::host::HostConfig::without_handshake(node, session.setup.codec);
-    let storage = crate::storage::MemoryStorage::default();
-    let host = crate::host::Host::<Counter, _>::open(config, storage, (), START).unwrap();
-    let status = Status { replica_ts: Timestamp::from_iter([7]), ..host.status() };
+    let status = Status { replica_ts: Timestamp::from_iter([7]), ..empty_status() };
     reply_in(0, &mut session, &Packet::Status(round, status));
     assert!(session.replicas.status(Contact(0)).is_some());
 

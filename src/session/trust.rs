@@ -9,7 +9,7 @@
 //! timestamp against the restores of the cluster before it continues in a later timeline.
 
 use crate::{
-    protocol::{ClusterSecret, Refusal, Restore, Timestamp},
+    protocol::{ClusterSecret, Period, Refusal, Restore, Timestamp},
     wire::{Claim, ClusterId, Codec, SessionError, SessionToken},
 };
 use std::time::Duration;
@@ -235,6 +235,11 @@ impl Trust {
         self.issuer
     }
 
+    /// Returns the time of the last reply of a member.
+    pub fn heard_at(&self) -> Option<Duration> {
+        self.heard_at
+    }
+
     pub fn is_verified(&self) -> bool {
         self.unverified.is_empty()
     }
@@ -245,11 +250,11 @@ impl Trust {
     }
 
     /// Returns the token of a session that has seen `seen`. Unverified claims keep their own signatures.
-    pub fn token(&self, cluster: ClusterId, seen: &Timestamp) -> SessionToken {
+    pub fn token(&self, cluster: ClusterId, seen: &Timestamp, period: Period) -> SessionToken {
         if self.is_verified() {
             let claim =
                 self.issuer.map_or_else(|| Claim::new(None, seen), |issuer| issuer.claim(seen));
-            return SessionToken::of(cluster, &[claim]);
+            return SessionToken::of(cluster, &[claim.in_period(period)]);
         }
         let mut claims = self.unverified.clone();
         if !Claim::merged(&claims, seen.len()).covers(seen) {

@@ -31,7 +31,7 @@ use std::{
 };
 
 /// The version of the file format. A file of another version is refused.
-pub const BACKUP_VERSION: u16 = 4;
+pub const BACKUP_VERSION: u16 = 5;
 
 const TITLE: &str = "chinwag backup\n";
 

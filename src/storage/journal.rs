@@ -40,6 +40,7 @@ fn write<S: Service>(out: &mut Writer, change: &Change<S>, flags: u8) {
         Change::PassGap { gap } => drop(out.put(&(5 | flags)).put(gap)),
         Change::Enter { group, is_member } => drop(out.put(&(6 | flags)).put(group).put(is_member)),
         Change::Leave { command } => drop(out.put(&(7 | flags)).put(command)),
+        Change::Trim { upto } => drop(out.put(&(8 | flags)).timestamp(upto)),
     }
 }
 
@@ -79,6 +80,7 @@ fn read<S: Service>(reader: &mut Reader<'_>) -> Result<Vec<Change<S>>, DecodeErr
             5 => Change::PassGap { gap: changes::read_gap(reader)? },
             6 => Change::Enter { group: changes::read_group(reader)?, is_member: reader.take()? },
             7 => Change::Leave { command: changes::read_command(reader)?.into() },
+            8 => Change::Trim { upto: reader.timestamp()? },
             _ => return Err(DecodeError::Kind),
         });
     }

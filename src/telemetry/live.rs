@@ -110,7 +110,7 @@ pub(crate) fn live_view<S: Service>(
     let replica = &state.replica;
     let counts = [
         ("records in the log", replica.log_len()),
-        ("updates in the deduplication table", replica.executed().len()),
+        ("updates in the deduplication table", replica.executed_count()),
         ("blocked queries", state.waiting.len()),
     ];
     let long = counts.into_iter().filter(|(_, count)| *count > ROWS_MAX);
@@ -140,8 +140,8 @@ pub fn state_view<S: Service>(
     let log: BTreeMap<_, _> =
         waiting.iter().map(|record| (record.key(), (record.clone(), true))).chain(stable).collect();
     let log = log.values().map(|(record, waits)| log_row(record, *waits, value_ts, &op));
-    let executed = replica.executed().iter().take(rows_max);
-    let executed = executed.map(|(id, ts)| json!({ "id": shows(&*id), "ts": entries(&ts) }));
+    let executed = replica.executed().take(rows_max);
+    let executed = executed.map(|(id, ts)| json!({ "id": shows(&id), "ts": entries(&ts) }));
     let peers = (0..).map(ReplicaId).zip(&state.known_by_peer);
     let peers = peers.map(|(peer, ts)| json!({ "id": shows(&peer), "ts": entries(ts) }));
     let queries = state.waiting.iter().take(rows_max).map(|(id, query)| {

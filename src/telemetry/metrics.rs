@@ -287,7 +287,7 @@ impl Metrics {
         gauges.log.set(whole(replica.log_len() as u64));
         gauges.failed.set(whole(replica.failed_records().count() as u64));
         gauges.pending.set(whole(replica.pending_count() as u64));
-        gauges.executed.set(whole(replica.executed().len() as u64));
+        gauges.executed.set(whole(replica.executed_count() as u64));
         for each in Readiness::ALL {
             let gauge = gauges.readiness.get_or_create_owned(&[("state", word(each.word()))]);
             gauge.set((each == readiness).into());

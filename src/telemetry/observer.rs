@@ -249,6 +249,7 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
         let records = changes.iter().map(|change| match change {
             Change::Log { records, .. } => records.len(),
             Change::Discard { .. }
+            | Change::Trim { .. }
             | Change::Join { .. }
             | Change::Accept { .. }
             | Change::RaiseBarrier { .. }

@@ -175,7 +175,7 @@ impl<S: Service> Observer<S> for Recorder {
             }
             StepInput::Handled(Input::Timer(timer)) => TraceInput::Timer(*timer),
             // Only clients get these inputs.
-            StepInput::Handled(Input::Request(_) | Input::Cancel(_)) => return,
+            StepInput::Handled(Input::Request(_) | Input::Cancel(_) | Input::Trim(_)) => return,
             StepInput::Refused(from, message, reason) => {
                 TraceInput::Refused { from, message: message.clone(), reason }
             }

@@ -223,7 +223,7 @@ impl TraceState {
             discarded: replica.discarded().clone(),
             log: replica.log_len() as u64,
             pending: replica.pending_count() as u64,
-            dedup_entries: replica.executed().len() as u64,
+            dedup_entries: replica.executed_count() as u64,
             known_by_peer: known_by_peer.clone(),
             pending_acks: pending_acks.clone(),
             unsent: *unsent,

@@ -196,15 +196,17 @@ pub trait Service: Datum + Default {
         let _ = update;
     }
 
-    /// Reports that every replica has applied each update whose timestamp `everywhere` covers, so that the
-    /// service can drop tombstones. A read-only replica does not wait for other read-only replicas.
+    /// Reports that this replica has applied each update whose timestamp `everywhere` covers, and that these
+    /// updates have left its log, so that the service can drop tombstones. Every member has these updates, or
+    /// will replace its value by a copy that has them.
     ///
     /// Compare whole timestamps, with [`Timestamp::covers`]. A single entry proves nothing, because an update
     /// with missing dependencies can be overtaken by later updates of the same replica.
     ///
     /// Replicas call this method at different times, so it must change no answer, now or later. A client
     /// that has not seen a settled update can still send a concurrent one. The model checker and the
-    /// simulator find a tombstone that is dropped although such an update needs it.
+    /// simulator find a tombstone that is dropped although such an update needs it. When a member returns
+    /// from a long absence, [`Service::merge_duplicate`] can follow for a settled update.
     fn settled(&mut self, everywhere: &Timestamp) {
         let _ = everywhere;
     }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::{net::SocketAddr, sync::Arc};
 
 /// Maximum size of an encoded group record, in bytes.
-pub const GROUP_BYTES_MAX: usize = MEMBERS_MAX as usize * (ADDRESS_BYTES_MAX + 80);
+pub const GROUP_BYTES_MAX: usize = MEMBERS_MAX as usize * (ADDRESS_BYTES_MAX + 96);
 
 /// The highest number from which entries may continue, so that they stay far below [`COUNT_MAX`].
 const FLOOR_MAX: u64 = COUNT_MAX / 2;
@@ -70,6 +70,12 @@ pub(crate) fn read_optional_group(
     if reader.take()? { read_group(reader).map(Some) } else { Ok(None) }
 }
 
+/// Reads the records that the sender of gossip has trimmed.
+pub(crate) fn read_trimmed(reader: &mut Reader<'_>) -> Result<Option<Timestamp>, DecodeError> {
+    let trimmed: Option<Timestamp> = reader.take()?;
+    trimmed.as_ref().is_none_or(fits).then_some(trimmed).ok_or(DecodeError::Count)
+}
+
 pub(crate) fn read_command(reader: &mut Reader<'_>) -> Result<GroupCommand, DecodeError> {
     checked(reader.take()?)
 }
@@ -84,7 +90,7 @@ fn checked(command: GroupCommand) -> Result<GroupCommand, DecodeError> {
             address.len() <= ADDRESS_BYTES_MAX && *directory != 0
         }
         GroupAction::Leave { held, .. } => fits(held),
-        GroupAction::RemoveLost { .. } => true,
+        GroupAction::RemoveLost { .. } | GroupAction::Renew { .. } => true,
         GroupAction::Recover { survivors, floor } => {
             survivors.len() <= MEMBERS_MAX.into() && *floor <= FLOOR_MAX
         }

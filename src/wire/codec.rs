@@ -5,7 +5,7 @@
 //! service's version, from which a program of a near version infers the whole number.
 
 use crate::{
-    protocol::{ClusterSecret, Membership, Service, ServiceTypes, Standing},
+    protocol::{ClusterSecret, Membership, Period, Service, ServiceTypes, Standing},
     wire::{ClusterId, InstanceId, VALUE_BYTES_DEFAULT},
 };
 
@@ -21,6 +21,10 @@ pub struct Codec {
     pub(crate) founders: u16,
     /// The epoch and the generation that a replica adds to its messages.
     pub(crate) standing: Standing,
+    /// The period that a replica adds to its messages.
+    pub(crate) period: Period,
+    /// Whether the members of a replica have never changed, although it can have group records.
+    pub(crate) has_founders: bool,
     /// The version of the service that answers are written for. `None`: that of the service itself.
     pub(crate) service_version: Option<u32>,
     /// The fingerprint of the sender's types. Zero: it is not known, or the sender does not use the types.
@@ -40,7 +44,7 @@ pub struct Codec {
 }
 
 /// The version of the wire format. Messages of other versions are dropped and counted.
-pub const WIRE_VERSION: u8 = 5;
+pub const WIRE_VERSION: u8 = 6;
 
 /// How many bits of the byte the wire version has.
 const WIRE_BITS: u8 = 4;
@@ -59,6 +63,8 @@ impl Codec {
             membership,
             founders: membership.replicas,
             standing: Standing { epoch: 0, generation: 0 },
+            period: 0,
+            has_founders: false,
             value_bytes_max,
             service_version: None,
             types: 0,

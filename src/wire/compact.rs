@@ -14,7 +14,7 @@ const NEXT: u8 = 0x10;
 const SAME_FRONT_END: u8 = 0x20;
 /// The record acknowledges all earlier requests of its client, because the client waited for each reply.
 const WAITED: u8 = 0x40;
-/// The record has the same dependencies as the previous one.
+/// The record has the same period and dependencies as the previous one.
 const SAME_PAST: u8 = 0x80;
 
 const ORIGIN: u8 = 0x0f;
@@ -50,13 +50,13 @@ fn write_record<S: Service>(
     record: &LogRecord<S>,
 ) {
     let RecordKey { origin, seq } = record.key();
-    let Update { id, acknowledged, prev, op } = &record.update;
+    let Update { id, period, acknowledged, prev, op } = &record.update;
     let is_next = |b: &LogRecord<S>| b.key().origin == origin && b.key().seq + 1 == seq;
     let left_out = [
         (NEXT, before.is_some_and(is_next)),
         (SAME_FRONT_END, before.is_some_and(|b| b.update.id.front_end == id.front_end)),
         (WAITED, *acknowledged == id.serial),
-        (SAME_PAST, before.is_some_and(|b| b.update.prev == *prev)),
+        (SAME_PAST, before.is_some_and(|b| b.update.prev == *prev && b.update.period == *period)),
     ];
     let flags = left_out.iter().filter(|(_, is)| *is).fold(0, |all, (flag, _)| all | flag);
     out.raw(&[origin.0.to_le_bytes()[0] & ORIGIN | flags]);
@@ -71,7 +71,7 @@ fn write_record<S: Service>(
         out.serial(*acknowledged);
     }
     if flags & SAME_PAST == 0 {
-        out.timestamp(prev);
+        out.put(period).timestamp(prev);
     }
     out.data::<S>(op).barrier(record);
 }
@@ -112,11 +112,11 @@ fn read_record<S: Service>(
     if acknowledged > serial {
         return Err(DecodeError::Acknowledged);
     }
-    let prev = match first & SAME_PAST {
-        0 => reader.timestamp()?,
-        _ => before_it?.update.prev.clone(),
+    let (period, prev) = match first & SAME_PAST {
+        0 => (reader.take()?, reader.timestamp()?),
+        _ => before_it.map(|before| (before.update.period, before.update.prev.clone()))?,
     };
     let id = RequestId { front_end, serial };
-    let update = Update { id, acknowledged, prev, op: reader.op::<S>()? };
+    let update = Update { id, period, acknowledged, prev, op: reader.op::<S>()? };
     reader.made(origin, seq, update)
 }

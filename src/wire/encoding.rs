@@ -10,7 +10,7 @@ use crate::{
     encoding::{DataError, erased::Earlier},
     protocol::{
         ClientId, Gossip, LogRecord, MEMBERS_MAX, Message, Refusal, ReplicaId, RequestId, Sender,
-        Service, ServicePanic, ServiceTypes, Timestamp, reason_to_decline,
+        Service, ServicePanic, ServiceTypes, Standing, Timestamp, reason_to_decline,
     },
     wire::{
         Codec, DecodeError, Direction, EncodeError, Evidence, Flow, HEADER_BYTES,
@@ -105,12 +105,15 @@ impl Codec {
             self.standing.epoch > 0 && direction(kind) == Some(Direction::BetweenReplicas);
         let own = self.secret.filter(|_| is_for_peer).map(|secret| secret.identity);
         let timeline = if secret.is_some() || is_for_peer { self.timeline } else { 0 };
-        let standing = self.standing;
+        // A client would ask for the group, although its configuration has all members.
+        let is_hidden = self.has_founders && direction(kind) == Some(Direction::ToClient);
+        let standing = if is_hidden { Standing::default() } else { self.standing };
         Evidence {
             identity: own.or(self.identity),
             secret,
             timeline,
             standing,
+            period: self.period,
             ..Evidence::default()
         }
     }

@@ -6,7 +6,7 @@ use super::{
     Flow,
     fields::{DecodeError, Reader, Writer},
 };
-use crate::protocol::{ClusterSecret, Standing};
+use crate::protocol::{ClusterSecret, Period, Standing};
 
 const HAS_STANDING: u8 = 0x04;
 const HAS_FLOW: u8 = 0x08;
@@ -28,6 +28,8 @@ pub(crate) struct Evidence {
     /// From a replica: its epoch and its generation. A client sees by the epoch that the members have
     /// changed.
     pub standing: Standing,
+    /// From a replica: the period around which it records updates.
+    pub period: Period,
     /// In gossip: digests of the sender's records. `storage/digests.rs` selects the records.
     pub digests: Vec<u64>,
     /// Between replicas: the state of the flow of records.
@@ -46,8 +48,12 @@ impl Evidence {
             | self.secret.map_or(0, |_| HAS_SECRET)
             | self.flow.as_ref().map_or(0, |_| HAS_FLOW)
             | timeline
-            | if self.standing.epoch == 0 { 0 } else { HAS_STANDING }
+            | if self.has_standing() { HAS_STANDING } else { 0 }
             | digests
+    }
+
+    fn has_standing(&self) -> bool {
+        self.standing.epoch != 0 || self.period != 0
     }
 
     pub(super) fn write(&self, out: &mut Writer) {
@@ -60,8 +66,8 @@ impl Evidence {
         if self.timeline != 0 {
             out.put(&self.timeline);
         }
-        if self.standing.epoch != 0 {
-            out.put(&self.standing.epoch).put(&self.standing.generation);
+        if self.has_standing() {
+            out.put(&self.standing.epoch).put(&self.standing.generation).put(&self.period);
         }
         if !self.digests.is_empty() {
             out.put(&self.digests.len());
@@ -87,6 +93,7 @@ impl Evidence {
         }
         if flags & HAS_STANDING != 0 {
             evidence.standing = Standing { epoch: reader.count()?, generation: reader.take()? };
+            evidence.period = reader.take()?;
         }
         if flags & HAS_DIGESTS != 0 {
             for _ in 0..reader.count()? {

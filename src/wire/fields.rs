@@ -57,13 +57,13 @@ fn written_entries(ts: &Timestamp) -> usize {
 
 /// Returns the size of an encoded update, in bytes.
 pub(crate) fn update_bytes<S: Service>(update: &Update<S>) -> Result<usize, EncodeError> {
-    let Update { id, acknowledged, prev, op } = update;
+    let Update { id, period, acknowledged, prev, op } = update;
     let serial = |of: &Serial| number_bytes(of.incarnation) + number_bytes(of.number);
     let ordered = Some(prev.ordered()).filter(|count| *count > 0);
     let counts = prev.counts().take(written_entries(prev)).chain(ordered);
     let counts = 1 + counts.map(number_bytes).sum::<usize>();
     let op = encoding::size::<S, _>(op).map_err(EncodeError::Service)?;
-    Ok(serial(&id.serial) + serial(acknowledged) + counts + op)
+    Ok(serial(&id.serial) + serial(acknowledged) + number_bytes(*period) + counts + op)
 }
 
 /// Returns the size of an encoded record, in bytes. `has_order`: the message also has the number of ordered
@@ -151,8 +151,8 @@ impl Writer {
 
     /// Writes an update without its client, which the reader knows.
     pub fn update<S: Service>(&mut self, update: &Update<S>) -> &mut Self {
-        let Update { id, acknowledged, prev, op } = update;
-        self.serial(id.serial).serial(*acknowledged).timestamp(prev).data::<S>(op)
+        let Update { id, period, acknowledged, prev, op } = update;
+        self.serial(id.serial).serial(*acknowledged).put(period).timestamp(prev).data::<S>(op)
     }
 
     pub fn record<S: Service>(&mut self, record: &LogRecord<S>) -> &mut Self {
@@ -361,7 +361,8 @@ impl<'a> Reader<'a> {
         if acknowledged > id.serial {
             return Err(DecodeError::Acknowledged);
         }
-        Ok(Update { id, acknowledged, prev: self.timestamp()?, op: self.op::<S>()? })
+        let period = self.take()?;
+        Ok(Update { id, period, acknowledged, prev: self.timestamp()?, op: self.op::<S>()? })
     }
 
     pub fn record<S: Service>(&mut self) -> Result<LogRecord<S>, DecodeError> {

@@ -346,7 +346,8 @@ pub(super) fn read_gossip<S: Service>(
         0 => GroupReport::default(),
         HAS_GROUP => {
             let sender = Standing { epoch: reader.count()?, generation: reader.take()? };
-            GroupReport { sender, record: changes::read_optional_group(reader)? }
+            let record = changes::read_optional_group(reader)?;
+            GroupReport { sender, record, trimmed: changes::read_trimmed(reader)? }
         }
         _ => return Err(DecodeError::Malformed),
     };
@@ -439,6 +440,7 @@ pub(super) fn write_gossip<'a, S: Service>(
     out.put(complete).put(&(if *asks { ASKS } else { 0 } | if has_group { HAS_GROUP } else { 0 }));
     if has_group {
         out.put(&group.sender.epoch).put(&group.sender.generation).put(&group.record);
+        out.put(&group.trimmed);
     }
     out.timestamp(ts).put(&table.len());
     for row in table {

@@ -3,7 +3,7 @@
 //! A token can be copied, and another session can continue after it. `session/trust.rs` verifies tokens.
 
 use crate::{
-    protocol::{ClusterSecret, Timestamp},
+    protocol::{ClusterSecret, Period, Timestamp},
     wire::{ClusterId, Codec, Reader, Signature, Writer, signature::sign},
 };
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,9 @@ const TOKEN_KINDS: [u8; 2] = [5, 6];
 
 /// A flag in the first byte of a claim: a timeline follows the signature.
 const HAS_TIMELINE: u8 = 0x10;
+
+/// A flag in the first byte of a claim: a period follows the timeline.
+const HAS_PERIOD: u8 = 0x20;
 const TOKEN_PREFIX: &str = "cw";
 
 /// A signed timestamp in a token. A token has several only if its session could not verify them yet.
@@ -32,6 +35,9 @@ pub(crate) struct Claim {
     /// The timeline in which the updates were seen. It needs no signature, because it only tells a session
     /// when to look for lost updates, and replicas check each request themselves.
     timeline: u64,
+    /// The period of an update that has an idempotency key and this token. It needs no signature, because the
+    /// identifier of that update covers it.
+    period: Period,
     ts: Timestamp,
 }
 
@@ -39,7 +45,7 @@ impl Claim {
     /// Signs a timestamp. Without a secret, the claim is valid only if it contains no updates.
     pub fn new(secret: Option<ClusterSecret>, ts: &Timestamp) -> Self {
         let identity = secret.unwrap_or_default().identity;
-        Self { identity, signature: sign(secret, ts, None), timeline: 0, ts: ts.clone() }
+        Self { identity, signature: sign(secret, ts, None), timeline: 0, period: 0, ts: ts.clone() }
     }
 
     /// Returns this claim for a cluster whose latest restore has this start.
@@ -47,9 +53,16 @@ impl Claim {
         Self { timeline, ..self }
     }
 
+    /// Returns this claim for a session that is in this period.
+    pub fn in_period(self, period: Period) -> Self {
+        Self { period, ..self }
+    }
+
     /// Checks that the cluster with this secret has issued the claim.
     pub fn verify(&self, secret: ClusterSecret) -> Result<(), SessionError> {
-        if *self == Self::new(Some(secret), &self.ts).in_timeline(self.timeline) {
+        if *self
+            == Self::new(Some(secret), &self.ts).in_timeline(self.timeline).in_period(self.period)
+        {
             Ok(())
         } else {
             Err(SessionError::NotIssued)
@@ -81,6 +94,10 @@ impl Claim {
         self.timeline
     }
 
+    pub fn period(&self) -> Period {
+        self.period
+    }
+
     pub fn ts(&self) -> &Timestamp {
         &self.ts
     }
@@ -89,13 +106,17 @@ impl Claim {
 impl SessionToken {
     pub(crate) fn of(cluster: ClusterId, claims: &[Claim]) -> Self {
         let mut out = Writer::default();
-        for Claim { identity, signature, timeline, ts } in claims {
+        for Claim { identity, signature, timeline, period, ts } in claims {
             out.with_order(|out, ordered| {
                 let flag = if *timeline == 0 { 0 } else { HAS_TIMELINE };
+                let flag = if *period == 0 { flag } else { flag | HAS_PERIOD };
                 out.raw(&[TOKEN_KINDS[usize::from(ordered)] | flag]).raw(&cluster.0.to_le_bytes());
                 out.raw(identity).raw(&signature.to_le_bytes());
                 if *timeline != 0 {
                     out.put(timeline);
+                }
+                if *period != 0 {
+                    out.put(period);
                 }
                 out.timestamp(ts);
             });
@@ -110,17 +131,19 @@ impl SessionToken {
         let mut reader = Reader::new(&self.0, codec.membership);
         while !reader.is_empty() {
             let [first, cluster @ ..] = reader.array::<9>().map_err(SessionError::Malformed)?;
-            let kind = first & !HAS_TIMELINE;
+            let kind = first & !(HAS_TIMELINE | HAS_PERIOD);
             if codec.cluster.0.to_le_bytes() != cluster || !TOKEN_KINDS.contains(&kind) {
                 return Err(SessionError::Foreign);
             }
             reader.with_order(kind == TOKEN_KINDS[1]);
             let identity = reader.array().map_err(SessionError::Malformed)?;
             let signature = u128::from_le_bytes(reader.array().map_err(SessionError::Malformed)?);
-            let timeline = if first == kind { Ok(0) } else { reader.count() };
+            let timeline = if first & HAS_TIMELINE == 0 { Ok(0) } else { reader.count() };
             let timeline = timeline.map_err(SessionError::Malformed)?;
+            let period = if first & HAS_PERIOD == 0 { Ok(0) } else { reader.take() };
+            let period = period.map_err(SessionError::Malformed)?;
             let ts = reader.timestamp().map_err(SessionError::Malformed)?;
-            claims.push(Claim { identity, signature, timeline, ts });
+            claims.push(Claim { identity, signature, timeline, period, ts });
         }
         claims.retain(|claim| claim.is_signed() || claim.ts.weight() > 0);
         Ok(claims)

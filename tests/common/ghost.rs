@@ -153,7 +153,10 @@ impl Hook<Transcript> for Ghost {
             match change {
                 Change::Log { records, .. } => self.logged(me, records),
                 Change::Discard { upto } => self.discarded(me, upto, &after.replica),
-                Change::PassGap { .. } | Change::Enter { .. } | Change::Leave { .. } => {
+                Change::PassGap { .. }
+                | Change::Trim { .. }
+                | Change::Enter { .. }
+                | Change::Leave { .. } => {
                     unreachable!("the members are fixed")
                 }
                 Change::Join { .. } | Change::Accept { .. } | Change::RaiseBarrier { .. } => {}
@@ -166,7 +169,7 @@ impl Hook<Transcript> for Ghost {
         for (_, message) in &fx.sends {
             self.said(me, &after.replica, message);
         }
-        let ids = |state: &ManagerState<_>| state.replica.executed().keys().map(|id| *id).collect();
+        let ids = |state: &ManagerState<_>| state.replica.executed().map(|(id, _)| id).collect();
         let had: BTreeSet<RequestId> = ids(before);
         let has: BTreeSet<RequestId> = ids(after);
         self.forgotten[me.index()].extend(had.difference(&has));

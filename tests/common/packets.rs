@@ -58,6 +58,7 @@ pub fn op() -> impl Strategy<Value = StoreOp> {
 pub fn update() -> impl Strategy<Value = Update<Store>> {
     (request_id(), serial(), timestamp(), op()).prop_map(|(id, acknowledged, prev, op)| Update {
         id,
+        period: 0,
         acknowledged: acknowledged.min(id.serial),
         prev,
         op,
@@ -98,6 +99,7 @@ fn report() -> impl Strategy<Value = GroupReport> {
         GroupReport {
             sender: Standing { epoch, generation },
             record: has_record.then(|| Arc::new(group)),
+            trimmed: (generation > 1).then(|| GROUP.zero().with(ReplicaId(1), epoch)),
         }
     });
     prop_oneof![Just(GroupReport::default()), changed]

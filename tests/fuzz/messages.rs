@@ -68,7 +68,7 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
     let message = Packet::Message;
     let command = GroupCommand { changes: 0, action: GroupAction::RemoveLost { id: ReplicaId(2) } };
     let record = Some(Group { epoch: 1, ..Group::founding(Membership::of(3), &[]) }.into());
-    let group = GroupReport { sender: Standing { epoch: 1, generation: 0 }, record };
+    let group = GroupReport { sender: Standing { epoch: 1, generation: 0 }, record, trimmed: None };
     vec![
         ("update", client, message(Message::Update(update(300)))),
         (
@@ -116,7 +116,7 @@ fn update(number: u64) -> Update<Store> {
     let serial = Serial { incarnation: 1, number };
     let id = RequestId { front_end: ClientId(77), serial };
     let op = StoreOp::Put { key: "door".into(), value: "open".repeat(number as usize % 9) };
-    Update { id, acknowledged: serial, prev: Timestamp::from_iter([0, 600, 1]), op }
+    Update { id, period: 0, acknowledged: serial, prev: Timestamp::from_iter([0, 600, 1]), op }
 }
 
 pub fn gossip(records: u64, with_table: bool) -> Gossip<Store> {

@@ -53,7 +53,7 @@ pub static INVARIANTS: &[Invariant] = &[
         name: "the value reflects every timestamp in the deduplication table",
         holds: |s| {
             let replica = &s.after.replica;
-            replica.executed().values().all(|ts| replica.value_ts().covers(&ts))
+            replica.executed().all(|(_, ts)| replica.value_ts().covers(&ts))
         },
         seeded_bug: "never advances the value timestamp",
     },
@@ -164,16 +164,15 @@ fn what_does_not_wait_is_reflected(s: Step<'_>) -> bool {
 
 fn what_ran_is_known(s: Step<'_>) -> bool {
     let replica = &s.after.replica;
-    let known = |id: &RequestId| {
-        replica.executed().contains_key(id) || replica.finished(id.front_end) > id.serial
-    };
+    let known =
+        |id: &RequestId| replica.has_executed(*id) || replica.finished(id.front_end) > id.serial;
     replica.value().0.iter().all(known)
 }
 
 /// Uses the table before the step, because another invariant covers the identifiers that this step removes.
 fn nothing_known_runs_again(s: Step<'_>) -> bool {
     let ran = &s.after.replica.value().0[s.before.replica.value().0.len()..];
-    let mut known: BTreeSet<_> = s.before.replica.executed().keys().map(|id| *id).collect();
+    let mut known: BTreeSet<_> = s.before.replica.executed().map(|(id, _)| id).collect();
     ran.iter().all(|id| known.insert(*id))
 }
 

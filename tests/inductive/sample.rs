@@ -129,7 +129,7 @@ fn update(g: &mut Gen, entries: usize) -> Update<Ran> {
     if bool::arbitrary(g) {
         prev.meet(&vector(g, entries));
     }
-    Update { id, acknowledged, prev, op: () }
+    Update { id, period: 0, acknowledged, prev, op: () }
 }
 
 fn record(g: &mut Gen, entries: usize, origin: ReplicaId, seq: u64) -> Arc<LogRecord<Ran>> {
@@ -233,6 +233,6 @@ fn gossip(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> G
     }
     // Few senders have the name of no member.
     let sender = Standing { epoch: 0, generation: u32::from(below(g, 6) == 0) };
-    let group = GroupReport { sender, record: None };
+    let group = GroupReport { sender, record: None, trimmed: None };
     Gossip { log, ts, complete: bool::arbitrary(g), asks: bool::arbitrary(g), table, group }
 }

@@ -6,8 +6,8 @@ use chinwag::{
     protocol::{
         Change, ClientId, Effects, GAP_NUMBERS, GAPS_MAX, Gap, Gossip, Group, GroupAction,
         GroupCommand, GroupReport, Input, MEMBERS_MAX, ManagerState, MemberName, Membership,
-        Message, Objection, Replica, ReplicaManager, Rules, Sender, Sequencing, Serial, Standing,
-        Update, rules::STANDARD,
+        Message, Objection, Replica, ReplicaManager, Rules, Sender, Sequencing, Serial, Update,
+        rules::STANDARD,
     },
     services::{BankAccount, BankOp},
 };
@@ -36,7 +36,7 @@ impl Played {
 
     fn update(&mut self, client: u64, op: BankOp) {
         let id = RequestId { front_end: ClientId(client), serial: Serial::default() };
-        let update = Update { id, acknowledged: id.serial, prev: ts([0]), op };
+        let update = Update { id, period: 0, acknowledged: id.serial, prev: ts([0]), op };
         self.handle(Sender::FrontEnd(id.front_end), Message::Update(update));
     }
 
@@ -83,7 +83,7 @@ fn table_of_an_earlier_epoch_says_nothing_about_a_new_member() {
         member.update(1, BankOp::Deposit(5));
         let held = ts([1, 0, 0]);
         let table = vec![held.clone(); 3];
-        let group = GroupReport { sender: Standing::default(), record: None };
+        let group = GroupReport::default();
         let late = Gossip { log: Vec::new(), ts: held, complete: true, asks: false, table, group };
         member.handle(Sender::Replica(rm(1)), Message::Gossip(late));
         member.1.known_by_peer[2].weight()

@@ -26,7 +26,7 @@ fn late_copy_of_a_forgotten_request_makes_no_record() {
         cluster.settle();
         cluster.assert_converged();
         for manager in cluster.membership.members() {
-            assert!(!cluster.replica(manager).executed().contains_key(&id), "collected");
+            assert!(!cluster.replica(manager).has_executed(id), "collected");
         }
 
         cluster.arrive(copy);
@@ -79,7 +79,7 @@ fn lost_replies_leave_nothing_behind() {
     }
 
     cluster.assert_converged();
-    assert_eq!(cluster.replica(rm(0)).executed().len(), 1);
+    assert_eq!(cluster.replica(rm(0)).executed_count(), 1);
 }
 
 /// After the last update, every replica learns that all replicas hold it.
@@ -210,7 +210,8 @@ fn identifier_stays_while_a_record_of_it_is_blocked() {
         let serial = |number| Serial { incarnation: 0, number };
         let id = RequestId { front_end: ClientId(0), serial: serial(number) };
         let acknowledged = serial(acknowledged);
-        let update = Update { id, acknowledged, prev: prev.clone(), op: format!("{number}") };
+        let update =
+            Update { id, period: 0, acknowledged, prev: prev.clone(), op: format!("{number}") };
         Arc::new(LogRecord::new(rm(origin), prev.with(rm(origin), seq), update))
     };
     let mut replica = Replica::<Transcript>::empty(2);
@@ -225,7 +226,7 @@ fn identifier_stays_while_a_record_of_it_is_blocked() {
     let mut acknowledged = log(ts([2, 1]), vec![record(0, ts([1, 0]), 2, 2, 2)]);
 
     acknowledged.commit(&STANDARD, &Change::Discard { upto: ts([2, 0]) });
-    assert_eq!(acknowledged.executed().len(), 2, "both, though 1 is acknowledged everywhere");
+    assert_eq!(acknowledged.executed_count(), 2, "both, though 1 is acknowledged everywhere");
 
     let records = vec![record(0, ts([2, 0]), 3, 3, 2)];
     acknowledged.commit(&STANDARD, &Change::Log { replica_ts: ts([3, 1]), records });
@@ -260,7 +261,7 @@ fn add(replica: &mut Replica<Settling>, origin: u16, prev: Timestamp, client: u6
     let seq = replica.count_of(rm(origin)) + 1;
     let id = RequestId { front_end: ClientId(client), serial: Serial { incarnation: 0, number } };
     let ts = prev.with(rm(origin), seq);
-    let update = Update { id, acknowledged: id.serial, prev, op: 10 * client + number };
+    let update = Update { id, period: 0, acknowledged: id.serial, prev, op: 10 * client + number };
     let records = vec![Arc::new(LogRecord::new(rm(origin), ts, update))];
     let replica_ts = replica.replica_ts().with(rm(origin), seq);
     replica.commit(&STANDARD, &Change::Log { replica_ts, records });
@@ -303,7 +304,7 @@ fn record_that_is_applied_late_leaves_nothing_behind() {
     discard_all(&mut replica);
 
     assert_eq!(*replica.value(), Settling(vec![20, 30, 10, 11], Some(ts([1, 3]))));
-    assert_eq!((replica.log_len(), replica.executed().len()), (0, 3));
+    assert_eq!((replica.log_len(), replica.executed_count()), (0, 3));
 }
 
 #[test]

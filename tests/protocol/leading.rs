@@ -30,7 +30,7 @@ impl Leader {
     }
 
     fn update(&mut self, id: RequestId, op: BankOp) {
-        let update = Update { id, acknowledged: id.serial, prev: GROUP.zero(), op };
+        let update = Update { id, period: 0, acknowledged: id.serial, prev: GROUP.zero(), op };
         self.step(Input::Message(Sender::FrontEnd(id.front_end), Message::Update(update)));
     }
 
@@ -88,8 +88,13 @@ fn candidate_stops_waiting_for_a_failed_voter() {
     let old = View { round: 1, leader: ReplicaId(4) };
     let view = View { round: 2, ..VIEW };
     let joins = |from, accepted| says(from, Sequencing::Joined { view, accepted });
-    let withdrawal =
-        |id: RequestId, prev| Update { id, acknowledged: id.serial, prev, op: BankOp::Withdraw(0) };
+    let withdrawal = |id: RequestId, prev| Update {
+        id,
+        period: 0,
+        acknowledged: id.serial,
+        prev,
+        op: BankOp::Withdraw(0),
+    };
     let update = withdrawal(request(1), membership.zero().with(old.leader, 1));
     let ts = update.prev.with(ReplicaId::SEQUENCER, 1);
     let records = vec![Arc::new(LogRecord::new(ReplicaId::SEQUENCER, ts, update))];

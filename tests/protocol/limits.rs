@@ -30,7 +30,8 @@ fn alone() -> Parts {
 /// Sends an update. Returns whether the replica rejects it because too many are blocked.
 fn update((party, state, fx): &mut Parts, number: u64, prev: [u64; 2]) -> bool {
     let op = number.to_string();
-    let request = Update { id: id(number), acknowledged: Serial::default(), prev: ts(prev), op };
+    let request =
+        Update { id: id(number), period: 0, acknowledged: Serial::default(), prev: ts(prev), op };
     fx.sends.clear();
     party.on_update(state, request, fx);
     overloaded(fx)
@@ -59,7 +60,7 @@ fn one_update_releases_limited_bytes_of_answers() {
     let op = "v".repeat(1 << 20);
     party.on_update(
         state,
-        Update { id: id(0), acknowledged: Serial::default(), prev: ts([0, 0]), op },
+        Update { id: id(0), period: 0, acknowledged: Serial::default(), prev: ts([0, 0]), op },
         fx,
     );
 
@@ -149,17 +150,17 @@ fn acknowledged_identifiers_are_always_removed() {
     let record = |seq, number: u64, acknowledged| {
         let acknowledged = id(acknowledged).serial;
         let op = number.to_string();
-        let update = Update { id: id(number), acknowledged, prev: ts([0]), op };
+        let update = Update { id: id(number), period: 0, acknowledged, prev: ts([0]), op };
         Arc::new(LogRecord::new(rm(0), ts([seq]), update))
     };
     let mut replica = Replica::<Transcript>::empty(1);
     let records = vec![record(1, 1, 0), record(2, 0, 2)];
     replica.commit(rules(), &Change::Log { replica_ts: ts([2]), records });
-    assert_eq!(replica.executed().len(), 2);
+    assert_eq!(replica.executed_count(), 2);
 
     replica.commit(rules(), &Change::Discard { upto: ts([2]) });
 
-    assert!(replica.executed().is_empty(), "{:?}", replica.executed());
+    assert_eq!(replica.executed_count(), 0);
 }
 
 #[test]

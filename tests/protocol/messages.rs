@@ -16,7 +16,13 @@ fn id(number: u64) -> RequestId {
 
 fn update(number: u64, acknowledged: u64, prev: [u64; 2], op: &str) -> Update<Transcript> {
     let acknowledged = id(acknowledged).serial;
-    Update { id: id(number), acknowledged, prev: prev.into_iter().collect(), op: op.into() }
+    Update {
+        id: id(number),
+        period: 0,
+        acknowledged,
+        prev: prev.into_iter().collect(),
+        op: op.into(),
+    }
 }
 
 fn record(origin: u16, at: [u64; 2], update: Update<Transcript>) -> Arc<LogRecord<Transcript>> {

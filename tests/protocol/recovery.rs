@@ -115,7 +115,13 @@ impl Run {
                 let request = RequestId { front_end: ClientId(self.clients), serial };
                 let op =
                     if self.random.random() { BankOp::Deposit(5) } else { BankOp::Withdraw(1) };
-                let update = Update { id: request, acknowledged: serial, prev: MEMBERS.zero(), op };
+                let update = Update {
+                    id: request,
+                    period: 0,
+                    acknowledged: serial,
+                    prev: MEMBERS.zero(),
+                    op,
+                };
                 self.handle(
                     id,
                     Input::Message(Sender::FrontEnd(request.front_end), Message::Update(update)),

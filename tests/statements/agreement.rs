@@ -51,7 +51,7 @@ fn update_carries_operation_dependencies_and_identifier() {
 
     let Message::Update(update) = &cluster.network[0].message else { panic!("an update") };
     let acknowledged = id.serial; // All earlier requests are finished.
-    assert_eq!(*update, Update { id, acknowledged, prev: ts([1, 0]), op: "b".into() });
+    assert_eq!(*update, Update { id, period: 0, acknowledged, prev: ts([1, 0]), op: "b".into() });
 }
 
 /// Statement 25 of `docs/protocol.md`.
@@ -158,7 +158,7 @@ fn timestamp_of_a_record_adds_one_to_its_dependencies() {
     let record = cluster.replica(rm(2)).record(RecordKey { origin: rm(2), seq: 1 });
 
     let acknowledged = id.serial;
-    let update = Update { id, acknowledged, prev: ts([1, 0, 0]), op: "b".into() };
+    let update = Update { id, period: 0, acknowledged, prev: ts([1, 0, 0]), op: "b".into() };
     let expected = LogRecord::new(rm(2), ts([1, 0, 1]), update);
     assert_eq!(record, Some(Arc::new(expected)));
 }
@@ -190,7 +190,7 @@ fn stable_update_is_applied_and_remembered() {
     let replica = cluster.replica(rm(0));
     assert_eq!(replica.value().0, ["a"]);
     assert_eq!(*replica.value_ts(), ts([1, 0]));
-    assert_eq!(replica.executed().get(&id).as_deref(), Some(&ts([1, 0])));
+    assert_eq!(replica.executed().find(|(of, _)| *of == id), Some((id, ts([1, 0]))));
 }
 
 /// Statements 36 and 37 of `docs/protocol.md`.
@@ -288,7 +288,7 @@ fn an_identifier_outlives_its_record_until_it_is_acknowledged() {
     let late = cluster.network[0].clone();
     cluster.settle();
     assert_eq!(cluster.replica(rm(0)).log_len(), 0, "ran everywhere");
-    assert!(cluster.replica(rm(0)).executed().contains_key(&id));
+    assert!(cluster.replica(rm(0)).has_executed(id));
     cluster.arrive(late.clone());
     assert_eq!(cluster.records_of(id).len(), 1);
     cluster.deliver_all();
@@ -298,7 +298,7 @@ fn an_identifier_outlives_its_record_until_it_is_acknowledged() {
 
     for manager in cluster.membership.members() {
         assert_eq!(
-            cluster.replica(manager).executed().keys().map(|id| *id).collect::<Vec<_>>(),
+            cluster.replica(manager).executed().map(|(id, _)| id).collect::<Vec<_>>(),
             [next]
         );
     }
@@ -377,7 +377,7 @@ fn acknowledgements_travel_with_updates_and_need_no_clock() {
     for n in 1..=20 {
         cluster.post(ann, format!("a{n}"));
         cluster.settle();
-        assert_eq!(cluster.replica(rm(0)).executed().len(), 1, "after {n} updates");
+        assert_eq!(cluster.replica(rm(0)).executed_count(), 1, "after {n} updates");
     }
 
     assert_eq!((cluster.count("update"), cluster.count("update reply")), (20, 20));

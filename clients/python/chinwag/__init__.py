@@ -40,6 +40,9 @@ _AFTER_WHOLE_REQUEST = {200, 404, 409, 428}
 #: The greatest number in an idempotency key.
 _KEY_NUMBER_MAX = 2**30 - 1
 
+#: Seconds without a response after which the session token may be too old for an update.
+_TOKEN_TRUSTED = 30.0
+
 #: The number of forks between the import of this module and this process.
 _forks = 0
 
@@ -123,6 +126,8 @@ class Client:
         """
         # Responses that arrive at the same time bring different tokens.
         self._seen = set(filter(None, session.split(",")))
+        # The wall clock, because the monotonic one stops while the machine sleeps.
+        self._answered_at = 0.0
         self._urls = [urls] if isinstance(urls, str) else list(urls)
         self._headers = {"Authorization": f"Bearer {token}"} if token else {}
         self._timeout = timeout
@@ -257,6 +262,8 @@ class Client:
         local = self._local()
         with local.lock:
             headers = dict(self._headers)
+            if is_update and self._seen and time.time() > self._answered_at + _TOKEN_TRUSTED:
+                self._repeat("GET", "/v1/session", b"", headers)
             if is_update:
                 headers["Idempotency-Key"] = local.next_key()
             return self._repeat(method, path, body.encode(), headers)
@@ -272,6 +279,10 @@ class Client:
                 return self._exchange(url, method, path, body, headers, sent, end)
             except Error as error:
                 if error.code == "session_required" and not sent and (sent := self._seen.copy()):
+                    continue
+                # With the new token, the request is another update. So no earlier attempt may be in effect.
+                if error.code == "token_expired" and not may_take_effect and time.monotonic() < end:
+                    sent = self._seen.copy()
                     continue
                 may_take_effect |= error.may_take_effect
                 error.may_take_effect = may_take_effect
@@ -306,6 +317,7 @@ class Client:
             content = response.read()
             if token := response.headers.get("Chinwag-Session"):
                 self._replace(sent, token)
+                self._answered_at = time.time()
             if response.status in _AFTER_WHOLE_REQUEST:
                 local.url = url
                 local.idle = connection

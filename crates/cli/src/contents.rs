@@ -43,7 +43,7 @@ fn write_text(out: &mut impl Write, replica: &Replica<ErasedService>, all: bool)
         replica.replica_ts(),
         replica.value_ts(),
         replica.log_len(),
-        replica.executed().len()
+        replica.executed_count()
     )?;
     if all { writeln!(out, "value {:?}", replica.value()) } else { Ok(()) }
 }
@@ -57,7 +57,7 @@ fn write_json(out: &mut impl Write, replica: &Replica<ErasedService>, all: bool)
     )?;
     if all {
         write_list(out, "log", replica.log())?;
-        write_list(out, "dedup_entries", replica.executed().iter())?;
+        write_list(out, "dedup_entries", replica.executed())?;
         out.write_all(br#","value":"#)?;
         write_json_or_text(out, replica.value())?;
     } else {
@@ -65,7 +65,7 @@ fn write_json(out: &mut impl Write, replica: &Replica<ErasedService>, all: bool)
             out,
             r#","log":{},"dedup_entries":{}"#,
             replica.log_len(),
-            replica.executed().len()
+            replica.executed_count()
         )?;
     }
     writeln!(out, "}}}}")

@@ -85,6 +85,7 @@ fn dump_all(found: &Inspection, json: bool) -> Result<(), CliError> {
 fn describe(change: &Change<ErasedService>) -> Vec<String> {
     let (first, records) = match change {
         Change::Log { replica_ts, records } => (format!("log up to {replica_ts:?}"), &records[..]),
+        Change::Trim { upto } => (format!("trim up to {upto:?}"), &[][..]),
         Change::Discard { upto } => (format!("discard up to {upto:?}"), &[][..]),
         Change::Join { view } => (format!("join {view:?}"), &[][..]),
         Change::RaiseBarrier { position } => (format!("barrier at {position}"), &[][..]),

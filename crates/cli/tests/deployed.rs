@@ -2,6 +2,7 @@
 
 mod common;
 
+mod absences;
 mod bench;
 mod changes;
 mod cli;

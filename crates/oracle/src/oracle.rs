@@ -192,6 +192,7 @@ impl Oracle {
             Input::Message(..)
             | Input::Timer(Timer::Retry { .. } | Timer::Order)
             | Input::Request(_)
+            | Input::Trim(_)
             | Input::Cancel(_) => {
                 return None;
             }

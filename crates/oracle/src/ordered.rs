@@ -94,7 +94,10 @@ impl Oracle {
                     promises.push(Promise::Accept(proposal_of(&names, proposal)));
                 }
                 Change::RaiseBarrier { .. } => unreachable!("{IMMEDIATE}"),
-                Change::PassGap { .. } | Change::Enter { .. } | Change::Leave { .. } => {
+                Change::PassGap { .. }
+                | Change::Trim { .. }
+                | Change::Enter { .. }
+                | Change::Leave { .. } => {
                     unreachable!("{}", translate::CHANGES)
                 }
                 Change::Log { .. } | Change::Discard { .. } => causal.journal.push(change.clone()),

@@ -246,6 +246,7 @@ impl<'a, S: Hashable> Checker<'a, S> {
             Input::Message(..)
             | Input::Timer(Timer::Retry { .. } | Timer::Order)
             | Input::Request(_)
+            | Input::Trim(_)
             | Input::Cancel(_) => {
                 return None;
             }

@@ -123,9 +123,9 @@ impl<S: Hashable> Names<S> {
             serials.entry(front_end).or_insert_with(zero).insert(serial);
         };
         let log: Vec<_> = replica.log().collect();
-        ids.extend(replica.executed().keys().map(|id| *id));
-        for (front_end, low) in replica.watermarks().iter() {
-            name(*front_end, *low);
+        ids.extend(replica.executed().map(|(id, _)| id));
+        for (front_end, low) in replica.watermarks() {
+            name(front_end, low);
         }
         for update in updates.into_iter().chain(log.iter().map(|record| &record.update)) {
             name(update.id.front_end, update.id.serial);
@@ -173,7 +173,7 @@ impl<S: Hashable> Names<S> {
     }
 
     pub fn request(&self, update: &Update<S>) -> Request {
-        let Update { id, acknowledged, prev, op } = update;
+        let Update { id, acknowledged, prev, op, .. } = update;
         Request {
             id: self.id(*id),
             acknowledged: self.serial(id.front_end, *acknowledged),
@@ -187,7 +187,7 @@ impl<S: Hashable> Names<S> {
     }
 
     fn record(&self, record: &Arc<LogRecord<S>>) -> Record {
-        let Request { id, acknowledged, prev, op } = self.request(&record.update);
+        let Request { id, acknowledged, prev, op, .. } = self.request(&record.update);
         // Ordered updates have the entry after those of the replicas.
         let origin = match record.origin {
             ReplicaId::SEQUENCER => record.ts.len() as u64,
@@ -209,8 +209,8 @@ impl<S: Hashable> Names<S> {
         table: &[Timestamp],
     ) -> Replica {
         let waits: BTreeSet<_> = from.pending().map(|record| record.key()).collect();
-        let executed = from.executed().iter().map(|(id, stamp)| (self.id(*id), ts(&stamp)));
-        let lows = from.watermarks().iter();
+        let executed = from.executed().map(|(id, stamp)| (self.id(id), ts(&stamp)));
+        let lows = from.watermarks();
         Replica {
             me,
             replica_ts: ts(from.replica_ts()),
@@ -219,7 +219,7 @@ impl<S: Hashable> Names<S> {
             ran: self.records(from.log().filter(|record| !waits.contains(&record.key()))),
             executed: executed.collect(),
             value: Vec::new(),
-            finished: lows.map(|(id, low)| (self.front_end(*id), self.serial(*id, *low))).collect(),
+            finished: lows.map(|(id, low)| (self.front_end(id), self.serial(id, low))).collect(),
             discarded: ts(from.discarded()),
             table: table.iter().map(ts).collect(),
         }
@@ -256,6 +256,7 @@ impl<S: Hashable> Names<S> {
             }
             chinwag::protocol::Change::Discard { upto } => Change::Discard { upto: ts(upto) },
             chinwag::protocol::Change::PassGap { .. }
+            | chinwag::protocol::Change::Trim { .. }
             | chinwag::protocol::Change::Enter { .. }
             | chinwag::protocol::Change::Leave { .. } => unreachable!("{CHANGES}"),
             chinwag::protocol::Change::Join { .. }
@@ -298,6 +299,7 @@ impl<S: Hashable> Names<S> {
                     | Refusal::ServiceFailed
                     | Refusal::DecisionFailed
                     | Refusal::DependencyFailed
+                    | Refusal::OutsideWindow { .. }
                     | Refusal::KeyReused => Out::Other("a refusal of the driver's".into()),
                 }
             }

@@ -1,4 +1,4 @@
-//! Runs in which the members change: replicas join, follow, leave, and are removed as lost.
+//! Runs with group records: replicas join, follow, leave, are removed as lost, and return by copies.
 //!
 //! These runs share the network and the disks with the others. They have an event loop and checks of their
 //! own, because the checkers of the other runs assume fixed members.
@@ -48,6 +48,7 @@ pub fn settings(seed: u64) -> Settings {
         fragment: random.pick(&[0, 0, 0, 1, 3]),
         log_records_max: random.pick(&[0, 0, 0, 40]),
         reject_missing: random.chance(100).into(),
+        backlog: random.pick(&[0, 0, 5, 15]),
         ..Settings::default()
     }
 }

@@ -186,6 +186,8 @@ impl ClusterConfig {
         secret[..8].copy_from_slice(&(!now).to_le_bytes());
         let mut config = HostConfig::new(&self.config(id), (now ^ (now >> 16)) as u16, secret);
         config.checkpoint_bytes_min = CHECKPOINT_BYTES;
+        // The checkers of these runs know no group records. The runs in `changes.rs` have them.
+        config.retention = None;
         if self.fragment > 0 {
             config.codec = config.codec.with_records_max(self.fragment);
         }

@@ -111,6 +111,9 @@ settings! {
     /// The number of changes of the members. If it is not zero, the seed determines these changes, the
     /// requests and the faults, and the plan lists none.
     changes: 0..=1000;
+    /// In a run with changes: the number of records that replicas keep for an absent member. If it is not
+    /// zero, periods are short, members are absent for many of them, and old requests arrive again.
+    backlog: 0..=100_000;
 }
 
 /// An operation of a client at a given time.

@@ -25,7 +25,13 @@ fn cluster() -> Shared<Counter> {
 /// An update that adds 1,000, and depends on the first updates of rm0.
 fn after_rm0(client: u64, count: u64) -> Update<Counter> {
     let id = RequestId { front_end: ClientId(1_000 + client), serial: Serial::default() };
-    Update { id, acknowledged: id.serial, prev: Timestamp::from_iter([count, 0, 0, 0]), op: 1_000 }
+    Update {
+        id,
+        period: 0,
+        acknowledged: id.serial,
+        prev: Timestamp::from_iter([count, 0, 0, 0]),
+        op: 1_000,
+    }
 }
 
 /// Adds 1 at rm1, five times as often as the log has room.
@@ -45,7 +51,7 @@ fn contents(cluster: &Shared<Counter>) -> [(i128, usize, usize); 4] {
         let host = cluster.host(id);
         let replica = &host.state().replica;
         assert!(replica.is_sound());
-        (value, replica.log_len(), replica.executed().len())
+        (value, replica.log_len(), replica.executed_count())
     })
 }
 

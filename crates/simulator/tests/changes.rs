@@ -33,12 +33,12 @@ fn cluster(replicas: u64) -> World {
 }
 
 #[track_caller]
-fn wait(world: &mut World, holds: impl FnMut(&World) -> bool) {
+pub fn wait(world: &mut World, holds: impl FnMut(&World) -> bool) {
     assert!(world.pass_until(LIMIT_MS, holds), "{:?} in {}", world.violation, world.group());
 }
 
 #[track_caller]
-fn finish(world: &mut World) {
+pub fn finish(world: &mut World) {
     world.finish();
     assert_eq!(world.violation, None);
 }

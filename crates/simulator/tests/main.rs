@@ -2,6 +2,7 @@
 
 mod support;
 
+mod absences;
 mod blocked;
 mod changes;
 mod client;

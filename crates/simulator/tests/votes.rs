@@ -272,7 +272,13 @@ fn missing_dependencies_delay_nothing_else() {
     let lost = membership.zero().with(ReplicaId(2), 1);
     let sell = |client, prev: &Timestamp| {
         let id = RequestId { front_end: ClientId(client), serial: Default::default() };
-        let update = Update { id, acknowledged: id.serial, prev: prev.clone(), op: Ticket::Buy(1) };
+        let update = Update {
+            id,
+            period: 0,
+            acknowledged: id.serial,
+            prev: prev.clone(),
+            op: Ticket::Buy(1),
+        };
         Input::Message(Sender::FrontEnd(id.front_end), Message::Update(update))
     };
     let mut fx = Effects::default();
@@ -302,7 +308,7 @@ fn missing_dependencies_delay_nothing_else() {
     let ballot = Ballot { view: View { round: 9, leader: leader.id }, count: 1 };
     let prev = lost.with(ReplicaId::SEQUENCER, 1);
     let id = RequestId { front_end: ClientId(3), serial: Default::default() };
-    let update = Update { id, acknowledged: id.serial, prev, op: Ticket::Buy(2) };
+    let update = Update { id, period: 0, acknowledged: id.serial, prev, op: Ticket::Buy(2) };
     let ts = update.prev.with(ReplicaId::SEQUENCER, 2);
     let record = Arc::new(LogRecord::new(ReplicaId::SEQUENCER, ts, update));
     let proposal = Arc::new(Proposal { group: None, ballot, records: vec![record] });
@@ -320,7 +326,7 @@ fn a_single_replica_orders_alone() {
     let mut state = node.start(Replica::<Cinema>::empty(1), &mut fx);
     let id = RequestId { front_end: ClientId(7), serial: Default::default() };
     let prev = Membership::of(1).zero();
-    let update = Update { id, acknowledged: id.serial, prev, op: Ticket::Buy(1) };
+    let update = Update { id, period: 0, acknowledged: id.serial, prev, op: Ticket::Buy(1) };
     let input = Input::Message(Sender::FrontEnd(id.front_end), Message::Update(update));
 
     node.handle(&mut state, input, &mut fx);

@@ -25,7 +25,7 @@ pub fn describe(local: &NodeState) -> Value {
 fn describe_replica(local: &ReplicaNodeState) -> Value {
     let state = &local.state;
     let replica = &local.state.replica;
-    let executed = replica.executed().iter().map(|(id, ts)| format!("{id:?} {ts:?}"));
+    let executed = replica.executed().map(|(id, ts)| format!("{id:?} {ts:?}"));
     let waiting = state.waiting.iter().map(|(id, q)| format!("{id:?} until {:?}", q.prev));
     let rows =
         state.known_by_peer.iter().enumerate().map(|(i, ts)| (format!("rm{i}"), entries(ts)));

@@ -137,8 +137,8 @@ impl ReplicaNodeState {
         }
         let was = &before.state.replica;
         let is = &self.state.replica;
-        let forgotten = was.executed().keys().filter(|id| !is.executed().contains_key(id));
-        self.forgotten.extend(forgotten.map(|id| *id));
+        let forgotten = was.executed().map(|(id, _)| id).filter(|id| !is.has_executed(*id));
+        self.forgotten.extend(forgotten);
         let rows = before.state.known_by_peer.iter().zip(&self.state.known_by_peer);
         let monotone = is.replica_ts().covers(was.replica_ts())
             && is.value_ts().covers(was.value_ts())

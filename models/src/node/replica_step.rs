@@ -159,8 +159,7 @@ impl ReplicaStep<'_> {
             && replica.log().map(|record| record.update.id.front_end).all(|client| {
                 let blocked = replica.pending().filter(|r| r.update.id.front_end == client);
                 replica.waiting_of(client).count() == blocked.count()
-                    && replica.watermarks().get(&client).as_deref()
-                        == Some(&replica.finished(client))
+                    && replica.watermarks().any(|mark| mark == (client, replica.finished(client)))
             })
     }
 
@@ -277,9 +276,9 @@ impl ReplicaStep<'_> {
         }
         let is_over =
             |id: &RequestId| acknowledged.get(&id.front_end).is_some_and(|upto| id.serial < *upto);
-        let stays = |id: &RequestId| is.executed().contains_key(id);
-        was.executed().keys().all(|id| stays(&id) || is_over(&id))
-            && is.executed().keys().all(|id| !is_over(&id) || is.known(*id).waiting)
+        let stays = |id: &RequestId| is.has_executed(*id);
+        was.executed().map(|(id, _)| id).all(|id| stays(&id) || is_over(&id))
+            && is.executed().map(|(id, _)| id).all(|id| !is_over(&id) || is.known(id).waiting)
     }
 
     /// The value comes from the one before by the operations that ran, each with the dependencies and the

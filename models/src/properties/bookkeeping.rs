@@ -23,7 +23,7 @@ pub fn is_well_formed(view: &View<'_>) -> bool {
                 replica.group().map_or(view.constants.membership, |group| group.membership());
             (has_lengths || m.changes.is_some())
                 && table.len() == usize::from(membership.replicas)
-                && replica.executed().values().all(|ts| replica.value_ts().covers(&ts))
+                && replica.executed().all(|(_, ts)| replica.value_ts().covers(&ts))
         })
 }
 

@@ -140,5 +140,5 @@ fn count_acknowledged<S: Service>(replica: &Replica<S>) -> impl Iterator<Item = 
             replica.decided(*id).is_some() && id.serial.incarnation < finished.incarnation;
         id.serial < finished && !is_abandoned
     };
-    replica.executed().keys().map(|id| *id).filter(is_needless)
+    replica.executed().map(|(id, _)| id).filter(is_needless)
 }

@@ -240,6 +240,7 @@ impl<F: SystemUnderTest> Cluster<F> {
             }
             Input::Timer(timer) => explain::describe_event(&NodeEvent::Timer(*timer)),
             Input::Request(_) => "asks".to_owned(),
+            Input::Trim(_) => "trims its log".to_owned(),
             Input::Cancel(_) => "gives up a request".to_owned(),
         };
         let (local, sends) = self.nodes[node].step(&self.locals[node], input.clone());

@@ -68,9 +68,10 @@ pub fn step<B: HostCluster>(
             host.fire_timer(now, *timer).map_err(context("a timer"))?;
             host.commit(now).map_err(context("the journal"))?
         }
-        Input::Timer(Timer::Retry { .. }) | Input::Request(_) | Input::Cancel(_) => {
-            Output::default()
-        }
+        Input::Timer(Timer::Retry { .. })
+        | Input::Request(_)
+        | Input::Cancel(_)
+        | Input::Trim(_) => Output::default(),
     };
     let sent = sent(hosts, id, output)?;
     if !is_allowed(id, &sent, sends, state) {

@@ -144,8 +144,8 @@ fn manager<F: SystemUnderTest>(
             waits.then(|| first_beyond(&record.update.prev, replica.value_ts())).flatten();
         out.push(log_line(cluster, &record, awaited));
     }
-    for (id, ts) in replica.executed().iter() {
-        out.push(format!("applied {} at {ts:?}", cluster.request_name(*id)));
+    for (id, ts) in replica.executed() {
+        out.push(format!("applied {} at {ts:?}", cluster.request_name(id)));
     }
     for (id, query) in &local.state.waiting {
         let id = cluster.request_name(*id);

@@ -83,6 +83,7 @@ impl<S: Service> Checker<S> {
                 Change::Join { .. }
                 | Change::Accept { .. }
                 | Change::RaiseBarrier { .. }
+                | Change::Trim { .. }
                 | Change::PassGap { .. }
                 | Change::Enter { .. }
                 | Change::Leave { .. } => {}

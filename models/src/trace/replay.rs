@@ -193,6 +193,7 @@ fn compare<T: PartialEq + Debug>(
 /// Describes a change in the journal.
 fn journalled<S: Service>(change: &Change<Instrumented<S>>) -> String {
     match change {
+        Change::Trim { upto } => format!("trims all up to {upto:?}"),
         Change::Discard { upto } => format!("discards all up to {upto:?}"),
         Change::Join { view } => format!("joins {view:?}"),
         Change::Accept { proposal } => format!("accepts {proposal:?}"),

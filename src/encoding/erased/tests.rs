@@ -146,7 +146,7 @@ fn record<S: Service>(number: u64, op: &S::Op) -> Change<S> {
     let id = RequestId::in_model(0, number);
     let prev = Timestamp::from_iter([number - 1, 0]);
     let ts = Timestamp::from_iter([number, 0]);
-    let update = Update { id, acknowledged: id.serial, prev, op: op.clone() };
+    let update = Update { id, period: 0, acknowledged: id.serial, prev, op: op.clone() };
     let records = vec![Arc::new(LogRecord::new(ReplicaId(0), ts.clone(), update))];
     Change::Log { replica_ts: ts, records }
 }

@@ -5,7 +5,7 @@
 //! only on the state of the protocol belongs into `ReplicaManager::on_update` instead, where the models see
 //! it.
 //!
-//! A record stays in the log until every member is known to hold it, so the log grows while one is absent.
+//! The log grows while a member is slow, or while no majority answers: see `retention.rs`.
 //! Beyond a limit, updates are refused. Gossip is not, because only gossip can shorten the log.
 
 mod penalties;
@@ -51,6 +51,8 @@ pub(super) struct Admission {
     log_records_max: u64,
     /// Whether updates are refused because of this limit, as of the last commit.
     is_log_full: bool,
+    /// The share of the limit that the members which answer may use, as of the last commit.
+    log_room: u64,
     waiting: WaitingRequests,
     penalties: ReloadPenalties,
 }
@@ -61,6 +63,8 @@ pub(super) struct Candidate<'a, S: Service> {
     pub message: &'a Message<S>,
     /// Whether a client names the random identity of a cluster that this replica does not have.
     pub is_foreign: bool,
+    /// Whether a copy is about to replace the state, so that any change would be lost.
+    pub is_installing: bool,
 }
 
 /// The fate of a message.
@@ -100,6 +104,7 @@ impl Admission {
             missing_dependencies: config.missing_dependencies,
             log_records_max: config.log_records_max.unwrap_or(u64::MAX),
             is_log_full: false,
+            log_room: u64::MAX,
             waiting: WaitingRequests::default(),
             penalties: ReloadPenalties::default(),
         }
@@ -114,7 +119,7 @@ impl Admission {
         journal: &mut Journal<S, impl Storage>,
         observer: &mut impl Observer<S>,
     ) -> Result<Decision, HostError> {
-        let Candidate { envelope, message, is_foreign } = *candidate;
+        let Candidate { envelope, message, is_foreign, is_installing } = *candidate;
         let Envelope { now, sender, from, bytes } = envelope;
         let request = match message {
             Message::Update(Update { id, .. }) | Message::Query { id, .. } => Some(*id),
@@ -135,6 +140,15 @@ impl Admission {
         }
         if is_foreign {
             return refuse(Refusal::UnknownSession.into());
+        }
+        if is_installing && !matches!(message, Message::Query { .. }) {
+            // A refusal would deny that a known update has taken effect.
+            let is_new = request.is_some_and(|id| machine.replica().timestamp_of(id).is_none());
+            return if is_new {
+                refuse(Refusal::Overloaded.into())
+            } else {
+                Ok(Decision::Drop(DropReason::Starting))
+            };
         }
         observer.received(sender, message);
 
@@ -188,7 +202,10 @@ impl Admission {
         if !is_duplicate && self.penalties.refuses(envelope.now, envelope.from) {
             return Some(Refusal::Overloaded.into());
         }
-        if matches!(class, UpdateClass::ReadOnly | UpdateClass::Implausible { .. }) {
+        if matches!(
+            class,
+            UpdateClass::ReadOnly | UpdateClass::OutsideWindow | UpdateClass::Implausible { .. }
+        ) {
             // The protocol refuses the update by itself, and says why.
             return None;
         }
@@ -266,6 +283,11 @@ impl Admission {
         self.is_log_full
     }
 
+    /// Returns the length of the log at which updates are refused.
+    pub fn log_room(&self) -> u64 {
+        self.log_room
+    }
+
     /// Compares the length of the log with its limit, of which the shares of silent members stay free. The
     /// result decides about updates until the next call.
     pub fn measure_log<S: Service>(
@@ -281,6 +303,7 @@ impl Admission {
             heard += u128::from(!is_silent(member));
         }
         let share = u128::from(self.log_records_max) * heard / u128::max(writable, 1);
+        self.log_room = u64::try_from(share).unwrap_or(u64::MAX);
         let free = if self.is_log_full { share / LOG_FREE_ONE_IN } else { 0 };
         self.is_log_full = machine.replica().log_len() as u128 >= (share - free).max(1);
     }
@@ -321,7 +344,7 @@ fn is_impossible<S: Service>(
 /// Returns whether the replica knows the idempotency key of an update only with other operations.
 fn reuses_key<S: Service>(update: RequestId, replica: &Replica<S>) -> bool {
     let Some(same_key) = update.same_key() else { return false };
-    let executed = replica.executed().range(same_key.clone()).map(|(id, _)| *id);
+    let executed = replica.executed_in(same_key.clone());
     let waiting = replica.waiting_of(update.front_end).filter(|id| same_key.contains(id));
     let mut known = executed.chain(waiting).peekable();
     // After a partition, a key can have several updates. Each of them can still be repeated.
@@ -353,8 +376,12 @@ mod tests {
         /// Returns the denial of an update after one second, or `None` if it is accepted.
         fn denial(&mut self, update: Update<Counter>) -> Option<Denial> {
             let envelope = from_client(SECOND, update.id.front_end);
-            let candidate =
-                Candidate { envelope, message: &Message::Update(update), is_foreign: false };
+            let candidate = Candidate {
+                envelope,
+                message: &Message::Update(update),
+                is_foreign: false,
+                is_installing: false,
+            };
             let Parts { machine, journal, observer, .. } = &mut self.parts;
             match self
                 .admission

@@ -99,6 +99,8 @@ struct Peer {
     /// The records that the peer has according to its gossip, and when its last gossip was accepted.
     reported: Timestamp,
     reported_at: Option<Duration>,
+    /// The records that the peer cannot send, because it has trimmed them.
+    trimmed: Timestamp,
     /// Gossip that has taught nothing because it has named records which had not arrived.
     early: Option<EarlyGossip>,
     /// The conflicts with the peer, each with the time at which it was noticed last.
@@ -617,6 +619,13 @@ impl Peers {
         }
     }
 
+    /// Notes the records that a peer has trimmed, so that they are requested from others.
+    pub fn on_trimmed(&mut self, peer: ReplicaId, trimmed: Option<&Timestamp>) {
+        if let Some(trimmed) = trimmed {
+            self.all[peer.index()].trimmed.merge(trimmed);
+        }
+    }
+
     /// Returns gossip that came too early, if this replica now has the records of its timestamp.
     pub fn take_early(&mut self, held: &Timestamp) -> Option<EarlyGossip> {
         self.all.iter_mut().find_map(|peer| peer.early.take_if(|early| held.covers(&early.ts)))
@@ -733,6 +742,7 @@ impl Peer {
             pulls: Pulls::default(),
             reported: Timestamp::zero(1),
             reported_at: None,
+            trimmed: Timestamp::zero(0),
             early: None,
             conflicts: BTreeMap::new(),
         }

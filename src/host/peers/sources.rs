@@ -131,7 +131,9 @@ impl Sources {
             return;
         }
         let source = source.map(|source| source.id);
-        let has_more = |peer: &&Peer| peer.is_active && peer.reported.get(origin) > count;
+        let has_more = |peer: &&Peer| {
+            peer.is_active && (peer.trimmed.get(origin)..peer.reported.get(origin)).contains(&count)
+        };
         let others = peers.iter().filter(has_more).filter(|peer| Some(peer.id) != source);
         let others = others.filter(|peer| !peer.is_absent(now));
         if is_late && let Some(next) = others.max_by_key(|peer| peer.reported_at) {

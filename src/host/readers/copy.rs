@@ -1,4 +1,4 @@
-//! How a reader receives the snapshot of a member. `host/snapshots.rs` sends it.
+//! How a replica receives the snapshot of a member. `host/snapshots.rs` sends it.
 
 use crate::{
     host::{
@@ -90,6 +90,23 @@ impl<S: Service> Copying<S> {
         self.attempts > 0
     }
 
+    /// Begins the checkpoint of the complete copy of `source`.
+    pub fn begin_install(
+        &mut self,
+        (source, now): (ReplicaId, Duration),
+        mut replica: Replica<S>,
+        machine: &mut StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<CopyProgress, HostError> {
+        journal.finish_checkpoint(machine.replica_mut(), true, observer)?;
+        if let Some(end) = journal.begin_checkpoint_of_copy(&mut replica)? {
+            return Ok(self.on_failed_checkpoint(now, source, end, journal));
+        }
+        self.installing = Some(replica);
+        Ok(CopyProgress::Pending)
+    }
+
     /// Continues with the copy of `source` as soon as it is durable.
     pub fn finish(
         &mut self,
@@ -111,7 +128,7 @@ impl<S: Service> Copying<S> {
     }
 
     /// Begins again, because the copy of `source` has not become durable.
-    pub fn on_failed_checkpoint(
+    fn on_failed_checkpoint(
         &mut self,
         now: Duration,
         source: ReplicaId,
@@ -224,7 +241,7 @@ mod tests {
             let front_end = ClientId(number);
             let serial = Serial { incarnation: 0, number };
             let id = RequestId { front_end, serial };
-            let update = Update { id, acknowledged: serial, prev: GROUP.zero(), op: 1 };
+            let update = Update { id, period: 0, acknowledged: serial, prev: GROUP.zero(), op: 1 };
             let input = Input::Message(Sender::FrontEnd(front_end), Message::Update(update));
             node.handle(&mut state, input, &mut Default::default());
         }

@@ -438,12 +438,7 @@ impl<S: Service> Following<S> {
             Err(why) => return Ok(CopyProgress::Unreadable(from, why)),
         };
         machine.node().adopt_copy(&mut replica);
-        journal.finish_checkpoint(machine.replica_mut(), true, observer)?;
-        match journal.begin_checkpoint_of_copy(&mut replica)? {
-            None => copy.installing = Some(replica),
-            Some(end) => return Ok(copy.on_failed_checkpoint(now, from, end, journal)),
-        }
-        Ok(CopyProgress::Pending)
+        copy.begin_install((from, now), replica, machine, journal, observer)
     }
 
     /// Continues with the copy as soon as it is durable.

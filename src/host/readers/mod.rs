@@ -11,7 +11,7 @@ mod joining;
 mod serving;
 mod spool;
 
-pub(super) use copy::CopyProgress;
+pub(super) use copy::{CopyProgress, Copying};
 pub(super) use following::Following;
 pub use following::{PROBE_MEMBERS_INTERVAL, SOURCE_TIMEOUT};
 pub(super) use joining::Joining;

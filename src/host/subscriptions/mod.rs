@@ -467,8 +467,13 @@ mod tests {
             let serial = Serial { incarnation: 0, number };
             let id = RequestId { front_end: ClientId(0), serial };
             let op = StoreOp::Put { key: key.to_string(), value: "v".repeat(bytes) };
-            let update =
-                Update { id, acknowledged: serial, prev: self.codec.membership.zero(), op };
+            let update = Update {
+                id,
+                period: 0,
+                acknowledged: serial,
+                prev: self.codec.membership.zero(),
+                op,
+            };
             let record =
                 Arc::new(LogRecord::new(ReplicaId(0), Timestamp::from_iter([number]), update));
             self.subscribers.on_processed(&mut vec![ProcessedRecord { record, is_first: true }]);

@@ -3,8 +3,8 @@
 
 use super::Replica;
 use crate::protocol::{
-    Gap, Group, GroupCommand, ProcessedRecord, ReplicaId, Rules, Service, Standing, Timestamp,
-    View, Votes,
+    Gap, Group, GroupCommand, Period, ProcessedRecord, ReplicaId, Rules, Service, Standing,
+    Timestamp, View, Votes,
 };
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -23,12 +23,26 @@ pub(super) struct Belonging {
     generation: u32,
     /// The request of this member to leave. It records no updates while the request can take effect.
     leave: Option<Arc<GroupCommand>>,
+    /// The period until the first group record. A restored cluster continues with that of its backup, so that
+    /// expired requests stay expired.
+    first_period: Period,
 }
 
 impl Belonging {
     /// Returns the state of a founding member that remembers the gaps of this one, if `keeps_gaps`.
     pub fn restored(&self, keeps_gaps: bool) -> Self {
-        Self { gaps: if keeps_gaps { self.gaps.clone() } else { Vec::new() }, ..Self::default() }
+        let gaps = if keeps_gaps { self.gaps.clone() } else { Vec::new() };
+        Self { gaps, first_period: self.period(), ..Self::default() }
+    }
+
+    /// Takes over the place of the member that continues with this copy.
+    pub fn take_place_of(&mut self, member: &Self) {
+        self.generation = member.generation;
+        self.leave.clone_from(&member.leave);
+    }
+
+    fn period(&self) -> Period {
+        self.group.as_ref().map_or(self.first_period, |group| group.period)
     }
 
     pub fn is_sound(&self, held: &Timestamp) -> bool {
@@ -39,7 +53,7 @@ impl Belonging {
 }
 
 impl<S: Service> Replica<S> {
-    /// Returns the newest group record, or `None` if the members have never changed.
+    /// Returns the newest group record, or `None` before the first change or renewal.
     pub fn group(&self) -> Option<&Arc<Group>> {
         self.belonging.group.as_ref()
     }
@@ -47,6 +61,18 @@ impl<S: Service> Replica<S> {
     /// Returns the epoch of the newest group record, or 0 without one.
     pub fn epoch(&self) -> u64 {
         self.group().map_or(0, |group| group.epoch)
+    }
+
+    /// Returns the newest period that the replica knows.
+    pub fn period(&self) -> Period {
+        self.belonging.period()
+    }
+
+    /// Returns the period around which the member with this entry records updates. For a reader, this is the
+    /// newest one.
+    pub fn period_of(&self, id: ReplicaId) -> Period {
+        let member = self.group().and_then(|group| group.entries.get(id.index()));
+        member.map_or(self.period(), |member| member.period)
     }
 
     /// Returns the epoch, and the member that this replica is.
@@ -137,6 +163,7 @@ impl<S: Service> Replica<S> {
             self.votes.barrier = self.votes.barrier.max(ordered + 1);
         }
         self.widen_to(group.entries.len());
+        self.expire_periods(rules, group);
     }
 
     pub(super) fn begin_leave(&mut self, command: &Arc<GroupCommand>) {
@@ -160,7 +187,9 @@ impl<S: Service> Replica<S> {
 
     /// Gives the replica's own timestamps at least this number of entries, so that they all print alike.
     pub(super) fn widen_to(&mut self, entries: usize) {
-        for ts in [&mut self.value_ts, &mut self.replica_ts, &mut self.discarded] {
+        for ts in
+            [&mut self.value_ts, &mut self.replica_ts, &mut self.discarded, &mut self.everywhere]
+        {
             if ts.len() < entries {
                 *ts = ts.widened(entries);
             }

@@ -15,15 +15,14 @@ impl<S: Service, V> Replica<S, V> {
             log_bytes: self.log_bytes,
             pending: self.pending.clone(),
             applied_late: self.applied_late.clone(),
-            executed: self.executed.clone(),
-            finished: self.finished.clone(),
+            deduplication: self.deduplication.clone(),
             discarded: self.discarded.clone(),
+            everywhere: self.everywhere.clone(),
             restores: self.restores.clone(),
             retired: self.retired.clone(),
             lineage: self.lineage.clone(),
             belonging: self.belonging.clone(),
             votes: self.votes.clone(),
-            decided: self.decided.clone(),
             failures: self.failures.clone(),
         }
     }
@@ -47,15 +46,14 @@ impl<S: Service> Replica<S> {
             log,
             pending: self.pending,
             applied_late: self.applied_late,
-            executed: self.executed,
-            finished: self.finished,
+            deduplication: self.deduplication.migrated(op),
             discarded: self.discarded,
+            everywhere: self.everywhere,
             restores: self.restores,
             retired: self.retired,
             lineage: self.lineage,
             belonging: self.belonging,
             votes: Votes { accepted, view: self.votes.view, barrier: self.votes.barrier },
-            decided: self.decided.map_values(move |old| old.map(op)),
             failures: Vec::new(),
         }
     }
@@ -64,7 +62,7 @@ impl<S: Service> Replica<S> {
     /// handlers.
     pub fn is_sound(&self) -> bool {
         let entries = usize::from(MEMBERS_MAX);
-        let all = [&self.value_ts, &self.replica_ts, &self.discarded];
+        let all = [&self.value_ts, &self.replica_ts, &self.discarded, &self.everywhere];
         let kept = self.restores.iter().map(|restore| &restore.kept);
         if !all.into_iter().chain(kept).all(|ts| ts.len() <= entries) {
             return false;
@@ -98,6 +96,7 @@ impl<S: Service> Replica<S> {
             && self.belonging.is_sound(&self.replica_ts)
             && self.replica_ts.covers(&self.value_ts)
             && self.replica_ts.covers(&self.discarded)
+            && self.discarded.covers(&self.everywhere)
             && self.count_beyond(&self.discarded) == unpassed
             && late == self.applied_late
             && self.pending.is_sound(|key| self.record(key), &self.value_ts)

@@ -101,7 +101,8 @@ impl<S: Service> Replica<S> {
         if entries < kept.len() {
             new.retired.retire(&new.value_ts);
         }
-        for ts in [&mut new.value_ts, &mut new.replica_ts, &mut new.discarded] {
+        for ts in [&mut new.value_ts, &mut new.replica_ts, &mut new.discarded, &mut new.everywhere]
+        {
             *ts = ts.widened(entries);
         }
         let all = [&new.value_ts, &new.replica_ts].into_iter().flat_map(Timestamp::entries);
@@ -179,6 +180,7 @@ impl<S: Service> Replica<S> {
         let ts = ts.with(ReplicaId::SEQUENCER, start);
         self.value_ts = ts.clone();
         self.replica_ts = ts.clone();
-        self.discarded = ts;
+        self.discarded = ts.clone();
+        self.everywhere = ts;
     }
 }

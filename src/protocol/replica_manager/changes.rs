@@ -7,6 +7,7 @@
 //! | leave | the member stops recording; a group record whose cut has all of its records |
 //! | remove as lost | a group record; all members confirm it; a second record closes the entry |
 //! | recover | the same, but the first record removes a majority, and all survivors vote for it |
+//! | renew | a group record with the same members |
 
 use super::{ManagerState, ReplicaManager, sequencer::send};
 use crate::protocol::{
@@ -35,8 +36,19 @@ impl ReplicaManager {
     /// Returns the newest group record of a replica, or else the founding group.
     pub fn group<'a, S: Service>(&self, replica: &'a Replica<S>) -> Cow<'a, Group> {
         match replica.group() {
+            // The configuration has the addresses until the first change, also after renewals.
+            Some(group) if group.changes == 0 && !self.is_reader() => {
+                let mut group = Group::clone(group);
+                for (member, address) in group.entries.iter_mut().zip(&self.addresses) {
+                    member.address.clone_from(address);
+                }
+                Cow::Owned(group)
+            }
             Some(group) => Cow::Borrowed(group),
-            None => Cow::Owned(Group::founding(self.membership, &self.addresses)),
+            None => {
+                let founding = Group::founding(self.membership, &self.addresses);
+                Cow::Owned(founding.beginning_in(replica.period()))
+            }
         }
     }
 
@@ -132,9 +144,12 @@ impl ReplicaManager {
                 }
                 state.sequencer.command = Some(Arc::new(command));
             }
+            // Any other group record brings a newer cut too.
+            GroupAction::Renew { .. } if Self::keeps_change(state) => return,
             GroupAction::Join { .. }
             | GroupAction::RemoveLost { .. }
-            | GroupAction::Recover { .. } => {
+            | GroupAction::Recover { .. }
+            | GroupAction::Renew { .. } => {
                 state.sequencer.command = Some(Arc::new(command));
             }
         }
@@ -176,8 +191,14 @@ impl ReplicaManager {
             GroupAction::Recover { survivors, .. } => Some(survivors),
             GroupAction::Join { .. }
             | GroupAction::Leave { .. }
-            | GroupAction::RemoveLost { .. } => None,
+            | GroupAction::RemoveLost { .. }
+            | GroupAction::Renew { .. } => None,
         }
+    }
+
+    /// Returns whether this replica keeps a command that changes the members.
+    pub fn keeps_change<S: Service>(state: &ManagerState<S>) -> bool {
+        state.sequencer.command.as_ref().is_some_and(|command| !command.action.is_renewal())
     }
 
     /// Returns a command that this replica could propose as the leader.
@@ -191,7 +212,8 @@ impl ReplicaManager {
                 GroupAction::Leave { held, .. } => replica.replica_ts().covers(held),
                 GroupAction::Join { .. }
                 | GroupAction::RemoveLost { .. }
-                | GroupAction::Recover { .. } => true,
+                | GroupAction::Recover { .. }
+                | GroupAction::Renew { .. } => true,
             };
             has_records && self.group(replica).objection(self.rules, command).is_none()
         };
@@ -218,10 +240,24 @@ impl ReplicaManager {
                 .may_close(self.unconfirmed(state).count(), self.peers(&state.replica).count())
     }
 
+    fn has_confirmed<S: Service>(&self, state: &ManagerState<S>, member: ReplicaId) -> bool {
+        self.unconfirmed(state).all(|peer| peer != member)
+    }
+
+    /// Returns whether a member has returned that is behind the newest period, and so refuses most updates.
+    fn may_move<S: Service>(&self, state: &ManagerState<S>) -> bool {
+        state.replica.group().is_some_and(|group| {
+            let mut behind = group.members().filter(|(_, member)| member.period < group.period);
+            behind.any(|(name, _)| self.has_confirmed(state, name.id))
+        })
+    }
+
     /// Returns whether this replica has a reason for a group record.
     pub(super) fn wants_group_record<S: Service>(&self, state: &ManagerState<S>) -> bool {
         self.is_voter(&state.replica)
-            && (self.may_close(state) || self.ready_command(state).is_some())
+            && (self.may_close(state)
+                || self.may_move(state)
+                || self.ready_command(state).is_some())
     }
 
     /// Proposes a group record if there is a reason. Returns whether it has.
@@ -234,13 +270,22 @@ impl ReplicaManager {
     ) -> bool {
         let replica = &state.replica;
         let cut = || replica.replica_ts().clone();
+        let after = |action| {
+            let has_confirmed = |member| self.has_confirmed(state, member);
+            self.group(replica).after(
+                self.rules,
+                action,
+                (cut(), replica.timeline()),
+                has_confirmed,
+            )
+        };
+        let renewal = GroupAction::Renew { epoch: replica.epoch(), ends_period: false };
         let next = match self.ready_command(state) {
             _ if self.may_close(state) && Self::survivors(state).is_none() => {
                 self.group(replica).closed(self.rules, cut())
             }
-            Some(command) => {
-                self.group(replica).after(self.rules, &command.action, cut(), replica.timeline())
-            }
+            Some(command) => after(&command.action),
+            None if self.may_move(state) => after(&renewal),
             None => return false,
         };
         let view = replica.votes().view;
@@ -261,7 +306,7 @@ impl ReplicaManager {
         known: u64,
     ) -> GroupReport {
         let record = replica.group().filter(|group| known < group.epoch).cloned();
-        GroupReport { sender: replica.standing(), record }
+        GroupReport { sender: replica.standing(), record, trimmed: replica.trimmed().cloned() }
     }
 
     /// Passes the gaps of a chosen group that the log has reached. Returns whether there were any.

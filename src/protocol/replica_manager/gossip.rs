@@ -122,7 +122,7 @@ impl ReplicaManager {
                 continue;
             }
             replica_ts.set(origin, seq.max(replica_ts.get(origin)));
-            if self.rules.keeps(state.replica.executed().contains_key(&record.update.id)) {
+            if self.rules.keeps(state.replica.has_executed(record.update.id)) {
                 records.push(Arc::clone(record));
             }
         }

@@ -4,6 +4,7 @@
 //! is one atomic step. It does not depend on time, randomness or hash order, and it cannot fail: invalid
 //! input was rejected before, or is answered with a refusal.
 
+mod absences;
 mod changes;
 mod gossip;
 mod positions;
@@ -108,6 +109,8 @@ pub(crate) enum UpdateClass {
     Duplicate,
     /// The replica records no updates.
     ReadOnly,
+    /// The period of the update is too far from that of the replica.
+    OutsideWindow,
     /// The update depends on more records with the replica's entry `origin` than the replica has made.
     Implausible { origin: ReplicaId },
 }
@@ -151,8 +154,8 @@ impl ReplicaManager {
 
     /// Starts for the first time, with an empty `saved` state, or after a crash.
     ///
-    /// The knowledge about peers is lost in a crash. Every member has the discarded records, so this much is
-    /// still known. A lower start value is safe and only costs repeated gossip.
+    /// The knowledge about peers is lost in a crash. The replica remembers only the discarded records that
+    /// every member has. A lower start value is safe and only costs repeated gossip.
     pub fn start<S: Service>(&self, saved: Replica<S>, fx: &mut Effects<S>) -> ManagerState<S> {
         fx.start_timers.extend(self.peers(&saved).map(|to| Timer::Gossip { to }));
         let membership = self.members(&saved);
@@ -161,7 +164,7 @@ impl ReplicaManager {
         // lack them, and the table can be forwarded to replicas that keep records for it.
         let known = |peer| {
             if self.keeps_records_for(membership, peer) && membership.is_member(peer) {
-                self.rules.knows_at_start(saved.discarded(), saved.replica_ts())
+                self.rules.knows_at_start(saved.everywhere(), saved.discarded(), saved.replica_ts())
             } else {
                 membership.zero()
             }
@@ -194,6 +197,10 @@ impl ReplicaManager {
             UpdateClass::New { origin } => origin,
             UpdateClass::Duplicate => return self.on_duplicate(state, update, fx),
             UpdateClass::ReadOnly => return fx.refuse(id, Refusal::ReadOnly),
+            UpdateClass::OutsideWindow => {
+                let period = state.replica.period_of(self.id);
+                return fx.refuse(id, Refusal::OutsideWindow { period });
+            }
             UpdateClass::Implausible { origin } => {
                 self.report_loss(state, update.prev.get(origin), fx);
                 return fx.refuse(id, Refusal::MissingDependency);
@@ -244,6 +251,9 @@ impl ReplicaManager {
         };
         if !self.rules.is_plausible(&update.prev, origin, replica.replica_ts()) {
             return UpdateClass::Implausible { origin };
+        }
+        if !self.rules.is_in_window(update.period, replica.period_of(self.id)) {
+            return UpdateClass::OutsideWindow;
         }
         UpdateClass::New { origin }
     }
@@ -394,7 +404,7 @@ impl ReplicaManager {
         let upto = self.discardable(state);
         let upto =
             replica.limit_discard(&upto, self.limits.discard_records, self.limits.discard_bytes);
-        if self.rules.collects(!replica.discarded().covers(&upto), replica.has_applied_late()) {
+        if self.rules.collects(!replica.everywhere().covers(&upto), replica.has_applied_late()) {
             self.commit(state, Change::Discard { upto }, fx);
         }
     }
@@ -402,7 +412,7 @@ impl ReplicaManager {
     /// Returns whether a limit has kept an earlier step from discarding all that it could. The timer for
     /// gossip continues the work.
     pub fn has_records_to_discard<S: Service>(&self, state: &ManagerState<S>) -> bool {
-        !state.replica.discarded().covers(&self.discardable(state))
+        !state.replica.everywhere().covers(&self.discardable(state))
     }
 
     fn discardable<S: Service>(&self, state: &ManagerState<S>) -> Timestamp {

@@ -59,7 +59,13 @@ impl ReplicaManager {
                     let serial = Serial { incarnation: 0, number: ordered + 1 };
                     let id = RequestId { front_end: ClientId::LEADER, serial };
                     let prev = self.membership.zero();
-                    let update = Update { id, acknowledged: serial, prev, op: fence };
+                    let update = Update {
+                        id,
+                        period: replica.period(),
+                        acknowledged: serial,
+                        prev,
+                        op: fence,
+                    };
                     self.propose_updates(state, vec![update], |fence| Some(fence.clone()), fx);
                 }
             }

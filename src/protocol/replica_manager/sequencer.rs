@@ -113,7 +113,15 @@ impl ReplicaManager {
     ) -> bool {
         replica.value_ts().covers(&update.prev)
             && !self.depends_on_lost(replica, &update.prev)
+            && !self.has_expired(replica, update)
             && !self.rules.has_position(replica.known(update.id))
+    }
+
+    /// Returns whether the replicas have forgotten the identifiers that could show an earlier position of an
+    /// update.
+    fn has_expired<S: Service>(&self, replica: &Replica<S>, update: &Update<S>) -> bool {
+        let is_live = replica.group().is_none_or(|group| group.is_live(self.rules, update.period));
+        !self.rules.may_order(is_live)
     }
 
     /// Returns the ordered updates that this replica keeps although no vote can end their wait: their
@@ -429,7 +437,8 @@ impl ReplicaManager {
                 if is_orphan && request.replies {
                     fx.refuse(*id, Refusal::Restored);
                 }
-                return !is_orphan;
+                // An expired update gets no refusal, because this copy of it can have got a position.
+                return !is_orphan && !self.has_expired(replica, &request.update);
             }
             let recorded = replica.timestamp_of(*id);
             let is_recorded = recorded.is_some();

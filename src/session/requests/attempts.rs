@@ -3,7 +3,7 @@
 
 use crate::{
     encoding::DataError,
-    protocol::{Refusal, RequestId},
+    protocol::{Period, Refusal, RequestId},
     session::{ClientError, Contact, Context, Replicas, Roster, UnavailableDependencies},
 };
 use std::{
@@ -19,6 +19,8 @@ const BACK_OFF_MAX: u32 = 16;
 pub(super) struct Attempts {
     /// The encoded request. Each repetition sends the same bytes.
     bytes: Vec<u8>,
+    /// The period in `bytes`, if the session may change it. Queries have none, and a key fixes it.
+    period: Option<Period>,
     /// The replicas that got the request.
     sent: BTreeMap<Contact, Copies>,
     /// The addresses to which the request was sent.
@@ -65,9 +67,14 @@ enum SpaceSearch {
 }
 
 impl Attempts {
-    pub fn new(bytes: Vec<u8>, now: Duration, check_at: Duration) -> Self {
+    pub fn new(
+        (bytes, period): (Vec<u8>, Option<Period>),
+        now: Duration,
+        check_at: Duration,
+    ) -> Self {
         Self {
             bytes,
+            period,
             sent: BTreeMap::new(),
             addresses: BTreeSet::new(),
             round: Vec::new(),
@@ -144,6 +151,24 @@ impl Attempts {
     /// Records why the last reply has refuted the tokens for which the request waits, if it has.
     pub fn set_refutation(&mut self, reason: Option<Refusal>) {
         self.last_refusal = reason;
+    }
+
+    // ---- periods ----
+
+    pub fn period(&self) -> Option<Period> {
+        self.period
+    }
+
+    /// Returns whether the update can move to this other period, because no copy of it can take effect.
+    pub fn may_renew(&self, period: Period) -> bool {
+        self.period.is_some_and(|own| own != period) && !self.may_be_recorded()
+    }
+
+    /// Replaces the update by the same one in another period.
+    pub fn renew(&mut self, bytes: Vec<u8>, period: Period) {
+        self.bytes = bytes;
+        self.period = Some(period);
+        self.forget_refusals();
     }
 
     // ---- timers ----
@@ -304,6 +329,8 @@ impl Attempts {
         let is_refused = match self.last_refusal {
             Some(Refusal::Encoding | Refusal::KeyReused) => true,
             Some(Refusal::DependencyFailed) => all_refuse(),
+            // Another member can still accept the update, if it has another period.
+            Some(Refusal::OutsideWindow { .. }) => !self.may_be_recorded() || all_refuse(),
             // One replica with changed types must not stop the clients of the others.
             Some(Refusal::OtherVersion { client, replica }) => {
                 client.version == replica.version && all_refuse()
@@ -329,7 +356,8 @@ impl Attempts {
 
     /// Returns whether the session has to repeat the update after its caller has given up.
     pub fn must_repeat(&self) -> bool {
-        self.may_be_recorded() && !self.is_refused_for_good()
+        let is_outside = matches!(self.last_refusal, Some(Refusal::OutsideWindow { .. }));
+        self.may_be_recorded() && !self.is_refused_for_good() && !is_outside
     }
 
     pub fn abandon(&mut self) {
@@ -383,7 +411,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn sent_to(replicas: &[u16]) -> Attempts {
-        let mut attempts = Attempts::new(Vec::new(), Duration::ZERO, Duration::MAX);
+        let mut attempts = Attempts::new((Vec::new(), None), Duration::ZERO, Duration::MAX);
         for replica in replicas {
             attempts.send(Duration::ZERO, (Contact(*replica), ([127, 0, 0, 1], 9).into()), false);
         }

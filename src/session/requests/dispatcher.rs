@@ -8,8 +8,8 @@ use crate::{
     encoding::DataError,
     protocol::{
         Cancel, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input, Message,
-        Order, Refusal, ReplicaId, Request, RequestId, Routing, Sender, Serial, Service, Timer,
-        Timestamp, reason_to_decline,
+        Order, Period, Refusal, ReplicaId, Request, RequestId, Routing, Sender, Serial, Service,
+        Timer, Timestamp, reason_to_decline,
     },
     session::{
         Acknowledged, ClientError, ClientSetup, Completion, Contact, Context, MissingUpdates,
@@ -31,6 +31,10 @@ pub const HEDGES_AT_ONCE: u32 = 10;
 /// The round trips between replicas that an ordered update can need without any failure: it is forwarded, and
 /// waits for the open proposal and for its own one. An immediate one needs two more.
 const VOTE_ROUND_TRIPS: u32 = 5;
+
+/// After this time without a reply, a session asks for the period before it sends an update. Otherwise the
+/// update could have expired, and its outcome would be unknown if its first replica is down.
+const PERIOD_TRUSTED_FOR: Duration = Duration::from_secs(30);
 
 pub(in crate::session) struct Dispatcher<S: Service> {
     front_end: FrontEnd,
@@ -122,13 +126,42 @@ impl<S: Service> Dispatcher<S> {
         self.front_end.on_seen(&mut self.state, seen);
     }
 
+    /// Makes all later updates belong at least to this period.
+    pub fn observe_period(&mut self, period: Period) {
+        self.front_end.on_period(&mut self.state, period);
+    }
+
     /// Forgets all requests, and continues with this identifier and these dependencies.
     pub fn restart(&mut self, next: RequestId, seen: Timestamp) {
         assert!(!self.is_awaited(), "an operation would never end");
         self.front_end.id = next.front_end;
         self.front_end.incarnation = next.serial.incarnation;
+        let period = self.state.period;
         self.state = self.front_end.resume(seen, next.serial.number);
+        self.front_end.on_period(&mut self.state, period);
         self.attempts.clear();
+    }
+
+    /// Takes over the period that a replica has named, also for the updates that wait to be sent.
+    pub fn on_period(&mut self, cx: &Context<'_>, period: Period) {
+        if period <= self.state.period {
+            return;
+        }
+        self.front_end.on_period(&mut self.state, period);
+        let unsent = self.attempts.iter().filter(|(_, attempts)| attempts.is_unsent());
+        for number in unsent.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.renew(cx, number);
+        }
+    }
+
+    /// Moves an update to the present period of the session, if that is safe. Returns whether it has.
+    fn renew(&mut self, cx: &Context<'_>, number: u64) -> bool {
+        let period = self.state.period;
+        let attempts = self.attempts.get_mut(&number).filter(|sent| sent.may_renew(period));
+        let Some(attempts) = attempts else { return false };
+        let Some(message) = self.front_end.renew(&mut self.state, number) else { return false };
+        attempts.renew(encode(cx, (self.front_end.id, &self.state.ts), &message), period);
+        true
     }
 
     // ---- operations ----
@@ -141,6 +174,21 @@ impl<S: Service> Dispatcher<S> {
         self.submitted += 1;
         self.unsent.push_back(id);
         self.step(cx, Input::Request(request));
+    }
+
+    /// Sends an update with an idempotency key, whose identifier covers its dependencies and this period.
+    pub(super) fn submit_keyed(
+        &mut self,
+        cx: &mut Context<'_>,
+        id: OperationId,
+        op: S::Op,
+        period: Period,
+    ) {
+        let own = self.state.period;
+        self.state = self.front_end.resume(self.state.ts.clone(), self.state.next);
+        self.front_end.on_period(&mut self.state, period);
+        self.submit(cx, id, Request::Update(op));
+        self.state.period = own;
     }
 
     pub(super) fn poll_completion(&mut self) -> Option<Completion<S>> {
@@ -259,6 +307,9 @@ impl<S: Service> Dispatcher<S> {
                     attempts.on_answer(cx.now, replica, cx.replicas);
                 }
             }
+            &Message::Refused { id, reason: reason @ Refusal::OutsideWindow { .. } } => {
+                return self.on_outside_window(cx, replica, id, reason);
+            }
             &Message::Refused { id, reason } => {
                 let may_try_next = self.on_refusal(cx, replica, id, reason);
                 if !may_try_next {
@@ -283,6 +334,28 @@ impl<S: Service> Dispatcher<S> {
         self.on_message(cx, sender, Message::UpdateReply { id, ts, decided: None });
         if let Some(completion) = self.completions.get_mut(earlier) {
             completion.result = Err(ClientError::Declined(reason));
+        }
+    }
+
+    /// Sends an update again in the period of the replica, if all of its copies were refused.
+    fn on_outside_window(
+        &mut self,
+        cx: &mut Context<'_>,
+        replica: Contact,
+        id: RequestId,
+        reason: Refusal,
+    ) {
+        let Some(attempts) = self.attempts_mut(id) else { return };
+        attempts.on_refusal(replica, reason);
+        self.front_end.on_refused(&mut self.state, id, reason, &mut Effects::default());
+        let number = id.serial.number;
+        if !self.owners.contains_key(&number) {
+            // The abandoned update would block all later requests forever.
+            self.retract(cx, id);
+        } else if self.renew(cx, number)
+            && let Some(attempts) = self.attempts.get_mut(&number)
+        {
+            transmit(cx, attempts, replica);
         }
     }
 
@@ -430,20 +503,22 @@ impl<S: Service> Dispatcher<S> {
         message: &Message<S>,
         receivers: &mut Vec<(u64, Contact)>,
     ) {
-        let (number, copies) = match message {
-            Message::Update(update) => (update.id.serial.number, 1),
-            Message::Query { id, .. } => (id.serial.number, cx.setup.sending.query_copies),
+        let (number, copies, period) = match message {
+            Message::Update(update) => (
+                update.id.serial.number,
+                1,
+                update.id.same_key().is_none().then_some(update.period),
+            ),
+            Message::Query { id, .. } => (id.serial.number, cx.setup.sending.query_copies, None),
             _ => return,
         };
         let attempts = self.attempts.entry(number).or_insert_with(|| {
             if self.unsent.len() > self.state.outbox.len() {
                 self.owners.extend(self.unsent.pop_front().map(|id| (number, id)));
             }
-            let codec = cx.trust.request_codec(cx.setup.codec, &self.state.ts);
-            let bytes = codec.encode_message(Sender::FrontEnd(self.front_end.id), message);
+            let bytes = encode(cx, (self.front_end.id, &self.state.ts), message);
             let check_after = cx.setup.retry_after.min(cx.setup.give_up_after / 2);
-            // The submission has checked the encoding. If it fails now, the request counts as lost.
-            Attempts::new(bytes.unwrap_or_default(), cx.now, cx.now + check_after)
+            Attempts::new((bytes, period), cx.now, cx.now + check_after)
         });
         for _ in 0..copies.clamp(1, COPIES_MAX) {
             let Some(replica) = cx.replicas.select(to, &receivers_of(number, receivers)) else {
@@ -531,11 +606,27 @@ impl<S: Service> Dispatcher<S> {
     }
 }
 
-/// Sends a request to a replica, or holds it back until its dependencies are verified and the nearest replica
-/// is known.
+/// Encodes the request of a client that has seen these updates.
+fn encode<S: Service>(
+    cx: &Context<'_>,
+    (client, seen): (ClientId, &Timestamp),
+    message: &Message<S>,
+) -> Vec<u8> {
+    let codec = cx.trust.request_codec(cx.setup.codec, seen);
+    // The submission has checked the encoding. If it fails now, the request counts as lost.
+    codec.encode_message(Sender::FrontEnd(client), message).unwrap_or_default()
+}
+
+/// Sends a request to a replica, or holds it back until its dependencies are verified, and the nearest
+/// replica and the period are known.
 fn send_copy(cx: &mut Context<'_>, attempts: &mut Attempts, replica: Contact) {
-    let must_wait =
-        !cx.trust.is_verified() || cx.replicas.is_searching() || cx.replicas.is_route_unsure();
+    // A cluster that is still in its first period has few sessions, and probably stays there.
+    let may_have_expired = attempts.period() > Some(0)
+        && cx.trust.heard_at().is_some_and(|at| cx.now >= at + PERIOD_TRUSTED_FOR);
+    let must_wait = !cx.trust.is_verified()
+        || cx.replicas.is_searching()
+        || cx.replicas.is_route_unsure()
+        || may_have_expired;
     if must_wait && attempts.is_unsent() && cx.replicas.address(replica).is_some() {
         attempts.hold_for(replica);
         // Each status has the secret that verifies tokens.

@@ -17,8 +17,8 @@ use self::{
 use crate::{
     encoding::check_request,
     protocol::{
-        ClientId, MEMBERS_MAX, Message, Order, ReplicaId, Request, RequestId, Sender, Service,
-        Timestamp, Update, validate,
+        ClientId, MEMBERS_MAX, Message, Order, Period, ReplicaId, Request, RequestId, Sender,
+        Service, Timestamp, Update, validate,
     },
     session::{
         CausalContext, ClientError, ClientSetup, Completion, Context, OperationId, Output,
@@ -47,6 +47,8 @@ pub(super) struct Requests<S: Service> {
     allows_for_distance: bool,
     /// During a keyed update: the identifier of the session's next request.
     own_id: Option<RequestId>,
+    /// The latest period in the tokens that this incarnation has merged.
+    token_period: Period,
     completions: VecDeque<Completion<S>>,
     /// The number of restarts, which only a seeded bug needs.
     #[cfg(feature = "mutants")]
@@ -94,6 +96,7 @@ impl<S: Service> Requests<S> {
             builds_on_latest: false,
             allows_for_distance: false,
             own_id: None,
+            token_period: 0,
             completions: VecDeque::new(),
         }
     }
@@ -136,6 +139,7 @@ impl<S: Service> Requests<S> {
             replica: replicas.first_choice().and_then(|replica| replicas.address(replica)),
             group: replicas.roster().known_group().cloned(),
             issuer: trust.issuer(),
+            period: self.dispatcher.state().period,
         }
     }
 
@@ -149,7 +153,14 @@ impl<S: Service> Requests<S> {
         let claims = token.claims(setup.codec)?;
         trust.admit(&claims, self.seen())?;
         self.dispatcher.observe(&Claim::merged(&claims, self.seen().len()));
+        self.token_period = claims.iter().map(Claim::period).fold(self.token_period, Period::max);
         Ok(())
+    }
+
+    /// Returns the period of an update with an idempotency key. Only the tokens decide it, because they are
+    /// equal in all repetitions.
+    pub fn token_period(&self) -> Period {
+        self.token_period
     }
 
     // ---- submission ----
@@ -165,7 +176,8 @@ impl<S: Service> Requests<S> {
         // The largest possible numbers give a size limit that never changes.
         let prev = std::iter::repeat_n(COUNT_MAX, MEMBERS_MAX.into()).collect();
         let id = self.dispatcher.id(COUNT_MAX);
-        let update = Update::<S> { id, acknowledged: id.serial, prev, op: op.clone() };
+        let update =
+            Update::<S> { id, period: Period::MAX, acknowledged: id.serial, prev, op: op.clone() };
         codec.admit(&update).map_err(ClientError::TooLarge)
     }
 
@@ -224,7 +236,7 @@ impl<S: Service> Requests<S> {
         }
         self.own_id = Some(own_id);
         self.register(id, Kind::Plain, Some(cx.deadline()));
-        self.dispatcher.submit(cx, id, Request::Update(op));
+        self.dispatcher.submit_keyed(cx, id, op, self.token_period);
         Ok(())
     }
 
@@ -494,6 +506,7 @@ impl<S: Service> Requests<S> {
             self.give_up(cx, id);
         }
         self.end_keyed();
+        self.token_period = 0;
         let mut next = self.next_id();
         next.front_end = client;
         next.serial.incarnation += 1;

@@ -2,9 +2,7 @@
 
 use super::*;
 use crate::{
-    host::{Host, HostConfig},
-    protocol::{Group, Member, MemberState, ReplicaManager, Standing},
-    storage::MemoryStorage,
+    protocol::{Group, Member, MemberState, Standing},
     wire::Description,
 };
 use std::collections::BTreeMap;
@@ -40,7 +38,18 @@ impl Cluster {
         let at = free.unwrap_or(entries.len());
         let address = address(port).to_string();
         let state = MemberState::Active;
-        entries.insert(at, Member { generation, state, address, directory: 0, start: 0 });
+        entries.insert(
+            at,
+            Member {
+                generation,
+                state,
+                address,
+                directory: 0,
+                start: 0,
+                period: 0,
+                previous_period: 0,
+            },
+        );
         self.group.epoch += 1;
         self.running.insert(port, MemberName { id: ReplicaId(at.try_into().unwrap()), generation });
     }
@@ -123,10 +132,7 @@ impl Cluster {
     }
 
     fn status(&self) -> Status {
-        let node = ReplicaManager::new(ReplicaId(0), Membership::of(1));
-        let config = HostConfig::without_handshake(node, setup(None).codec);
-        let host = Host::<Counter, _>::open(config, MemoryStorage::default(), (), START).unwrap();
-        Status { lag: vec![0; self.group.entries.len()], ..host.status() }
+        Status { lag: vec![0; self.group.entries.len()], ..empty_status() }
     }
 
     fn receivers_of(&self, kind: &str) -> Vec<u16> {

@@ -20,6 +20,11 @@ pub trait Target {
 
     /// Returns the client whose request this message answers, if any.
     fn reply(&mut self, bytes: &[u8]) -> Option<usize>;
+
+    /// Returns a client whose request the last message has refused, with the request to send in its place.
+    fn take_replacement(&mut self) -> Option<(usize, Vec<u8>)> {
+        None
+    }
 }
 
 /// The load of one measurement.
@@ -84,6 +89,12 @@ pub fn drive(
             if let Some(client) = target.reply(&bytes) {
                 run.answered(client);
                 run.send_due(transport, target)?;
+            }
+            if let Some((client, bytes)) = target.take_replacement()
+                && let Some(open) = &mut run.open[client]
+            {
+                open.bytes.clone_from(&bytes);
+                transport.send(open.to.into(), bytes)?;
             }
             wait = Duration::ZERO;
         }

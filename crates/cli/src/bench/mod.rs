@@ -95,6 +95,9 @@ pub struct ClusterLoad {
     /// Load this replica and no other; without it, clients are spread over all suitable replicas.
     #[arg(long = "replica", value_name = "NUMBER")]
     at: Option<u16>,
+    /// Send each request from a new session, as programs do that start for one request.
+    #[arg(long)]
+    new_sessions: bool,
     #[command(flatten)]
     load: LoadArgs,
     /// The request of each client, as for `chinwag update` or `query`. `%` stands for the number of the
@@ -252,6 +255,7 @@ fn cluster(args: &ClusterLoad, updates: bool) -> Result<(), CliError> {
         let work = (0..load.clients).map(work).collect::<Result<Vec<_>, _>>()?;
         let mut sessions: Sessions<ErasedService> =
             Sessions::new(config.codec(), addresses.clone(), work, first.0);
+        sessions.is_short_lived = args.new_sessions;
         load::drive(&mut transport, &mut sessions, load).map_err(io)
     })
 }

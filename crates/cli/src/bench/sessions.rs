@@ -4,17 +4,26 @@ use super::load::Target;
 use chinwag::{
     Service,
     protocol::{
-        ClientId, Effects, Event, FrontEnd, FrontEndState, Input, Message, Request, Routing, Sender,
+        ClientId, Effects, Event, FrontEnd, FrontEndState, Input, Message, Refusal, Request,
+        Routing, Sender,
     },
     wire::{Codec, Packet},
 };
-use std::net::SocketAddr;
+use std::{collections::HashMap, net::SocketAddr};
+
+/// The identifiers of short-lived sessions are this far apart, so that they look random to a table.
+const ID_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Clients, each of which uses one replica. They are assigned to the replicas in a circle.
 pub struct Sessions<S: Service> {
+    /// Whether each request begins a new session.
+    pub is_short_lived: bool,
     codec: Codec,
     addresses: Vec<SocketAddr>,
-    first: u64,
+    last_id: u64,
+    /// The place of each present session in `clients`.
+    places: HashMap<ClientId, usize>,
+    replacement: Option<(usize, Vec<u8>)>,
     clients: Vec<(FrontEnd, FrontEndState<S>, Request<S>)>,
 }
 
@@ -32,37 +41,69 @@ impl<S: Service> Sessions<S> {
             let state = front_end.start(codec.membership.zero());
             (front_end, state, work)
         };
-        let clients = (0..).zip(work).map(client).collect();
-        Self { codec, addresses, first, clients }
+        let clients: Vec<_> = (0..).zip(work).map(client).collect();
+        let places = clients.iter().map(|(front_end, ..)| front_end.id).zip(0..).collect();
+        Self {
+            is_short_lived: false,
+            codec,
+            addresses,
+            last_id: first,
+            places,
+            replacement: None,
+            clients,
+        }
+    }
+
+    fn encode(&self, client: usize, message: Message<S>) -> Vec<u8> {
+        let sender = Sender::FrontEnd(self.clients[client].0.id);
+        self.codec
+            .encode(sender, &Packet::Message(message))
+            .expect("the first request was admitted")
     }
 }
 
 impl<S: Service> Target for Sessions<S> {
     fn request(&mut self, client: usize) -> (SocketAddr, Vec<u8>) {
         let (front_end, state, work) = &mut self.clients[client];
+        if self.is_short_lived {
+            self.places.remove(&front_end.id);
+            self.last_id = self.last_id.wrapping_add(ID_STEP);
+            front_end.id = ClientId(self.last_id);
+            self.places.insert(front_end.id, client);
+        }
         let mut fx = Effects::default();
         front_end.handle(state, Input::Request(work.clone()), &mut fx);
         let (_, message) = fx.sends.pop().expect("no earlier request is under way");
-        let bytes = self.codec.encode(Sender::FrontEnd(front_end.id), &Packet::Message(message));
-        let to = self.addresses[client % self.addresses.len()];
-        (to, bytes.expect("the first request was admitted"))
+        (self.addresses[client % self.addresses.len()], self.encode(client, message))
     }
 
     fn reply(&mut self, bytes: &[u8]) -> Option<usize> {
         let (sender, packet) = self.codec.decode::<S>(bytes).ok()?;
         let Packet::Message(message) = packet else { return None };
-        let (Message::UpdateReply { id, .. } | Message::QueryReply { id, .. }) = message else {
-            // A refusal is as good as silence: the request is repeated.
+        let (Message::UpdateReply { id, .. }
+        | Message::QueryReply { id, .. }
+        | Message::Refused { id, reason: Refusal::OutsideWindow { .. } }) = message
+        else {
+            // Any other refusal is as good as silence: the request is repeated.
             return None;
         };
-        let client = usize::try_from(id.front_end.0.wrapping_sub(self.first)).ok()?;
-        let (front_end, state, _) = self.clients.get_mut(client)?;
+        let is_refused = matches!(message, Message::Refused { .. });
+        let client = *self.places.get(&id.front_end)?;
+        let (front_end, state, _) = &mut self.clients[client];
         let mut fx = Effects::default();
         front_end.handle(state, Input::Message(sender, message), &mut fx);
+        if is_refused {
+            let renewed = front_end.renew(state, id.serial.number)?;
+            self.replacement = Some((client, self.encode(client, renewed)));
+        }
         let done = fx.events.iter().any(|event| match event {
             Event::Acknowledged { id: done, .. } | Event::Answered { id: done, .. } => *done == id,
             Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => false,
         });
         done.then_some(client)
+    }
+
+    fn take_replacement(&mut self) -> Option<(usize, Vec<u8>)> {
+        self.replacement.take()
     }
 }

@@ -8,7 +8,7 @@ use super::{
 };
 use chinwag::{
     RequestId, Timestamp,
-    protocol::{ClientId, Message, Refusal, Sender, Serial, Update},
+    protocol::{ClientId, Message, Period, Refusal, Sender, Serial, Update},
     wire::Packet,
 };
 use std::{collections::BTreeSet, net::SocketAddr};
@@ -20,6 +20,7 @@ const PAUSE_MS_MAX: u64 = 600;
 pub(super) struct Client {
     /// The identifier of its present or last request.
     id: RequestId,
+    period: Period,
     seen: Timestamp,
     /// The updates that the session has made or read.
     known: BTreeSet<u32>,
@@ -39,6 +40,7 @@ impl Client {
     fn new(id: ClientId, target: usize, left: u64) -> Self {
         Self {
             id: RequestId { front_end: id, serial: Serial::default() },
+            period: 0,
             seen: Timestamp::zero(1),
             known: BTreeSet::new(),
             sources: BTreeSet::new(),
@@ -76,7 +78,8 @@ impl World {
             return;
         }
         let mut moves = client.request.is_some() || self.random.chance(150);
-        if client.request.is_none() {
+        let is_new = client.request.is_none();
+        if is_new {
             self.begin_request(index);
         }
         let running = |index: &usize| self.processes[*index].host.is_some();
@@ -91,7 +94,20 @@ impl World {
             let request = client.request.as_ref().expect("the request has begun");
             let bytes = self.codec.encode_message(Sender::FrontEnd(client.id.front_end), request);
             let from = address_of(CLIENTS + index as u16);
-            self.send(from, target.address, bytes.expect("a request is short"));
+            let bytes = bytes.expect("a request is short");
+            if is_new && matches!(request, Message::Update(_)) {
+                self.sent_updates.push(bytes.clone());
+            }
+            self.send(from, target.address, bytes);
+        }
+        if self.settings.backlog > 0
+            && is_new
+            && !running.is_empty()
+            && !self.sent_updates.is_empty()
+        {
+            let old = self.random.below(self.sent_updates.len() as u64) as usize;
+            let to = self.processes[self.random.pick(&running)].address;
+            self.send(address_of(CLIENTS + index as u16), to, self.sent_updates[old].clone());
         }
         self.wake_client_after(index, 300 + self.settings.delay_ms);
     }
@@ -100,6 +116,10 @@ impl World {
         let client = &mut self.clients[index];
         client.left -= 1;
         client.id.serial.number += 1;
+        // Otherwise the acknowledgements of a session would hide a forgotten identifier.
+        if self.settings.backlog > 0 && self.random.chance(500) {
+            client.id.front_end.0 += self.settings.clients;
+        }
         let id = client.id;
         let prev = client.seen.clone();
         let mark = match self.random.below(20) {
@@ -111,7 +131,13 @@ impl World {
             _ => Mark::Immediate,
         };
         let op = mark(self.oracle.new_tag());
-        client.request = Some(Message::Update(Update { id, acknowledged: id.serial, prev, op }));
+        client.request = Some(Message::Update(Update {
+            id,
+            period: client.period,
+            acknowledged: id.serial,
+            prev,
+            op,
+        }));
     }
 
     pub(super) fn on_reply_to_client(&mut self, index: usize, from: SocketAddr, bytes: &[u8]) {
@@ -163,6 +189,8 @@ impl World {
         };
         let client = &mut self.clients[index];
         client.seen.merge(&ts);
+        let replicas = sources.iter().filter_map(|index| self.processes[*index].replica());
+        client.period = replicas.map(|replica| replica.period()).fold(client.period, Period::max);
         client.sources.extend(sources);
         client.has_read_at_reader |= is_reader;
         client.request = None;
@@ -180,6 +208,14 @@ impl World {
                 let id = ClientId(client.id.front_end.0 + self.settings.clients);
                 self.clients[index] = Client::new(id, client.target, client.left);
                 self.count("sessions refused for a lost update");
+                self.wake_client_after(index, 10);
+            }
+            // Another member can still accept the update, or have it.
+            Refusal::OutsideWindow { .. } if self.random.chance(500) => {}
+            Refusal::OutsideWindow { period } => {
+                self.clients[index].period = period;
+                self.clients[index].request = None;
+                self.count("updates given up outside the window");
                 self.wake_client_after(index, 10);
             }
             // The entry of a former member can have later numbers.

@@ -191,6 +191,10 @@ impl World {
             let at = self.random.below(length);
             self.after(at, Scheduled::RandomFault);
         }
+        for _ in 0..if self.settings.backlog > 0 { 1 + self.settings.changes / 4 } else { 0 } {
+            let at = self.random.below(length * 2 / 3 + 1);
+            self.after(at, Scheduled::RandomAbsence);
+        }
     }
 
     /// Returns whether promotions lose power by chance.
@@ -263,6 +267,22 @@ impl World {
             let victim = self.random.pick(&victims);
             let fault = self.fault_of(victim);
             self.act(fault);
+        }
+    }
+
+    /// Keeps a member away for so long that the others trim their logs, and end several periods.
+    pub(super) fn absence_at_random(&mut self) {
+        let member = self.random.pick(&self.members());
+        let ms = self.random.between(6_000, 14_000);
+        let absence = self.random.pick(&[Action::Isolate(member, ms), Action::Kill(member, ms)]);
+        self.act(absence);
+        // The source or the receiver fails during the copy.
+        if self.random.chance(400) {
+            let other = self.random.pick(&self.members());
+            let victim = self.random.pick(&[member, other]);
+            let fault = self.fault_of(victim);
+            let after = ms + 1_000 + self.random.below(1_500 + 10 * self.settings.delay_ms);
+            self.after(after, Scheduled::Action(fault));
         }
     }
 

@@ -5,7 +5,7 @@ use super::{
     tally::{Mark, has},
 };
 use chinwag::{
-    RequestId,
+    RequestId, Timestamp,
     protocol::{Change, Group, MemberName, MemberState, RecordKey},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +25,8 @@ pub(super) struct Oracle {
     groups: BTreeMap<u64, Group>,
     /// The epoch of each process with the data directory of a member.
     epochs: BTreeMap<usize, u64>,
+    /// The records that each such process has stored.
+    held: BTreeMap<usize, Timestamp>,
     records: BTreeMap<RecordKey, RequestId>,
     /// The ordered updates, in their order.
     ordered: Vec<u32>,
@@ -50,6 +52,7 @@ impl Oracle {
             left: BTreeSet::new(),
             groups: [(0, founding)].into(),
             epochs: BTreeMap::new(),
+            held: BTreeMap::new(),
             records: BTreeMap::new(),
             ordered: Vec::new(),
             updates: Vec::new(),
@@ -147,8 +150,16 @@ impl World {
         }
         let is_new =
             is_member && self.oracle.epochs.insert(index, replica.epoch()) != Some(replica.epoch());
+        let held = replica.replica_ts();
+        let before = is_member.then(|| self.oracle.held.insert(index, held.clone())).flatten();
+        if before.as_ref().is_some_and(|before| !held.covers(before)) {
+            broken = Some("a member never loses a record".into());
+        }
+        let has_copied = changes.is_empty() && before.is_some_and(|before| before != *held);
+        let mut trims = 0;
         let mut groups = Vec::new();
         for change in changes.into_iter().flatten() {
+            trims += u64::from(matches!(change, Change::Trim { .. }));
             if let Change::Enter { group, .. } = &change {
                 groups.push(group.clone());
             }
@@ -169,6 +180,10 @@ impl World {
         }
         groups.extend(replica.group().filter(|_| is_new).cloned());
         groups.dedup();
+        *self.counts.changes.entry("steps that trim a log").or_default() += trims;
+        if has_copied && is_new {
+            self.count("returns by a copy");
+        }
         for group in groups {
             self.log(|| format!("p{index} has entered {group}"));
             self.check_group(&group);
@@ -188,6 +203,9 @@ impl World {
         self.count("group records");
         let before = self.group().clone();
         self.oracle.groups.insert(group.epoch, group.clone());
+        if group.period > before.period {
+            self.count("periods ended");
+        }
         for (id, member) in group.places() {
             let name = MemberName { id, generation: member.generation };
             let Some(index) = self.process_of(group, name) else { continue };
@@ -294,6 +312,14 @@ impl World {
                 (replica.pending_count() == 0, "no record stays blocked"),
                 (replica.value() == first.value(), "all replicas have equal values"),
                 (replica.log_len() == 0, "all logs drain"),
+                (
+                    self.settings.backlog == 0 || replica.recently_executed_count() < 2,
+                    "the identifiers of old sessions expire",
+                ),
+                (
+                    replica.period_of(node.id) == replica.period(),
+                    "all members reach the newest period",
+                ),
                 (
                     !is_member || is_current && peers.all(|to| !node.has_reason(state, to)),
                     "gossip ends",

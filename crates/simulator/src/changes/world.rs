@@ -39,6 +39,7 @@ pub(super) enum Scheduled {
     Action(Action),
     RandomChange,
     RandomFault,
+    RandomAbsence,
     DiskHasRoom(usize),
 }
 
@@ -57,6 +58,8 @@ pub struct World {
     pub(super) codec: Codec,
     pub(super) random: Random,
     pub(super) clients: Vec<Client>,
+    /// The encoded updates so far, which can arrive again at any time.
+    pub(super) sent_updates: Vec<Vec<u8>>,
     pub(super) commands: Vec<Command>,
     pub(super) oracle: Oracle,
     pub(super) counts: Counts,
@@ -87,6 +90,7 @@ impl World {
             codec: config.codec().of_service::<Tally>(),
             random: Random::of(&[seed, 0x3011]),
             clients: Vec::new(),
+            sent_updates: Vec::new(),
             commands: Vec::new(),
             oracle: Oracle::new(Group::founding(config.membership(), &config.replicas)),
             counts: Counts::default(),
@@ -153,11 +157,15 @@ impl World {
             Scheduled::Start(index) => self.start(index),
             Scheduled::Client(index) => self.wake_client(index),
             Scheduled::Command(index) => self.repeat_command(index),
-            Scheduled::Action(_) | Scheduled::RandomChange | Scheduled::RandomFault
+            Scheduled::Action(_)
+            | Scheduled::RandomChange
+            | Scheduled::RandomFault
+            | Scheduled::RandomAbsence
                 if self.healed_at.is_some() => {}
             Scheduled::Action(action) => self.act(action),
             Scheduled::RandomChange => self.change_at_random(),
             Scheduled::RandomFault => self.fault_at_random(),
+            Scheduled::RandomAbsence => self.absence_at_random(),
             Scheduled::DiskHasRoom(index) => self.processes[index].disk().disk.space = None,
         }
         true
@@ -191,11 +199,12 @@ impl World {
             let state = host.state();
             let replica = &state.replica;
             let line = format!(
-                "p{index} is {name:?} in {}: received {:?}, applied {:?}, {} records, {} blocked, table \
-                 {:?}, epochs {:?}, {:?}, {:?}, leave {:?}, {:?}, conflicts {:?}",
+                "p{index} is {name:?} in {}: received {:?}, applied {:?}, discarded {:?}, {} records, {} \
+                 blocked, table {:?}, epochs {:?}, {:?}, {:?}, leave {:?}, {:?}, conflicts {:?}",
                 host.group(),
                 replica.replica_ts(),
                 replica.value_ts(),
+                replica.discarded(),
                 replica.log_len(),
                 replica.pending_count(),
                 state.known_by_peer,
@@ -436,6 +445,11 @@ fn shared_config(settings: &Settings) -> Config {
     let mut replica = ReplicaConfig::new(ReplicaId::READER.0, PathBuf::new());
     replica.gossip_batch = settings.batch as u32;
     replica.log_records_max = NonZeroU64::new(settings.log_records_max);
+    replica.backlog_records_max = NonZeroU64::new(settings.backlog);
+    if settings.backlog > 0 {
+        replica.retry_window_s = NonZeroU64::new(1);
+        replica.period_updates_min = NonZeroU64::new(2);
+    }
     replica.durability.ack_replicas = settings.ack_replicas as u16;
     if settings.reject_missing == 1 {
         replica.missing_dependencies = MissingDependencies::Reject;

@@ -305,6 +305,7 @@ fn send_blocked_update(cluster: &mut Replicas, oracle: &mut Oracle, id: ReplicaI
     let serial = Serial::default();
     let update = Update::<Ledger> {
         id: RequestId { front_end, serial },
+        period: 0,
         acknowledged: serial,
         prev: membership.zero().with(other, 2 * EPOCH),
         op: oracle.new_blocked_update(),

@@ -97,8 +97,10 @@ pub fn remaining_identifiers(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for (id, m) in &view.replicas {
         let replica = &m.state.replica;
-        let kept =
-            replica.executed().keys().filter(|id| id.serial < replica.finished(id.front_end));
+        let kept = replica
+            .executed()
+            .map(|(id, _)| id)
+            .filter(|id| id.serial < replica.finished(id.front_end));
         for request in kept {
             found.push(format!(
                 "{id:?} never removes {request:?}, although {:?} has acknowledged all requests below {:?}.",

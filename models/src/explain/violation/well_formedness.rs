@@ -16,7 +16,7 @@ pub fn malformed_state(view: &View<'_>) -> Vec<String> {
     for (id, m) in &view.replicas {
         let replica = &m.state.replica;
         let value_ts = m.state.replica.value_ts();
-        let beyond = replica.executed().iter().find(|(_, ts)| !value_ts.covers(ts));
+        let beyond = replica.executed().find(|(_, ts)| !value_ts.covers(ts));
         if let Some((request, ts)) = beyond {
             found.push(format!(
                 "{id:?} has applied {request:?} and would reply {ts:?}, but its value is only at \
