@@ -188,9 +188,9 @@ fn lost_identity_file_is_no_first_start() {
     }
 }
 
-/// The format of version 5. After a change here, the directory needs a new version number.
+/// After a change here, the directory needs a new version number.
 #[test]
-fn format_of_version_6_is_unchanged() {
+fn format_of_version_7_is_unchanged() {
     let mut disk = FaultyDisk::default();
     let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
     storage.load().unwrap();
@@ -199,8 +199,8 @@ fn format_of_version_6_is_unchanged() {
     let hex: String = journal[..FIRST + OVERHEAD + 5].iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(
         hex,
-        "43574a0a060001000700000000000000090000000000000000000000000000009101c652\
-         05000000010000000000000000000000a092d0f3626174636835ee7eb1"
+        "43574a0a070001000700000000000000090000000000000000000000000000008cfc7353\
+         05000000010000000000000000000000c2aaf8d96261746368c67e8c87"
     );
     assert!(journal[FIRST + OVERHEAD + 5..].iter().all(|byte| *byte == 0));
 }
@@ -210,13 +210,13 @@ fn format_of_version_6_is_unchanged() {
 fn directory_of_a_later_version_is_rejected_unchanged() {
     let (directory, _) = directory_with(&[b"one"]);
     let identity = directory.path().join("identity");
-    let later = fs::read_to_string(&identity).unwrap().replace("format = 6", "format = 7");
+    let later = fs::read_to_string(&identity).unwrap().replace("format = 7", "format = 8");
     fs::write(&identity, &later).unwrap();
     let journal = fs::read(directory.path().join("journal.1")).unwrap();
 
     let refused = open(directory.path()).unwrap_err().to_string();
     let both =
-        "written in format 7, and this program reads format 6 only. Use the program that wrote";
+        "written in format 8, and this program reads format 7 only. Use the program that wrote";
     assert!(refused.contains("identity") && refused.contains(both), "{refused}");
     assert_eq!(fs::read_to_string(&identity).unwrap(), later);
     assert_eq!(fs::read(directory.path().join("journal.1")).unwrap(), journal);

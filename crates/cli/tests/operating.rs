@@ -239,6 +239,7 @@ fn cluster_without_replicas_reports_cause_and_remedy() {
 #[test]
 fn operator_is_told_which_absent_replica_fills_the_log() {
     let mut site = Site::with(|replica| replica.log_records_max = 30.try_into().ok()).ready();
+    site.cluster.kill(1);
     site.cluster.kill(2);
 
     let mut said = String::new();

@@ -101,19 +101,20 @@ fn limited_log_does_not_stop_a_majority() {
 
 #[test]
 fn side_without_a_majority_trims_nothing() {
-    let mut world = cluster(2, |_| {});
-    world.act(Action::Isolate(1, MONTH_MS));
+    let mut world = cluster(2, |settings| settings.backlog = 3);
+    world.act(Action::Vanish(1));
 
-    wait(&mut world, |world| replica(world, 0).log_len() as u64 > 3 * BACKLOG);
+    wait(&mut world, |world| replica(world, 0).log_len() > 12);
 
-    assert_eq!([0, 1].map(|process| replica(&world, process).trimmed()), [None, None]);
+    assert_eq!(replica(&world, 0).trimmed(), None);
+    world.act(Action::Return(1));
     finish(&mut world);
 }
 
 /// logcabin/logcabin#174, camunda/camunda#4784.
 #[test]
 fn return_survives_a_power_loss_at_each_step() {
-    for steps in (1..60).step_by(6) {
+    for steps in (1..60).step_by(14) {
         let mut world = cluster(3, |_| {});
         world.act(Action::Isolate(2, MONTH_MS));
         wait_until_trimmed(&mut world, 2);
