@@ -437,10 +437,9 @@ impl ReplicaConfig {
             () if self.listen.is_none() => {
                 found("listen", "missing; a reader needs its own address, here or as --listen")
             }
-            () if self.record.is_some() => found(
-                "record",
-                "not for a reader, because `check conformance` cannot check its copies",
-            ),
+            () if self.record.is_some() => {
+                found("record", "not for a reader; only members record, and replicas that join")
+            }
             () => None,
         }
     }

@@ -1066,7 +1066,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn step(&mut self, now: Duration, input: NodeInput<S>) -> Result<(), HostError> {
         let mut fx = mem::take(&mut self.spare_effects);
         if now >= self.drop_command_at {
-            self.machine.drop_command();
+            self.machine.drop_command(&mut self.observer);
         }
         if matches!(input, NodeInput::Message(_, Message::Sequencing(Sequencing::Command(_)))) {
             self.drop_command_at = now + COMMAND_KEPT_FOR;

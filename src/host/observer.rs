@@ -2,8 +2,8 @@
 
 use crate::{
     protocol::{
-        Change, Destination, Event, Input, ManagerState, Membership, Message, Refusal, ReplicaId,
-        RequestId, Sender, Service, Timer,
+        Change, Destination, Event, Input, ManagerState, Membership, Message, Refusal, Replica,
+        ReplicaId, RequestId, Sender, Service, Timer,
     },
     storage::Saved,
     wire::{Conflict, DecodeError, LostPeer, PeerLink, Readiness},
@@ -131,6 +131,19 @@ pub enum StepInput<'a, S: Service> {
     Refused(Sender, &'a Message<S>, Refusal),
     /// Queries and ordered updates that were blocked for too long were dropped.
     GaveUp(&'a [RequestId]),
+    /// A command to change the members was kept for too long, and was dropped.
+    DroppedCommand,
+    /// A copy has arrived. The state does not change yet, but the next start can recover the copy.
+    Copy {
+        /// The member that has sent the copy.
+        from: ReplicaId,
+        /// The copy as it was sent.
+        original: &'a Replica<S>,
+        /// The state that this replica has made of the copy.
+        adopted: &'a Replica<S>,
+    },
+    /// The last copy has replaced the state.
+    Installed,
 }
 
 /// A pair of observers passes every event to both.

@@ -154,8 +154,36 @@ impl<S: Service> StateMachine<S> {
     }
 
     /// Drops the kept command to change the members, as if it had been lost.
-    pub fn drop_command(&mut self) {
-        self.state.sequencer.command = None;
+    pub fn drop_command(&mut self, observer: &mut impl Observer<S>) {
+        if self.state.sequencer.command.take().is_some() {
+            self.trace(StepInput::DroppedCommand, &Effects::default(), observer);
+        }
+    }
+
+    /// Turns the copy of a member into the next state of this reader.
+    pub fn adopt_copy(
+        &self,
+        from: ReplicaId,
+        copy: &mut Replica<S>,
+        observer: &mut impl Observer<S>,
+    ) {
+        let original = observer.wants_steps().then(|| copy.clone());
+        self.node.adopt_copy(copy);
+        if let Some(original) = &original {
+            let input = StepInput::Copy { from, original, adopted: copy };
+            self.trace(input, &Effects::default(), observer);
+        }
+    }
+
+    /// Continues with a copy that is durable. Returns the timers to start.
+    pub fn continue_with_copy(
+        &mut self,
+        copy: Replica<S>,
+        observer: &mut impl Observer<S>,
+    ) -> Vec<Timer> {
+        let fx = Effects { start_timers: self.restart(copy), ..Effects::default() };
+        self.trace(StepInput::Installed, &fx, observer);
+        fx.start_timers
     }
 
     /// Forgets the digests of discarded records.

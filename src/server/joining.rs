@@ -94,7 +94,6 @@ fn serve_as_reader<S: Service>(
         id: ReplicaId::READER.0,
         follow: Some(member),
         api: None,
-        record: None,
         ..replica.clone()
     };
     let as_reader = Config { replica: Some(reader.clone()), ..config.clone() };

@@ -160,6 +160,7 @@ impl<S: Service> Server<S> {
         let storage = FileStorage::open(&replica.data_dir, &config.identity::<S>(id), start.init);
         let storage = storage.map_err(HostError::Storage)?;
         let applicant = joining::applicant(replica, storage.number())?;
+        let directory = storage.number();
         let metrics = Metrics::default();
         let health = Arc::<Health>::default();
         metrics.watch_transport(&mut transport);
@@ -172,7 +173,7 @@ impl<S: Service> Server<S> {
         let mut http = HttpServers::start(replica, pages, transport.in_process())?;
         #[cfg(not(feature = "http"))]
         drop(pages);
-        let observer = (telemetry, recorder::<S>(&config, replica)?);
+        let observer = (telemetry, recorder::<S>(&config, replica, directory)?);
         let host = event_loop::open_with::<S, _, _>(&config, applicant, storage, observer, &clock)?;
         let subscriptions = host.subscriptions(transport.waker());
         #[cfg(feature = "http")]
@@ -269,12 +270,16 @@ impl<S: Service> Server<S> {
         if !matches!(served, Err(ServerError::Host(HostError::Joined(_)))) {
             stop.store(true, Ordering::Relaxed);
         }
+        let is_regular = matches!(
+            served,
+            Ok(()) | Err(ServerError::Host(HostError::Left | HostError::Joined(_)))
+        );
+        if is_regular && let Some(Err(why)) = host.observer_mut().1.as_mut().map(Recorder::finish) {
+            warn!("{id:?}: the recording is incomplete: {why}");
+        }
         match served {
             Err(ServerError::Host(left @ HostError::Left)) => info!("{id:?}: {left}"),
             served => served?,
-        }
-        if let Some(Err(why)) = host.observer_mut().1.as_mut().map(Recorder::finish) {
-            warn!("{id:?}: the recording is incomplete: {why}");
         }
         for (why, count) in transport.drops() {
             info!(count, "{id:?}: dropped: {}", why.reason());
@@ -290,17 +295,19 @@ fn invalid(why: String) -> ServerError {
     ServerError::Io(io::Error::new(io::ErrorKind::InvalidInput, why))
 }
 
-fn recorder<S: Service>(config: &Config, replica: &ReplicaConfig) -> io::Result<Option<Recorder>> {
-    let Some(directory) = &replica.record else { return Ok(None) };
-    let problem =
-        |kind, why: &str| io::Error::new(kind, format!("record: {}: {why}", directory.display()));
-    if Config::stored_in(&replica.data_dir)?.is_some() {
-        let why =
-            "not for a replica that has joined, because `check conformance` cannot check its copy";
-        return Err(problem(io::ErrorKind::InvalidInput, why));
-    }
+/// Creates the recorder of a replica that has this number of its data directory, if it records.
+fn recorder<S: Service>(
+    config: &Config,
+    replica: &ReplicaConfig,
+    directory: u32,
+) -> io::Result<Option<Recorder>> {
+    let Some(path) = &replica.record else { return Ok(None) };
     let node = replica_manager(config, replica);
-    let header = TraceHeader::of(&node, config.codec().cluster, (S::name(), S::version()));
-    let recorder = Recorder::create(directory, &header);
-    recorder.map(Some).map_err(|error| problem(error.kind(), &error.to_string()))
+    let mut header = TraceHeader::of(&node, config.codec().cluster, (S::name(), S::version()));
+    if node.is_reader() || Config::stored_in(&replica.data_dir)?.is_some() {
+        header.directory = directory;
+    }
+    Recorder::create(path, &header).map(Some).map_err(|error| {
+        io::Error::new(error.kind(), format!("record: {}: {error}", path.display()))
+    })
 }

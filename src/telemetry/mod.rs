@@ -8,6 +8,7 @@ mod timed_storage;
 pub use observer::{HEALTHY_WITHIN, Health, SAMPLE_INTERVAL, Telemetry};
 pub use timed_storage::TimedStorage;
 
+mod digest;
 pub mod live;
 pub(crate) mod metrics;
 mod observer;
@@ -19,6 +20,9 @@ mod warnings;
 pub(crate) use metrics::DiskMetrics;
 pub use metrics::{Metrics, OPENMETRICS};
 
-pub use recorder::{Recorder, trace_file_name};
-pub use trace::{Digest, TRACE_FORMAT, TraceHeader, TraceInput, TraceLine, TraceState, TraceStep};
+pub use digest::Digest;
+pub use recorder::Recorder;
+pub use trace::{
+    TRACE_FORMAT, TraceHeader, TraceInput, TraceLine, TraceOwner, TraceState, TraceStep,
+};
 pub use warnings::{WARN_INTERVAL, Warnings};

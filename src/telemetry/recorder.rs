@@ -8,7 +8,7 @@ use crate::{
     host::{Observer, Step, StepInput},
     protocol::{Input, Service},
     storage::disk::{create_private_directory, private_file, remove_if_there},
-    telemetry::{TraceHeader, TraceInput, TraceLine, TraceState, TraceStep},
+    telemetry::{Digest, TraceHeader, TraceInput, TraceLine, TraceState, TraceStep},
 };
 use std::{
     fs::{self, File},
@@ -25,11 +25,6 @@ pub const TRACE_BATCH_BYTES_MAX: usize = 1 << 26;
 /// Maximum number of starts of one replica that one directory can hold.
 pub const TRACE_BOOTS_MAX: u32 = 100_000;
 
-/// Returns the name of a trace file: `rm0.00003.jsonl` for the fourth start of rm0.
-pub fn trace_file_name(node: u16, boot: u32) -> String {
-    format!("rm{node}.{boot:05}.jsonl")
-}
-
 /// Records the steps of one host, from its start to its end.
 #[derive(Debug)]
 pub struct Recorder {
@@ -43,6 +38,8 @@ pub struct Recorder {
     /// The number of steps in the file.
     steps_written: u64,
     commit: u64,
+    /// The number of steps before the present batch.
+    steps_committed: u64,
     last: Option<TraceState>,
     /// The reason why the recording ended early.
     failed: Option<String>,
@@ -56,13 +53,13 @@ impl Recorder {
     pub fn create(directory: &Path, header: &TraceHeader) -> io::Result<Self> {
         create_private_directory(directory)?;
         let mut header = header.clone();
-        let unnamed = directory.join(format!("rm{}.unnamed", header.node));
+        let unnamed = directory.join(format!("{}.unnamed", header.owner()));
         let (path, file, written) = loop {
-            let mut path = directory.join(trace_file_name(header.node, header.boot));
+            let mut path = directory.join(header.owner().file_name(header.boot));
             // Skip the used numbers first, so that the header is not written once for each earlier start.
             while path.exists() && header.boot < TRACE_BOOTS_MAX {
                 header.boot += 1;
-                path = directory.join(trace_file_name(header.node, header.boot));
+                path = directory.join(header.owner().file_name(header.boot));
             }
             let mut line = serde_json::to_vec(&TraceLine::<NoService>::Header(header.clone()))?;
             line.push(b'\n');
@@ -92,6 +89,7 @@ impl Recorder {
             steps: 0,
             steps_written: 0,
             commit: 0,
+            steps_committed: 0,
             last: None,
             failed: None,
         })
@@ -166,7 +164,8 @@ impl<S: Service> Observer<S> for Recorder {
         if self.failed.is_some() {
             return;
         }
-        let unchanged = self.last.as_ref().filter(|_| step.journal.is_empty());
+        let keeps_replica = step.journal.is_empty() && !matches!(step.input, StepInput::Installed);
+        let unchanged = self.last.as_ref().filter(|_| keeps_replica);
         let after = TraceState::of(step.state, unchanged);
         let input = match step.input {
             StepInput::Started => TraceInput::Start { replica: after.replica },
@@ -180,6 +179,13 @@ impl<S: Service> Observer<S> for Recorder {
                 TraceInput::Refused { from, message: message.clone(), reason }
             }
             StepInput::GaveUp(queries) => TraceInput::GiveUp { queries: queries.to_vec() },
+            StepInput::DroppedCommand => TraceInput::DropCommand,
+            StepInput::Copy { from, original, adopted } => TraceInput::Copy {
+                from,
+                original: Digest::of_replica(original),
+                adopted: Digest::of_replica(adopted),
+            },
+            StepInput::Installed => TraceInput::Install,
         };
         let line = TraceLine::Step(TraceStep {
             seq: self.steps,
@@ -200,11 +206,16 @@ impl<S: Service> Observer<S> for Recorder {
         if self.lines.len() > TRACE_BATCH_BYTES_MAX {
             self.give_up(format!("a batch is longer than {TRACE_BATCH_BYTES_MAX} bytes"));
         }
+        // The copy can become durable before the next commit.
+        if matches!(step.input, StepInput::Copy { .. }) {
+            self.write();
+        }
     }
 
     fn about_to_commit(&mut self) {
-        if !self.lines.is_empty() {
+        if self.steps > self.steps_committed {
             self.write();
+            self.steps_committed = self.steps;
             self.commit += 1;
         }
     }

@@ -3,6 +3,7 @@
 //! `docs/trace-format.md` describes the files. They contain the input, the outputs and a summary of the
 //! state after each step, so that every step can be computed again.
 
+use super::Digest;
 use crate::protocol::{
     Change, Destination, ManagerState, Membership, Message, Refusal, ReplicaId, ReplicaManager,
     RequestId, Sender, Service, Timer, Timestamp,
@@ -48,12 +49,16 @@ pub struct TraceHeader {
     pub service: String,
     /// The version of the service's types.
     pub service_version: u32,
-    /// How many replicas take updates.
+    /// How many founders take updates.
     pub writable: u16,
-    /// How many replicas there are.
+    /// How many founders there are.
     pub replicas: u16,
-    /// The number of this replica.
+    /// [`ReplicaManager::addresses`].
+    pub addresses: Vec<String>,
+    /// The number of this replica. A replica that joins begins as [`ReplicaId::READER`].
     pub node: u16,
+    /// The random number of the data directory of a replica that joins or has joined. Zero for a founder.
+    pub directory: u32,
     /// The number of earlier starts that were recorded in this directory.
     pub boot: u32,
     /// The gossip partners.
@@ -80,7 +85,9 @@ impl TraceHeader {
             service_version: service.1,
             writable: node.membership.writable,
             replicas: node.membership.replicas,
+            addresses: node.addresses.clone(),
             node: node.id.0,
+            directory: 0,
             boot: 0,
             partners: node.partners.clone(),
             batch: node.batch,
@@ -89,7 +96,15 @@ impl TraceHeader {
         }
     }
 
-    /// Returns the members of the cluster.
+    /// Returns the replica whose starts this file continues.
+    pub fn owner(&self) -> TraceOwner {
+        match self.directory {
+            0 => TraceOwner::Founder(ReplicaId(self.node)),
+            directory => TraceOwner::Joined { directory },
+        }
+    }
+
+    /// Returns the founding members of the cluster.
     pub fn membership(&self) -> Membership {
         Membership::of(self.writable).and_read_only(self.replicas - self.writable)
     }
@@ -97,11 +112,52 @@ impl TraceHeader {
     /// Returns the replica that this header describes.
     pub fn manager(&self) -> ReplicaManager {
         let mut node = ReplicaManager::new(ReplicaId(self.node), self.membership());
+        node.addresses.clone_from(&self.addresses);
         node.partners.clone_from(&self.partners);
         node.batch = self.batch;
         node.pulls = self.pulls;
         node.relays = self.relays;
         node
+    }
+}
+
+/// Names a replica for its whole life. Its entry in timestamps cannot, because later members reuse it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TraceOwner {
+    /// A founding member.
+    Founder(ReplicaId),
+    /// A replica that has begun as a reader, in order to join.
+    Joined {
+        /// The random number of its data directory, which group records contain too.
+        directory: u32,
+    },
+}
+
+impl TraceOwner {
+    /// Returns the name of a trace file: `rm0.00003.jsonl` for the fourth start of rm0.
+    pub fn file_name(self, boot: u32) -> String {
+        format!("{self}.{boot:05}.jsonl")
+    }
+
+    /// Returns the replica and the number of its start, if this is the name of a trace file.
+    pub fn of_file(name: &str) -> Option<(Self, u32)> {
+        let (owner, boot) = name.strip_suffix(".jsonl")?.split_once('.')?;
+        let owner = match owner.strip_prefix("joined-") {
+            Some(digits) => Self::Joined { directory: u32::from_str_radix(digits, 16).ok()? },
+            None => Self::Founder(ReplicaId(owner.strip_prefix("rm")?.parse().ok()?)),
+        };
+        let boot = boot.parse().ok()?;
+        (owner.file_name(boot) == name).then_some((owner, boot))
+    }
+}
+
+/// `rm0`, or `joined-5f3a09c1`.
+impl fmt::Display for TraceOwner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Founder(id) => write!(f, "rm{}", id.0),
+            Self::Joined { directory } => write!(f, "joined-{directory:08x}"),
+        }
     }
 }
 
@@ -162,6 +218,19 @@ pub enum TraceInput<S: Service> {
         /// The identifiers of the dropped requests.
         queries: Vec<RequestId>,
     },
+    /// The host drops the kept command to change the members, as if it had been lost.
+    DropCommand,
+    /// A copy has arrived, and the host begins to make it durable. The state does not change yet.
+    Copy {
+        /// The member that has sent the copy.
+        from: ReplicaId,
+        /// The digest of the copy, which is that of the member after one of its steps.
+        original: Digest,
+        /// The digest of the state that this replica has made of the copy.
+        adopted: Digest,
+    },
+    /// The last copy is durable, and replaces the state. All other variables begin anew, as at a start.
+    Install,
 }
 
 fn disk_full() -> Refusal {
@@ -189,6 +258,8 @@ pub struct TraceState {
     pub dedup_entries: u64,
     /// The timestamp table.
     pub known_by_peer: Vec<Timestamp>,
+    /// The epoch that each peer has confirmed.
+    pub epoch_by_peer: Vec<u64>,
     /// Peers that asked for an acknowledgement.
     pub pending_acks: Vec<bool>,
     /// Updates since the last full batch.
@@ -203,7 +274,8 @@ impl TraceState {
     /// Summarises a state. The cost is proportional to the size of the replica, unless `last` is the digest
     /// of the same durable data.
     ///
-    /// Every change of a replica is in the journal, so a step without journal entries keeps the digest.
+    /// Every change of a replica but a copy is in the journal, so other steps without journal entries keep
+    /// the digest.
     pub fn of<S: Service>(state: &ManagerState<S>, unchanged: Option<&TraceState>) -> Self {
         let ManagerState {
             replica,
@@ -211,7 +283,7 @@ impl TraceState {
             waiting,
             pending_acks,
             unsent,
-            epoch_by_peer: _,
+            epoch_by_peer,
             claimed: _,
             sequencer: _,
         } = state;
@@ -225,16 +297,14 @@ impl TraceState {
             pending: replica.pending_count() as u64,
             dedup_entries: replica.executed().len() as u64,
             known_by_peer: known_by_peer.clone(),
+            epoch_by_peer: epoch_by_peer.clone(),
             pending_acks: pending_acks.clone(),
             unsent: *unsent,
             waiting: waiting.len() as u64,
             queries: Digest::of(&queries),
         };
         if !unchanged.is_some_and(|last| last.has_the_replica_of(&summary)) {
-            // A replay has no lineage, and a recording must not depend on the secret.
-            let mut replica = replica.clone();
-            replica.lineage = Default::default();
-            summary.replica = Digest::of(&replica);
+            summary.replica = Digest::of_replica(replica);
         }
         summary
     }
@@ -245,48 +315,5 @@ impl TraceState {
             && self.replica_ts == other.replica_ts
             && self.value_ts == other.value_ts
             && self.discarded == other.discarded
-    }
-}
-
-/// Length and CRC-32 of the value in `postcard` encoding. It is the same on all machines.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(into = "String", try_from = "String")]
-pub struct Digest(pub u64);
-
-impl Digest {
-    /// The digest of a value.
-    pub fn of<T: Serialize + ?Sized>(value: &T) -> Self {
-        // Postcard cannot write `flatten`. Such values all have one digest, and so are not compared.
-        let bytes = postcard::to_allocvec(value).unwrap_or_default();
-        Self((bytes.len() as u64) << 32 | u64::from(crc32fast::hash(&bytes)))
-    }
-}
-
-/// Sixteen hexadecimal digits.
-impl fmt::Display for Digest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
-
-impl fmt::Debug for Digest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl From<Digest> for String {
-    fn from(digest: Digest) -> Self {
-        digest.to_string()
-    }
-}
-
-impl TryFrom<String> for Digest {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        let digits = text.len() == 16 && text.bytes().all(|b| b.is_ascii_hexdigit());
-        let number = digits.then(|| u64::from_str_radix(&text, 16).ok()).flatten();
-        number.map(Self).ok_or_else(|| format!("{text:?} is not sixteen hexadecimal digits"))
     }
 }

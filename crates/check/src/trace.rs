@@ -40,8 +40,15 @@ fn print_accepted(summary: &Summary, elapsed: f64, console: &Console) {
     if *lies > 0 {
         console.print_line(&format!("{} about updates that do not exist", plural(*lies, "claim")));
     }
+    if summary.groups > 0 {
+        let groups = plural(summary.groups, "group record");
+        console
+            .print_line(&format!("{groups}; installed copies: {}", count(summary.copies as u64)));
+    }
     let judged = if summary.all_properties {
         "each step was judged by every property of nodes and pairs"
+    } else if summary.groups > 0 {
+        "with group records, only groups, causal order, duplicates, timestamps and tables were checked"
     } else {
         "too many updates for every property: only causal order, duplicates, timestamps and \
              tables were checked"
@@ -101,6 +108,7 @@ fn to_json(verdict: &Conformance, seconds: f64, exit: Exit) -> Value {
         Conformance::Accepted(s) => json!({
             "starts": s.boots, "killed": s.killed, "steps": s.steps, "lost": s.lost,
             "received": s.received, "repeated": s.repeated, "updates": s.updates, "lies": s.forged_requests,
+            "groups": s.groups, "copies": s.copies,
             "all_properties": s.all_properties, "quiescent": s.quiescent, "missing": s.missing,
         }),
         Conformance::Refused(r) => json!({

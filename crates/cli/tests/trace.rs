@@ -6,7 +6,7 @@ use chinwag::{
     host::{Observer, Step, StepInput},
     protocol::{Message, Sender, Timer},
     services::{Counter, OrSet, OrSetOp, READY_MADE},
-    telemetry::{Recorder, TraceHeader, TraceInput, TraceStep, trace_file_name},
+    telemetry::{Recorder, TraceHeader, TraceInput, TraceStep},
     wire::ClusterId,
 };
 use chinwag_models::trace::{self, Boot, Conformance, End, Instrumented, Summary, Trace};
@@ -17,6 +17,8 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
+
+mod changes;
 
 fn start<S: Service>(gossip_interval_ms: u64, records: bool) -> Cluster {
     let mut cluster = Cluster::of::<S>(3);
@@ -323,7 +325,7 @@ fn start_killed_before_its_first_line_leaves_no_gap() {
     let create = || Recorder::create(directory.path(), &header).unwrap();
     let unnamed = directory.path().join("rm0.unnamed");
     create();
-    let named = directory.path().join(trace_file_name(0, 0));
+    let named = directory.path().join(header.owner().file_name(0));
     for left in ["", "{\"format\":"] {
         fs::write(&unnamed, left).unwrap();
         create();

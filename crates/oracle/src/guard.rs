@@ -30,7 +30,9 @@ impl<S: Hashable> Guard<S> {
         let before = self.state.take();
         let before = || before.expect("the first step of a host is its start");
         Ok(match step.input {
-            StepInput::Started => self.oracle.start(&self.manager, step.state.replica.clone())?,
+            StepInput::Started | StepInput::Installed => {
+                self.oracle.start(&self.manager, step.state.replica.clone())?
+            }
             StepInput::Handled(input) => {
                 let (after, fx) = self.oracle.step(&self.manager, &before(), input)?;
                 assert_eq!(
@@ -48,7 +50,12 @@ impl<S: Hashable> Guard<S> {
                 }
                 state
             }
-            StepInput::Refused(..) => before(),
+            StepInput::DroppedCommand => {
+                let mut state = before();
+                state.sequencer.command = None;
+                state
+            }
+            StepInput::Refused(..) | StepInput::Copy { .. } => before(),
         })
     }
 }

@@ -49,6 +49,8 @@ fn event<S: Hashable>(step: &TraceStep<S>) -> Option<TraceEvent<S>> {
         }
         TraceInput::Timer(timer) => TraceEventKind::Input(Input::Timer(*timer)),
         TraceInput::GiveUp { queries } => TraceEventKind::GiveUp(queries.clone()),
+        // The proved checker has no such steps. It rejects the next step that shows their effect.
+        TraceInput::DropCommand | TraceInput::Copy { .. } | TraceInput::Install => return None,
         TraceInput::Refused { .. } => return None,
     };
     let effects = Effects { journal: step.journal.clone(), sends, ..Effects::default() };

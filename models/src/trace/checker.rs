@@ -4,23 +4,27 @@
 //! state. The cost depends on the changes of a step and on the updates that some replica still lacks, not
 //! on the length of the run.
 
-use super::instrumented::Instrumented;
+use super::{
+    epochs::{Epochs, is_in_gap},
+    instrumented::Instrumented,
+};
 use chinwag::{
     ReplicaId, RequestId, Service, Timestamp,
-    protocol::{Change, LogRecord, ManagerState, Membership, RecordKey},
+    protocol::{Change, LogRecord, ManagerState, Membership, RecordKey, Replica},
 };
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
 };
 
-/// The state of each replica, or `None` before its first start.
+/// The state of each replica, or `None` before its first start. The founders come first.
 type States<'a, S> = [Option<&'a ManagerState<Instrumented<S>>>];
 type Record<S> = Arc<LogRecord<Instrumented<S>>>;
 
 /// Checks the safety properties of a run after each step, in time that depends only on the step.
 pub struct Checker<S: Service> {
-    membership: Membership,
+    founders: Membership,
+    epochs: Epochs,
     /// Every record that was ever made.
     records: BTreeMap<RecordKey, Record<S>>,
     /// The records of each update.
@@ -31,8 +35,9 @@ pub struct Checker<S: Service> {
 }
 
 /// The knowledge about one replica.
-#[derive(Clone, Default)]
 struct ReplicaHistory {
+    /// Its entry, or [`ReplicaId::READER`] until it has joined.
+    id: ReplicaId,
     /// Records that were journalled here.
     received: HashSet<RecordKey>,
     applied: HashSet<RequestId>,
@@ -42,18 +47,31 @@ struct ReplicaHistory {
     missing: HashSet<RecordKey>,
 }
 
-type CheckResult = Result<(), String>;
+impl ReplicaHistory {
+    fn new(id: ReplicaId) -> Self {
+        Self {
+            id,
+            received: HashSet::new(),
+            applied: HashSet::new(),
+            checked: 0,
+            missing: HashSet::new(),
+        }
+    }
+}
 
-fn ensure(holds: bool, broken: impl FnOnce() -> String) -> CheckResult {
+pub(super) type CheckResult = Result<(), String>;
+
+pub(super) fn ensure(holds: bool, broken: impl FnOnce() -> String) -> CheckResult {
     if holds { Ok(()) } else { Err(broken()) }
 }
 
 impl<S: Service> Checker<S> {
     /// Creates the checker of a new cluster.
-    pub fn new(membership: Membership) -> Self {
-        let histories = vec![ReplicaHistory::default(); usize::from(membership.replicas)];
+    pub fn new(founders: Membership) -> Self {
+        let histories = founders.places().map(ReplicaHistory::new).collect();
         Self {
-            membership,
+            founders,
+            epochs: Epochs::new(founders),
             records: BTreeMap::new(),
             keys: HashMap::new(),
             histories,
@@ -66,6 +84,27 @@ impl<S: Service> Checker<S> {
         Self { are_equal, ..self }
     }
 
+    /// Adds this number of replicas after the founders, which begin as readers.
+    pub(super) fn with_readers(mut self, count: usize) -> Self {
+        self.histories.extend((0..count).map(|_| ReplicaHistory::new(ReplicaId::READER)));
+        self
+    }
+
+    /// Notes that a replica has started with this entry, and this number of its data directory.
+    pub(super) fn admit(&mut self, node: usize, id: ReplicaId, directory: u32) {
+        self.histories[node].id = id;
+        self.epochs.admit(node, directory);
+    }
+
+    pub(super) fn epochs(&self) -> &Epochs {
+        &self.epochs
+    }
+
+    /// Returns whether a replica has made this record.
+    pub(super) fn knows(&self, record: &Record<S>) -> bool {
+        self.records.get(&record.key()) == Some(record)
+    }
+
     /// Checks a step of one replica and its changes to the journal.
     pub fn step(
         &mut self,
@@ -73,32 +112,73 @@ impl<S: Service> Checker<S> {
         node: usize,
         journal: &[Change<Instrumented<S>>],
     ) -> CheckResult {
-        let me = ReplicaId(node as u16);
+        let Some(state) = states[node] else { return Ok(()) };
+        let held = |node: usize| Some(states[node]?.replica.replica_ts().clone());
         for change in journal {
             match change {
                 Change::Log { records, .. } => {
-                    records.iter().try_for_each(|record| self.check_logged(me, record))?;
+                    records.iter().try_for_each(|record| self.check_logged(node, record))?;
+                    self.epochs.check_losses(&held)?;
                 }
-                Change::Discard { upto } => self.check_discarded(states, me, upto)?,
+                Change::Discard { upto } => self.check_discarded(states, (node, state), upto)?,
+                Change::Enter { group, .. } => self.epochs.check_entered(group, &held)?,
                 Change::Join { .. }
                 | Change::Accept { .. }
                 | Change::RaiseBarrier { .. }
                 | Change::PassGap { .. }
-                | Change::Enter { .. }
                 | Change::Leave { .. } => {}
             }
         }
-        self.check_applied(states[node], me)?;
-        self.check_timestamp_table(states, me)
+        self.check_applied(&state.replica, node)?;
+        self.check_timestamp_table(states, (node, state))
+    }
+
+    /// Continues with a copy, whose first `inherited` updates were checked at its sender. A member must keep
+    /// all of its records.
+    pub(super) fn install(
+        &mut self,
+        node: usize,
+        replica: &Replica<Instrumented<S>>,
+        inherited: usize,
+    ) -> CheckResult {
+        let me = self.histories[node].id;
+        let mut history = ReplicaHistory::new(me);
+        history.applied.extend(&replica.value().order[..inherited]);
+        history.checked = inherited;
+        for (key, record) in &self.records {
+            if key.seq <= replica.replica_ts().get(key.origin) && !is_in_gap(replica.gaps(), *key) {
+                history.received.insert(*key);
+            }
+            if !history.applied.contains(&record.update.id) {
+                history.missing.insert(*key);
+            }
+        }
+        let before = std::mem::replace(&mut self.histories[node], history);
+        let dropped = before.received.difference(&self.histories[node].received).min();
+        ensure(dropped.is_none() || me == ReplicaId::READER, || {
+            format!("{me:?} loses {dropped:?} by its copy")
+        })
+    }
+
+    /// Checks that an answer reflects the dependencies of its query, and so all of its session.
+    pub(super) fn check_answer(
+        replica: &Replica<Instrumented<S>>,
+        prev: &Timestamp,
+    ) -> CheckResult {
+        let is_lost = replica.gaps().iter().any(|gap| gap.has_lost(prev));
+        ensure(replica.value_ts().covers(prev) && !is_lost, || {
+            format!("an answer must reflect the dependencies {prev:?} of its query")
+        })
     }
 
     /// A record came into a log.
-    fn check_logged(&mut self, me: ReplicaId, record: &Record<S>) -> CheckResult {
+    fn check_logged(&mut self, node: usize, record: &Record<S>) -> CheckResult {
+        let me = self.histories[node].id;
         let key = record.key();
         let id = record.update.id;
         let past_plus_one = record.update.prev.get(key.origin) < key.seq && record.is_stamped();
         ensure(past_plus_one, || format!("{key:?} must cover only its dependencies and itself"))?;
-        let history = &mut self.histories[me.index()];
+        let history = &mut self.histories[node];
         ensure(history.received.insert(key), || format!("{key:?} must be journalled only once"))?;
         if let Some(known) = self.records.get(&key) {
             return ensure(known == record, || format!("{key:?} must identify only one record"));
@@ -108,7 +188,10 @@ impl<S: Service> Checker<S> {
             format!("{key:?} must come from its own replica")
         })?;
         let keys = self.keys.entry(id).or_default();
-        let is_first = keys.iter().all(|other| other.origin != key.origin);
+        // The successor of a lost member does not know its lost records.
+        let is_first =
+            keys.iter().all(|other| other.origin != key.origin || self.epochs.has_lost(*other))
+                || self.epochs.has_lost(key);
         ensure(is_first, || format!("{me:?} must create only one record of {id:?}"))?;
         keys.push(key);
         self.records.insert(key, Arc::clone(record));
@@ -118,19 +201,19 @@ impl<S: Service> Checker<S> {
         Ok(())
     }
 
-    /// A record is discarded only after every replica that needs it has it.
+    /// A record is discarded only after every member that needs it has it.
     fn check_discarded(
         &self,
         states: &States<'_, S>,
-        me: ReplicaId,
+        (node, state): (usize, &ManagerState<Instrumented<S>>),
         upto: &Timestamp,
     ) -> CheckResult {
-        let needs = |peer: ReplicaId| {
-            peer != me && (self.membership.is_writable(me) || self.membership.is_writable(peer))
-        };
-        for peer in self.membership.members().filter(|peer| needs(*peer)) {
-            let held = states[peer.index()].map(|state| state.replica.replica_ts());
-            ensure(held.is_some_and(|ts| ts.covers(upto)), || {
+        let me = self.histories[node].id;
+        let is_read_only = |id| self.founders.is_member(id) && !self.founders.is_writable(id);
+        for (peer, index) in self.epochs.members(self.epochs.group_of(&state.replica)) {
+            let needs = index != node && !(is_read_only(me) && is_read_only(peer.id));
+            let held = states[index].map(|state| state.replica.replica_ts());
+            ensure(!needs || held.is_some_and(|ts| ts.covers(upto)), || {
                 let held = held.map_or_else(|| "nothing".into(), |ts| format!("{ts:?}"));
                 format!("{me:?} discards records up to {upto:?}, but {peer:?} holds {held}")
             })?;
@@ -140,16 +223,14 @@ impl<S: Service> Checker<S> {
 
     /// Checks that each newly applied update ran once and after its dependencies, and that the value
     /// timestamp covers it.
-    fn check_applied(
-        &mut self,
-        state: Option<&ManagerState<Instrumented<S>>>,
-        me: ReplicaId,
-    ) -> CheckResult {
-        let Some(state) = state else { return Ok(()) };
-        let order = &state.replica.value().order;
-        let value_ts = state.replica.value_ts();
+    fn check_applied(&mut self, replica: &Replica<Instrumented<S>>, node: usize) -> CheckResult {
+        let order = &replica.value().order;
+        let value_ts = replica.value_ts();
         let Self { records, keys, histories, .. } = self;
-        let history = &mut histories[me.index()];
+        let history = &mut histories[node];
+        let me = history.id;
+        // After a gap, updates take effect without their lost causes.
+        history.missing.retain(|key| !is_in_gap(replica.gaps(), *key));
         for id in &order[history.checked.min(order.len())..] {
             let own: &[_] = keys.get(id).map_or(&[], Vec::as_slice);
             ensure(!own.is_empty(), || format!("{id:?} is applied without a record"))?;
@@ -157,12 +238,12 @@ impl<S: Service> Checker<S> {
             for key in own {
                 history.missing.remove(key);
             }
-            let prev = &records[&own[0]].update.prev;
+            let mut here = own.iter().filter(|key| history.received.contains(key));
+            let prev = &records[here.clone().next().unwrap_or(&own[0])].update.prev;
             if let Some(key) = history.missing.iter().find(|key| prev.covers(&records[key].ts)) {
                 return Err(format!("{me:?} applies {id:?} before its dependency {key:?}"));
             }
-            let here = own.iter().filter(|key| history.received.contains(key));
-            let reflected = here.into_iter().any(|key| value_ts.covers(&records[key].ts));
+            let reflected = here.any(|key| value_ts.covers(&records[key].ts));
             ensure(reflected, || {
                 format!("{me:?} applied {id:?}, but its value timestamp omits it")
             })?;
@@ -175,11 +256,16 @@ impl<S: Service> Checker<S> {
     }
 
     /// A peer has all updates that the timestamp table lists for it.
-    fn check_timestamp_table(&self, states: &States<'_, S>, me: ReplicaId) -> CheckResult {
-        let Some(state) = states[me.index()] else { return Ok(()) };
-        for (peer, row) in self.membership.members().zip(&state.known_by_peer) {
-            let held = states[peer.index()].map(|state| state.replica.replica_ts());
-            let nothing = self.membership.zero();
+    fn check_timestamp_table(
+        &self,
+        states: &States<'_, S>,
+        (node, state): (usize, &ManagerState<Instrumented<S>>),
+    ) -> CheckResult {
+        let me = self.histories[node].id;
+        for (peer, index) in self.epochs.members(self.epochs.group_of(&state.replica)) {
+            let row = &state.known_by_peer[peer.id.index()];
+            let held = states[index].map(|state| state.replica.replica_ts());
+            let nothing = self.founders.zero();
             let is_true = held.unwrap_or(&nothing).covers(row);
             ensure(is_true, || {
                 let held = held.unwrap_or(&nothing);
@@ -191,25 +277,37 @@ impl<S: Service> Checker<S> {
         })
     }
 
-    /// Checks the final state: if all replicas have the same records, they must have applied them and be
-    /// equal. Returns whether they have the same records.
+    /// Checks the final state: if all members have the newest group and the same records, and no entry is
+    /// open, they must have applied the records and be equal. Returns whether this condition holds.
     pub fn end(&self, states: &States<'_, S>) -> Result<bool, String> {
-        let states: Option<Vec<_>> = states.iter().copied().collect();
-        let Some(states) = states else { return Ok(false) };
-        let Some((first, others)) = states.split_first() else { return Ok(false) };
-        if others.iter().any(|state| state.replica.replica_ts() != first.replica.replica_ts()) {
+        let group = self.epochs.newest();
+        let started = |(name, index): (_, usize)| Some((name, index, &states[index]?.replica));
+        let members: Vec<_> = self.epochs.members(group).filter_map(started).collect();
+        let Some(&(one, _, first)) = members.first() else { return Ok(false) };
+        let agreeing = members.iter().filter(|(_, _, replica)| {
+            replica.replica_ts() == first.replica_ts() && replica.epoch() == group.epoch
+        });
+        if agreeing.count() < group.members().count() || group.membership().lost != 0 {
             return Ok(false);
         }
-        for (me, state) in self.membership.members().zip(&states) {
-            let none = state.replica.pending_count() == 0;
+        for (me, index, replica) in members {
+            let none = replica.pending_count() == 0;
             ensure(none, || format!("{me:?} has all records, but still blocks an update"))?;
-            let history = &self.histories[me.index()];
-            ensure(history.missing.is_empty(), || {
-                format!("{me:?} has all records, but has not applied {:?}", history.missing)
+            // Before a recovery, the lost members can have added entries.
+            let is_due = |key: &&RecordKey| {
+                let is_known =
+                    key.origin == ReplicaId::SEQUENCER || key.origin.index() < group.entries.len();
+                is_known && !is_in_gap(replica.gaps(), **key)
+            };
+            let missing: Vec<_> = self.histories[index].missing.iter().filter(is_due).collect();
+            ensure(missing.is_empty(), || {
+                format!("{me:?} has all records, but has not applied {missing:?}")
             })?;
-            let same = state.replica.value_ts() == first.replica.value_ts()
-                && (self.are_equal)(&state.replica.value().value, &first.replica.value().value);
-            ensure(same, || format!("rm0 and {me:?} have the same records, but different values"))?;
+            let same = replica.value_ts() == first.value_ts()
+                && (self.are_equal)(&replica.value().value, &first.value().value);
+            ensure(same, || {
+                format!("{one:?} and {me:?} have the same records, but different values")
+            })?;
         }
         Ok(true)
     }

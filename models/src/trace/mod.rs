@@ -9,13 +9,16 @@
 //! | `interleave.rs` | finds an order in which every message is sent before it arrives |
 //! | `sent.rs` | the possible senders of an arriving message |
 //! | `checker.rs` | the properties, for any number of updates |
-//! | `shadow.rs` | all properties of `models/properties`, if there are few updates |
+//! | `epochs.rs` | the properties of group records |
+//! | `shadow.rs` | all properties of `models/properties`, if there are few updates and no changes |
 //!
 //! An accepted trace is an execution of the model: the same handlers gave the same effects and states, and
 //! every message between replicas was sent before it arrived, with gossip perhaps in parts. Clients can
-//! send any requests, but one identifier must have one content.
+//! send any requests, but one identifier must have one content. A copy is the state of a member after one of
+//! its steps.
 
 mod checker;
+mod epochs;
 mod instrumented;
 mod interleave;
 mod read;
@@ -54,12 +57,16 @@ pub struct Summary {
     pub repeated: usize,
     /// Updates.
     pub updates: usize,
+    /// Group records that were chosen.
+    pub groups: usize,
+    /// Copies that have replaced the state of a replica.
+    pub copies: usize,
     /// Requests with dependencies that no replica had recorded, from malicious clients.
     pub forged_requests: usize,
-    /// Whether every property was checked after each step. With too many updates, only those in `checker.rs`
-    /// are checked.
+    /// Whether every property was checked after each step. With too many updates, or with a group record,
+    /// only those in `checker.rs` and `epochs.rs` are checked.
     pub all_properties: bool,
-    /// Whether all replicas have the same records at the end. Only then are their values compared.
+    /// Whether all members have the same records at the end. Only then are their values compared.
     pub quiescent: bool,
     /// The reasons why the trace is incomplete. Empty for a complete trace.
     pub missing: Vec<String>,

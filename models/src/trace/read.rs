@@ -1,13 +1,14 @@
 //! Parses trace files into starts and steps.
 
 use chinwag::{
-    Service,
+    ReplicaId, Service,
     config::REPLICAS_MAX,
     protocol::Membership,
-    telemetry::{TRACE_FORMAT, TraceHeader, TraceInput, TraceLine, TraceStep, trace_file_name},
+    telemetry::{TRACE_FORMAT, TraceHeader, TraceInput, TraceLine, TraceOwner, TraceStep},
     wire::WRITABLE_MAX,
 };
 use std::{
+    collections::BTreeSet,
     fmt, fs,
     io::{self, Read},
     path::Path,
@@ -94,7 +95,7 @@ impl<S: Service> Trace<S> {
         for (file, text) in files {
             boots.push(Boot::parse(&file, &text)?);
         }
-        boots.sort_by_key(|boot| (boot.header.node, boot.header.boot));
+        boots.sort_by_key(|boot| (boot.header.owner(), boot.header.boot));
         Ok(Self { boots })
     }
 
@@ -122,7 +123,15 @@ impl<S: Service> Trace<S> {
         Ok(())
     }
 
-    /// Returns the members of the cluster.
+    /// Returns all founders, and then the other replicas that have recorded.
+    pub fn owners(&self) -> Vec<TraceOwner> {
+        let founders = self.membership().members().map(TraceOwner::Founder);
+        let all: BTreeSet<_> =
+            founders.chain(self.boots.iter().map(|boot| boot.header.owner())).collect();
+        all.into_iter().collect()
+    }
+
+    /// Returns the founding members of the cluster.
     pub fn membership(&self) -> Membership {
         self.boots.first().map_or(Membership::of(0), |boot| boot.header.membership())
     }
@@ -175,9 +184,15 @@ impl<S: Service> Boot<S> {
         if format != TRACE_FORMAT {
             return wrong(format!("its format is {format:?}; this program reads {TRACE_FORMAT:?}"));
         }
+        let has_place = match self.header.owner() {
+            TraceOwner::Founder(_) => node < replicas,
+            TraceOwner::Joined { .. } => {
+                usize::from(*node) < WRITABLE_MAX || *node == ReplicaId::READER.0
+            }
+        };
         let sizes = (1..=WRITABLE_MAX.min((*replicas).into())).contains(&(*writable).into())
             && usize::from(*replicas) <= REPLICAS_MAX
-            && node < replicas
+            && has_place
             && partners.iter().all(|peer| peer.0 < *replicas && peer.0 != *node);
         if !sizes {
             return wrong("the header names a replica that the cluster does not have".into());
@@ -198,8 +213,8 @@ impl<S: Service> Boot<S> {
                 return wrong(format!("batch {} after batch {commit}", step.commit));
             }
             commit = step.commit;
-            if step.after.replica_ts.len() != entries {
-                return wrong(format!("a timestamp has {entries} entries here"));
+            if !(entries..=WRITABLE_MAX).contains(&step.after.replica_ts.len()) {
+                return wrong(format!("a timestamp has {entries} to {WRITABLE_MAX} entries here"));
             }
         }
         let count = self.steps.len();
@@ -275,7 +290,7 @@ fn files(directory: &Path, left: &mut u64) -> Result<Vec<(String, String)>, Trac
     let mut names = Vec::new();
     for entry in fs::read_dir(directory).map_err(wrong)? {
         let name = entry.map_err(wrong)?.file_name().to_string_lossy().into_owned();
-        names.extend(number_of(&name).map(|number| (number, name)));
+        names.extend(TraceOwner::of_file(&name).map(|number| (number, name)));
     }
     names.sort();
     if names.len() > BOOTS_MAX {
@@ -313,11 +328,4 @@ fn text_of(path: &Path, left: &mut u64) -> Result<(String, String), TraceError> 
         None => text,
     };
     Ok((path.display().to_string(), text))
-}
-
-/// Returns the numbers of the replica and of its start from a file name.
-fn number_of(name: &str) -> Option<(u16, u32)> {
-    let (node, boot) = name.strip_prefix("rm")?.strip_suffix(".jsonl")?.split_once('.')?;
-    let number = (node.parse().ok()?, boot.parse().ok()?);
-    (trace_file_name(number.0, number.1) == name).then_some(number)
 }

@@ -1,21 +1,23 @@
 //! Describes a trace step by step for people.
 
-use super::{Difference, Refused, Summary, Trace, instrumented::Instrumented};
+use super::{
+    Difference, Refused, Summary, Trace, instrumented::Instrumented, interleave::owner_of,
+};
 use crate::{
     explain,
     recording::{Comparison, Frame, Recording, RunBuilder, Verdict},
     render::{self, Ending, Lane, LaneKind, MessageRef, RunStep, SentMessage, StepKind},
 };
 use chinwag::{
-    Service,
-    protocol::{Destination, ManagerState, Membership, Message, Sender, Timer},
+    ReplicaId, Service,
+    protocol::{Destination, ManagerState, Message, Sender, Timer},
     telemetry::{
-        TraceInput, TraceStep,
+        TraceInput, TraceOwner, TraceStep,
         live::{self, ROWS_MAX},
     },
 };
 use serde_json::{Value, json};
-use std::fmt::Debug;
+use std::{collections::BTreeMap, fmt::Debug};
 
 /// Maximum number of recently applied updates to show.
 const ORDER_MAX: usize = 8;
@@ -27,6 +29,10 @@ const TEXT_CHARACTERS_MAX: usize = 160;
 pub(super) struct TraceRecorder {
     /// The key of a message is its sender, its receiver and its content.
     builder: RunBuilder<(usize, usize, String)>,
+    /// The replica of each lane but the last.
+    owners: Vec<TraceOwner>,
+    /// The lane of each entry, according to the group of the last step that had a group record.
+    lanes: BTreeMap<ReplicaId, usize>,
     /// The lane that stands for all clients.
     clients: usize,
     /// The state of each replica, as [`diagram_fields`] returns it.
@@ -37,14 +43,14 @@ pub(super) struct TraceRecorder {
 
 impl TraceRecorder {
     /// Starts the description of a new cluster.
-    pub fn new(membership: Membership) -> Self {
+    pub fn new(owners: Vec<TraceOwner>) -> Self {
         let mut builder = RunBuilder::truncating();
-        let replicas = membership.members().map(|id| (format!("{id:?}"), LaneKind::Manager));
+        let replicas = owners.iter().map(|owner| (owner.to_string(), LaneKind::Manager));
         for (name, kind) in replicas.chain([("clients".to_owned(), LaneKind::Other)]) {
             builder.add_lane(Lane { name, kind, start: Value::Null }, Value::Null);
         }
-        let lines = vec![diagram_fields(&Value::Null); membership.replicas.into()];
-        Self { builder, clients: membership.replicas.into(), lines, idle: 0 }
+        let lines = vec![diagram_fields(&Value::Null); owners.len()];
+        Self { builder, clients: owners.len(), owners, lanes: BTreeMap::new(), lines, idle: 0 }
     }
 
     /// Adds a step of a replica and its new state. `source` is the place in the file. `lost` means that a
@@ -59,6 +65,11 @@ impl TraceRecorder {
     ) {
         if self.builder.recording().is_truncated() {
             return;
+        }
+        for (id, member) in state.replica.group().into_iter().flat_map(|group| group.places()) {
+            if let Ok(lane) = self.owners.binary_search(&owner_of(id, member)) {
+                self.lanes.insert(id, lane);
+            }
         }
         let state_view = state_view(state, &value);
         let received = self.received(node, &step.input);
@@ -110,7 +121,8 @@ impl TraceRecorder {
             let boot = trace.boots.iter().find(|boot| boot.file == refused.file);
             let step = boot.and_then(|boot| Some((boot, boot.steps.get(refused.line - 2)?)));
             if let (Some((boot, step)), false) = (step, is_there) {
-                self.refused(boot.header.node.into(), step, place);
+                let lane = self.owners.partition_point(|owner| *owner < boot.header.owner());
+                self.refused(lane, step, place);
             }
         }
         let mut recording = self.builder.finish();
@@ -119,7 +131,7 @@ impl TraceRecorder {
             let many = self.idle;
             recording.notes.push(format!("Timer steps without an effect are omitted: {many}."));
         }
-        recording.run.model = format!("{} replicas", trace.membership().replicas);
+        recording.run.model = format!("{} replicas", self.owners.len());
         match ended {
             Ok(summary) => recording.accepted(summary),
             Err(refused) => recording.refused(refused),
@@ -133,10 +145,15 @@ impl TraceRecorder {
     fn received<S: Service>(&mut self, to: usize, input: &TraceInput<S>) -> Option<MessageRef> {
         let TraceInput::Message { from, message } = input else { return None };
         let from = match from {
-            Sender::Replica(id) => id.index(),
+            Sender::Replica(id) => self.lane_of(*id),
             Sender::FrontEnd(_) => self.clients,
         };
         Some(self.builder.receive(&(from, to, format!("{message:?}")), from, short_debug(message)))
+    }
+
+    fn lane_of(&self, id: ReplicaId) -> usize {
+        let founder = self.owners.binary_search(&TraceOwner::Founder(id)).unwrap_or(self.clients);
+        self.lanes.get(&id).copied().unwrap_or(founder)
     }
 
     fn sent<S: Service>(
@@ -146,7 +163,7 @@ impl TraceRecorder {
         message: &Message<S>,
     ) -> SentMessage {
         let to = match to {
-            Destination::Replica(id) => id.index(),
+            Destination::Replica(id) => self.lane_of(id),
             Destination::FrontEnd(_) | Destination::AnyReplica | Destination::AnyWritable => {
                 self.clients
             }
@@ -200,6 +217,9 @@ fn action<S: Service>(input: &TraceInput<S>) -> String {
         TraceInput::Timer(timer) => format!("handles the timer {timer:?}"),
         TraceInput::Refused { message, .. } => format!("refuses {}", short_debug(message)),
         TraceInput::GiveUp { queries } => format!("gives up on {}", short_debug(queries)),
+        TraceInput::DropCommand => "drops its command".to_owned(),
+        TraceInput::Copy { from, .. } => format!("receives a copy of {from:?}"),
+        TraceInput::Install => "continues with the copy".to_owned(),
     }
 }
 

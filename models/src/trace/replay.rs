@@ -5,10 +5,10 @@ use super::{Difference, instrumented::Instrumented, validate};
 use chinwag::{
     Service,
     protocol::{
-        Change, Destination, Effects, Input, ManagerState, Message, Replica, ReplicaManager,
-        Sender, Timer, Update,
+        Change, Destination, Effects, Input, ManagerState, MemberName, Message, Replica,
+        ReplicaManager, Sender, Timer, Update,
     },
-    telemetry::{Digest, TraceInput, TraceState, TraceStep},
+    telemetry::{Digest, TraceHeader, TraceInput, TraceState, TraceStep},
     wire::Codec,
 };
 use std::fmt::Debug;
@@ -40,12 +40,31 @@ pub struct Replayer<S: Service> {
     summary: Option<TraceState>,
     /// The replica before a batch that was lost in a crash.
     kept: Option<Replica<Instrumented<S>>>,
+    /// The last copy, from its arrival until it replaces the state.
+    copy: Option<AdoptedCopy<S>>,
+    /// The member that this reader may be at its next start.
+    joined: Option<MemberName>,
+}
+
+/// The state that a replica has made of a copy.
+struct AdoptedCopy<S: Service> {
+    replica: Replica<Instrumented<S>>,
+    /// The number of updates that the sender had applied.
+    inherited: usize,
+}
+
+/// The result of a step that is equal to the recorded one.
+pub struct Replayed<S: Service> {
+    /// The effects.
+    pub fx: Effects<Instrumented<S>>,
+    /// If a copy has replaced the state: the number of updates that its sender had applied.
+    pub inherited: Option<usize>,
 }
 
 impl<S: Service> Replayer<S> {
     /// Creates a replica that has not started.
     pub fn new(node: ReplicaManager, codec: Codec) -> Self {
-        Self { node, codec, state: None, summary: None, kept: None }
+        Self { node, codec, state: None, summary: None, kept: None, copy: None, joined: None }
     }
 
     /// The bytes of a message that arrives.
@@ -67,16 +86,23 @@ impl<S: Service> Replayer<S> {
         }
     }
 
-    /// Replays a step. Fails if the result differs from the recorded one.
+    /// Replays a step in the file with this header. Fails if the result differs from the recorded one.
+    ///
+    /// The step of a copy needs the state that was copied as `original`.
     pub fn step(
         &mut self,
-        step: &TraceStep<Instrumented<S>>,
-    ) -> Result<Effects<Instrumented<S>>, StepMismatch> {
+        (header, step): (&TraceHeader, &TraceStep<Instrumented<S>>),
+        original: Option<&Replica<Instrumented<S>>>,
+    ) -> Result<Replayed<S>, StepMismatch> {
         let mut fx = Effects::default();
-        if let TraceInput::Start { replica } = &step.input {
-            self.start(*replica, &mut fx)?;
-        } else {
-            self.handle(&step.input, &mut fx)?;
+        let mut inherited = None;
+        match &step.input {
+            TraceInput::Start { replica } => inherited = self.start(header, *replica, &mut fx)?,
+            TraceInput::Copy { adopted, .. } => {
+                self.adopt(original.expect("a copy waits for its original"), *adopted)?;
+            }
+            TraceInput::Install => inherited = Some(self.install(&mut fx)?),
+            input => self.handle(header, input, &mut fx)?,
         }
         let state = self.state.as_ref().expect("it has started");
         let unchanged = self.summary.as_ref().filter(|_| fx.journal.is_empty());
@@ -93,23 +119,31 @@ impl<S: Service> Replayer<S> {
             return Err(StepMismatch { why, differences });
         }
         self.summary = Some(summary);
-        Ok(fx)
+        Ok(Replayed { fx, inherited })
     }
 
-    /// Recovers the state from the journal alone.
+    /// Recovers the state from the journal, or from a copy that has become durable just before a crash.
     fn start(
         &mut self,
+        header: &TraceHeader,
         recovered: Digest,
         fx: &mut Effects<Instrumented<S>>,
-    ) -> Result<(), StepMismatch> {
-        let empty = || Replica::empty(self.node.membership.writable.into());
+    ) -> Result<Option<usize>, StepMismatch> {
+        let empty = || Replica::empty(header.writable.into());
         let now = self.state.take().map(|state| state.replica);
-        let replica = self.kept.take().or(now).unwrap_or_else(empty);
-        let found = Digest::of(&replica);
+        let journalled = self.kept.take().or(now).unwrap_or_else(empty);
+        let (mut replica, inherited) = match self.copy.take() {
+            Some(copy) if Digest::of_replica(&copy.replica) == recovered => {
+                (copy.replica, Some(copy.inherited))
+            }
+            Some(_) | None => (journalled, None),
+        };
+        self.take_place(header, &mut replica)?;
+        let found = Digest::of_replica(&replica);
         if found != recovered {
             let mut differences = Vec::new();
             compare("recovered replica", &recovered, &found, &mut differences);
-            let is_new = recovered == Digest::of(&empty());
+            let is_new = recovered == Digest::of_replica(&empty());
             let why = if is_new {
                 "the replica starts empty, although it had written a journal: its data \
                          directory was wiped, or these are the records of two clusters"
@@ -122,15 +156,58 @@ impl<S: Service> Replayer<S> {
         self.summary = None;
         let pull = Message::Pull { replica_ts: replica.replica_ts().clone() };
         let me = self.node.id;
-        let peers = self.node.membership.members().filter(|peer| *peer != me);
+        let members = self.node.members(&replica).members();
+        let peers = members.filter(|peer| *peer != me && !self.node.is_reader());
         // This is a request of the driver, not of the protocol: it asks all peers for missing updates.
         fx.sends.extend(peers.map(|peer| (Destination::Replica(peer), pull.clone())));
         self.state = Some(self.node.start(replica, fx));
+        Ok(inherited)
+    }
+
+    /// Takes over the settings of a start. Only a reader that has joined can start with another number.
+    fn take_place(
+        &mut self,
+        header: &TraceHeader,
+        replica: &mut Replica<Instrumented<S>>,
+    ) -> Result<(), StepMismatch> {
+        let node = header.manager();
+        let joined = self.joined.take().filter(|name| name.id == node.id);
+        if node.id != self.node.id {
+            let why =
+                format!("it starts as {:?}, but has not joined as this member before", node.id);
+            self.node.promote(replica, joined.ok_or(StepMismatch::new(why))?);
+        }
+        self.node = node;
         Ok(())
+    }
+
+    fn adopt(
+        &mut self,
+        original: &Replica<Instrumented<S>>,
+        adopted: Digest,
+    ) -> Result<(), StepMismatch> {
+        let mut replica = original.clone();
+        self.node.adopt_copy(&mut replica);
+        let mut differences = Vec::new();
+        compare("state after the copy", &adopted, &Digest::of_replica(&replica), &mut differences);
+        if !differences.is_empty() {
+            let why = "the handlers make a different state of the same copy".into();
+            return Err(StepMismatch { why, differences });
+        }
+        self.copy = Some(AdoptedCopy { replica, inherited: original.value().order.len() });
+        Ok(())
+    }
+
+    fn install(&mut self, fx: &mut Effects<Instrumented<S>>) -> Result<usize, StepMismatch> {
+        let copy = self.copy.take().ok_or(StepMismatch::new("no copy has arrived"))?;
+        self.summary = None;
+        self.state = Some(self.node.start(copy.replica, fx));
+        Ok(copy.inherited)
     }
 
     fn handle(
         &mut self,
+        header: &TraceHeader,
         input: &TraceInput<Instrumented<S>>,
         fx: &mut Effects<Instrumented<S>>,
     ) -> Result<(), StepMismatch> {
@@ -138,12 +215,18 @@ impl<S: Service> Replayer<S> {
             return Err(StepMismatch::new("it has not started"));
         };
         match input {
-            TraceInput::Start { .. } => unreachable!("a start is not a step of a handler"),
+            TraceInput::Start { .. } | TraceInput::Copy { .. } | TraceInput::Install => {
+                unreachable!("this is not a step of a handler")
+            }
             TraceInput::Message { from, message } => {
                 self.node.handle(state, Input::Message(*from, message.clone()), fx);
+                if let (true, Message::Gossip(reply)) = (self.node.is_reader(), message) {
+                    let name = self.node.joins_as(&state.replica, reply, header.directory);
+                    self.joined = self.joined.or(name);
+                }
             }
             TraceInput::Timer(Timer::Gossip { to })
-                if to.0 < self.node.membership.replicas && *to != self.node.id =>
+                if to.0 < self.node.members(&state.replica).replicas && *to != self.node.id =>
             {
                 self.node.handle(state, Input::Timer(Timer::Gossip { to: *to }), fx);
             }
@@ -163,6 +246,11 @@ impl<S: Service> Replayer<S> {
             }
             TraceInput::Refused { .. } => {
                 return Err(StepMismatch::new("only requests are refused with a reply"));
+            }
+            TraceInput::DropCommand => {
+                if state.sequencer.command.take().is_none() {
+                    return Err(StepMismatch::new("it keeps no command"));
+                }
             }
             TraceInput::GiveUp { queries } => {
                 let gone = queries.iter().all(|id| state.give_up(*id));
@@ -262,6 +350,7 @@ fn compare_states(was: &TraceState, is: &TraceState, differences: &mut Vec<Diffe
     counts("deduplication table", &was.dedup_entries, &is.dedup_entries);
     counts("blocked queries", &was.waiting, &is.waiting);
     compare("timestamp table", &was.known_by_peer, &is.known_by_peer, differences);
+    compare("confirmed epochs", &was.epoch_by_peer, &is.epoch_by_peer, differences);
     compare("pending acknowledgements", &was.pending_acks, &is.pending_acks, differences);
     compare("updates since the last batch", &was.unsent, &is.unsent, differences);
     compare("digest of the blocked queries", &was.queries, &is.queries, differences);

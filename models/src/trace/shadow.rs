@@ -37,13 +37,19 @@ pub struct Shadow {
 type Violation = (String, Vec<String>);
 
 impl Shadow {
-    /// Creates the shadow of a trace with few enough updates.
+    /// Creates the shadow of a trace with few enough updates, and with the founding group only.
     pub fn new<S: Service>(
         trace: &Trace<Instrumented<S>>,
         nodes: impl Iterator<Item = ReplicaManager>,
     ) -> Option<Self> {
+        if trace.boots.iter().any(|boot| boot.header.directory != 0) {
+            return None;
+        }
         let mut tags = BTreeMap::new();
         for step in trace.boots.iter().flat_map(|boot| &boot.steps) {
+            if is_about_the_group(&step.input) {
+                return None;
+            }
             for id in updates_of(&step.input) {
                 let next = tags.len();
                 tags.entry(id).or_insert(next as Tag);
@@ -129,6 +135,9 @@ impl Shadow {
                 manager.step(local, Input::Message(*from, message)).0
             }
             TraceInput::Refused { .. } => return,
+            TraceInput::DropCommand | TraceInput::Copy { .. } | TraceInput::Install => {
+                unreachable!("a trace with such a step has no shadow")
+            }
             TraceInput::GiveUp { queries } => {
                 let mut next = local.clone();
                 for id in queries {
@@ -241,6 +250,17 @@ fn local(local: &NodeState) -> &ReplicaNodeState {
         NodeState::Replica(manager) => manager,
         NodeState::Client(_) => unreachable!("a trace is of replicas"),
     }
+}
+
+/// Returns whether a step can lead to a group record, or needs one before it.
+fn is_about_the_group<S: Service>(input: &TraceInput<S>) -> bool {
+    matches!(
+        input,
+        TraceInput::Message { message: Message::Sequencing(Sequencing::Command(_)), .. }
+            | TraceInput::DropCommand
+            | TraceInput::Copy { .. }
+            | TraceInput::Install
+    )
 }
 
 /// The updates that a step brings.

@@ -107,7 +107,7 @@ impl<S: Service> Copying<S> {
         if !matches!(end, CheckpointEnd::Durable) {
             return Ok(self.on_failed_checkpoint(now, source, end, journal));
         }
-        Ok(CopyProgress::Installed(machine.restart(replica)))
+        Ok(CopyProgress::Installed(machine.continue_with_copy(replica, observer)))
     }
 
     /// Begins again, because the copy of `source` has not become durable.

@@ -437,7 +437,7 @@ impl<S: Service> Following<S> {
             Ok(replica) => replica,
             Err(why) => return Ok(CopyProgress::Unreadable(from, why)),
         };
-        machine.node().adopt_copy(&mut replica);
+        machine.adopt_copy(from, &mut replica, observer);
         journal.finish_checkpoint(machine.replica_mut(), true, observer)?;
         match journal.begin_checkpoint_of_copy(&mut replica)? {
             None => copy.installing = Some(replica),
