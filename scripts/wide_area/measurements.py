@@ -11,7 +11,6 @@ import sys
 import threading
 import time
 
-from . import changes
 from .network import SATELLITE, THREE_SITES, Network, now, until
 from .systems import Chinwag, Etcd
 
@@ -217,16 +216,6 @@ def many_readers():
         assert until(10, lambda: all(cluster.held(i) >= last for i in range(3, 103))), "a reader lags"
 
 
-def hundred_changes():
-    """Members join, leave, are killed and are replaced, while all sites write."""
-    with Network() as net:
-        kinds, load, missing = changes.run(net, 100)
-        print(f"changes: {dict(kinds)}; acknowledged: {len(load.written)} causal and {len(load.won)} ordered updates; "
-              f"errors: {dict(collections.Counter(load.failures))}", file=sys.stderr)
-        count = len(load.written) + len(load.won)
-        yield Row("updates after 100 changes", "updates", count - len(missing), "acknowledged", count, at_least=1)
-
-
 ALL = [request_times, without_token, large_data, large_data_with_loss, sustained, overhead, fairness, ordered,
-       many_replicas, many_readers, hundred_changes]
+       many_replicas, many_readers]
 NEED_ETCD = [request_times, ordered]

@@ -1,18 +1,23 @@
-//! The servers: three replicas of the store and a gateway, all with a key ring and the HTTP API.
+//! The servers: three to five members of the store and a gateway, all with a key ring and the HTTP API.
 //!
-//! Datagrams between processes pass through the network of `failures/proxy.rs`. HTTP connections are direct.
+//! Each server runs on a *machine*, which has fixed addresses and a site. Later members reuse machines, as
+//! they reuse entries of timestamps. Datagrams between machines pass through the network of
+//! `failures/proxy.rs`. HTTP connections are direct.
 
+use super::sockets::Senders;
 use crate::{
-    common::processes::{chinwag, toml_of, wait_until},
+    common::processes::{Process, TIMEOUT, chinwag, config, connect, text, toml_of, wait_until},
     failures::{
-        cluster::{CLIENTS, Cluster, GATEWAY, REPLICAS},
-        proxy::{End, Network},
+        cluster::{CLIENTS, REPLICAS, addresses, keep_after_panic, open_log},
+        proxy::{End, LinkFaults, Network},
     },
 };
 use chinwag::{
-    ReplicaId, Route,
+    Client, Config, ReplicaId, Route, Timestamp,
     config::ReplicaConfig,
+    protocol::MemberName,
     services::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
+    wire::Status,
 };
 use rustix::process::Signal;
 use std::{
@@ -22,7 +27,17 @@ use std::{
     mem,
     net::{SocketAddr, TcpStream},
     path::PathBuf,
+    process::{self, Command},
+    sync::{Arc, Mutex},
+    time::Duration,
 };
+use tempfile::TempDir;
+
+/// The number of machines for members.
+pub const MACHINES: u16 = 5;
+
+/// The machine of the gateway.
+pub const GATEWAY: u16 = MACHINES;
 
 /// The access token with all rights.
 pub const FULL_TOKEN: &str = "token-with-all-rights";
@@ -36,110 +51,265 @@ pub const PUBLIC: &str = "public/";
 /// The prefix of the keys that [`LIMITED_TOKEN`] can neither read nor write.
 pub const SECRET: &str = "secret/";
 
+/// How long one round of questions to the members can take.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// All keys of one replica, with their values.
 pub type Data = BTreeMap<String, Vec<StoreValue>>;
 
-/// The running servers. They end when this value is dropped.
+/// The URLs of the present members, and then that of the gateway, as a load balancer would know them.
+pub type PresentUrls = Arc<Mutex<Vec<String>>>;
+
+/// The running servers. They end when this value is dropped. If the test fails, their directory stays.
 pub struct Deployment {
-    cluster: Cluster<Store>,
+    /// The server of each machine that has one.
+    servers: BTreeMap<u16, Server>,
+    directory: TempDir,
+    network: Network,
+    senders: Senders,
+    /// The configuration of clients. It names the machines of the founders, of which one has a member.
+    config: Config,
+    /// The address at which the server of each machine listens, for datagrams and for HTTP.
+    listen: Vec<SocketAddr>,
+    /// The address at which all others reach the member on each machine.
+    public: Vec<SocketAddr>,
+    present_urls: PresentUrls,
     logs: Vec<File>,
-    killed: Vec<u16>,
     paused: Vec<u16>,
 }
 
+struct Server {
+    role: Role,
+    /// `None` after a kill.
+    process: Option<Process>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    Gateway,
+    Joining,
+    Member(MemberName),
+    Leaving,
+}
+
 impl Deployment {
-    /// Starts all servers, and waits until they are ready.
+    /// Starts the founders and the gateway, and waits until they are ready.
     pub fn start(seed: u64) -> Self {
-        let cluster = Cluster::of_service(seed, true);
-        let logs = (0..=GATEWAY).map(|id| cluster.log(id)).collect();
-        let mut deployment = Self { cluster, logs, killed: Vec::new(), paused: Vec::new() };
-        deployment.configure();
+        let directory = tempfile::tempdir().unwrap();
+        let listen = addresses(MACHINES + 1);
+        let senders = Senders::default();
+        let mut network = Network::new(seed);
+        let known = senders.clone();
+        let public =
+            network.publish(&listen[..MACHINES.into()], CLIENTS, move |from| known.end_of(from));
+        let config = Config {
+            // A separate name, because a process from an earlier run may still send to one of our ports.
+            cluster: format!("failing-{}", listen[0].ip()),
+            key_file: Some(directory.path().join("ring")),
+            ..config::<Store>(&public[..REPLICAS.into()])
+        };
+        let logs =
+            (0..=GATEWAY).map(|machine| open_log(directory.path(), &name_of(machine))).collect();
+        let mut deployment = Self {
+            servers: BTreeMap::new(),
+            directory,
+            network,
+            senders,
+            config,
+            listen,
+            public,
+            present_urls: PresentUrls::default(),
+            logs,
+            paused: Vec::new(),
+        };
+        deployment.write_shared_files();
         for id in 0..REPLICAS {
-            deployment.cluster.run(id, true);
+            deployment.configure(id, ReplicaConfig::new(id, PathBuf::new()));
+            let mut command = deployment.command(id);
+            command.arg("--init");
+            deployment.spawn(
+                id,
+                Role::Member(MemberName { id: ReplicaId(id), generation: 0 }),
+                command,
+            );
         }
-        deployment.cluster.wait_until_ready();
-        deployment.start_gateway();
+        deployment.wait_until_settled();
+        deployment.spawn(GATEWAY, Role::Gateway, deployment.command(GATEWAY));
+        deployment.update_urls();
         deployment.heal();
         deployment
     }
 
     /// Returns the path of a file in the directory of the test.
     pub fn path(&self, name: &str) -> PathBuf {
-        self.cluster.path(name)
+        self.directory.path().join(name)
     }
 
-    /// Returns the configuration file of a client. Clients take turns among the ends of the network.
-    pub fn client_config(&self, client: usize) -> PathBuf {
-        self.path(&format!("client{}.toml", client % CLIENTS))
+    /// Returns the configuration file of clients.
+    pub fn client_config(&self) -> PathBuf {
+        self.path("client.toml")
     }
 
-    /// Returns the URL of each server, by the number of its process.
+    /// Returns the URL of each machine, whether it has a server or not.
     pub fn urls(&self) -> Vec<String> {
-        (0..=GATEWAY).map(|id| format!("http://{}", self.api(id))).collect()
+        (0..=GATEWAY).map(|machine| self.url(machine)).collect()
+    }
+
+    pub fn present_urls(&self) -> PresentUrls {
+        Arc::clone(&self.present_urls)
     }
 
     pub fn network(&self) -> &Network {
-        &self.cluster.network
+        &self.network
     }
 
-    /// Kills a server. [`Deployment::heal`] starts it again.
-    pub fn kill(&mut self, id: u16) {
-        self.cluster.kill(id);
-        self.killed.push(id);
+    /// Returns the machines that have a replica, including one that joins or leaves.
+    pub fn replicas(&self) -> Vec<u16> {
+        self.servers.keys().copied().filter(|machine| *machine != GATEWAY).collect()
+    }
+
+    // ---- faults ----
+
+    /// Kills a server, unless it has just left. [`Deployment::heal`] starts it again.
+    pub fn kill(&mut self, machine: u16) {
+        self.assert_running();
+        if let Some(server) = self.servers.get_mut(&machine) {
+            server.process = None;
+        }
     }
 
     /// Suspends a server until [`Deployment::heal`].
-    pub fn pause(&mut self, id: u16) {
-        self.cluster.signal(id, Signal::STOP);
-        self.paused.push(id);
+    pub fn pause(&mut self, machine: u16) {
+        self.signal(machine, Signal::STOP);
+        self.paused.push(machine);
     }
 
-    /// Ends all faults, and waits until every server listens.
+    /// Ends all faults, and waits until the gateway and every member listen.
     pub fn heal(&mut self) {
-        for id in mem::take(&mut self.paused) {
-            self.cluster.signal(id, Signal::CONT);
+        for machine in mem::take(&mut self.paused) {
+            self.signal(machine, Signal::CONT);
         }
-        for id in mem::take(&mut self.killed) {
-            if id == GATEWAY {
-                self.start_gateway();
-            } else {
-                self.cluster.run(id, false);
+        for machine in 0..=GATEWAY {
+            if let Some(&Server { role, process: None }) = self.servers.get(&machine) {
+                self.spawn(machine, role, self.command(machine));
             }
         }
-        self.network().calm();
-        for id in 0..=GATEWAY {
-            wait_until("a server listens", || {
-                self.assert_running();
-                TcpStream::connect(self.api(id)).is_ok()
-            });
-        }
+        self.network.calm();
+        wait_until("the servers listen", || {
+            self.assert_running();
+            self.listens(GATEWAY) && self.members().all(|(machine, _)| self.listens(machine))
+        });
     }
 
-    /// Panics if a server has ended by itself.
+    /// Panics if a server has ended by itself, unless it has left. Its machine is then free.
     pub fn assert_running(&mut self) {
-        for id in 0..=GATEWAY {
-            self.cluster.assert_running(id);
+        for machine in 0..=GATEWAY {
+            let Some(Server { role, process: Some(process) }) = self.servers.get_mut(&machine)
+            else {
+                continue;
+            };
+            let Some(status) = process.status() else { continue };
+            let has_left = *role == Role::Leaving && status.success();
+            assert!(has_left, "{} ({role:?}) ended by itself with {status}", name_of(machine));
+            self.clear(machine);
         }
     }
 
-    /// Returns the data of each replica at a moment when all have applied the same updates.
+    // ---- changes of the members ----
+
+    /// Starts a new replica on a free machine. It joins through the member on the machine `through`.
+    pub fn begin_join(&mut self, machine: u16, through: u16, replacing: Option<MemberName>) {
+        let replica = ReplicaConfig {
+            advertise: Some(self.public[usize::from(machine)].to_string()),
+            replacing: replacing.map(|name| name.to_string()),
+            ..ReplicaConfig::joining(self.public[usize::from(through)].to_string(), PathBuf::new())
+        };
+        self.configure(machine, replica);
+        self.spawn(machine, Role::Joining, self.command(machine));
+    }
+
+    /// Returns whether the new replica on this machine serves as a member.
+    pub fn has_joined(&mut self, machine: u16) -> bool {
+        if !self.listens(machine) {
+            return false;
+        }
+        let address = self.public[usize::from(machine)].to_string();
+        let own = Config::describe(&address, self.config.key_file.as_deref(), STATUS_TIMEOUT);
+        let Some(name) = own.ok().and_then(|own| own.group.name_of(own.replica)) else {
+            return false;
+        };
+        self.servers.get_mut(&machine).expect("it has begun to join").role = Role::Member(name);
+        self.update_urls();
+        true
+    }
+
+    /// Allows a member to end by itself, and returns its name.
+    pub fn begin_leave(&mut self, machine: u16) -> MemberName {
+        let name = self.member_on(machine);
+        self.servers.get_mut(&machine).expect("it is a member").role = Role::Leaving;
+        name
+    }
+
+    /// Kills a member and deletes its data, as soon as the others have its updates. Returns its name.
+    ///
+    /// No request may be open meanwhile. Then no client has seen an update that is lost, and so the checks
+    /// need no exception.
+    pub fn destroy(&mut self, machine: u16) -> MemberName {
+        let name = self.member_on(machine);
+        // Requests that their clients have given up can still arrive.
+        self.network.set(|from, to| {
+            let cut = from == End::Replica(machine) && matches!(to, End::Client(_));
+            LinkFaults { cut, ..LinkFaults::default() }
+        });
+        self.senders.place(process::id(), End::Replica(machine));
+        let mut client = self.client();
+        let mut held = None;
+        wait_until("the other members have all updates of one", || {
+            let Some(all) = self.statuses(&mut client) else { return false };
+            let held = held.get_or_insert_with(|| all[&name].replica_ts.clone());
+            all.values().all(|status| status.replica_ts.covers(held))
+        });
+        self.kill(machine);
+        self.clear(machine);
+        self.senders.forget(process::id());
+        self.network.calm();
+        name
+    }
+
+    /// Starts `chinwag remove` with these arguments.
+    pub fn remove(&self, arguments: &[String]) -> Process {
+        let log = || open_log(self.directory.path(), "operator");
+        let mut command = chinwag();
+        command.arg("remove").args(arguments).arg("--config").arg(self.client_config());
+        Process::spawn(command.stdout(log()).stderr(log()))
+    }
+
+    // ---- results ----
+
+    /// Returns the data of each member at a moment when all have applied the same updates.
     pub fn read_replicas(&self) -> Vec<Data> {
         let mut replicas = Vec::new();
         // A server can still work on an update whose client has given up.
         wait_until("no update arrives while the replicas are read", || {
-            let before = self.cluster.wait_until_settled();
-            replicas = (0..REPLICAS).map(|id| self.read_replica(id)).collect();
-            self.cluster.wait_until_settled() == before
+            let before = self.wait_until_settled();
+            replicas = self.entries().into_iter().map(|id| self.read_replica(id)).collect();
+            self.wait_until_settled() == before
         });
         replicas
+    }
+
+    /// Returns the entries of the members in timestamps, in ascending order.
+    pub fn entries(&self) -> Vec<ReplicaId> {
+        let mut entries: Vec<_> = self.members().map(|(_, name)| name.id).collect();
+        entries.sort();
+        entries
     }
 
     /// Returns the output of `chinwag doctor`, as soon as it has compared all replicas.
     pub fn doctor(&self) -> String {
         let mut said = String::new();
         wait_until("doctor compares all replicas", || {
-            let output =
-                chinwag().arg("doctor").arg("--config").arg(self.client_config(0)).output();
+            let output = chinwag().arg("doctor").arg("--config").arg(self.client_config()).output();
             said = String::from_utf8(output.unwrap().stdout).unwrap();
             !said.contains("values: not compared")
         });
@@ -157,15 +327,15 @@ impl Deployment {
 
     /// Deletes these keys.
     pub fn delete<'a>(&self, keys: impl Iterator<Item = &'a String>) {
-        let mut client = self.cluster.client();
+        let mut client = self.client();
         for key in keys {
             client.update(StoreOp::Delete(key.clone())).expect("undisturbed replicas answer");
         }
     }
 
-    fn read_replica(&self, id: u16) -> Data {
-        let mut client = self.cluster.client();
-        client.set_route(Route::Only(ReplicaId(id)));
+    fn read_replica(&self, id: ReplicaId) -> Data {
+        let mut client = self.client();
+        client.set_route(Route::Only(id));
         let mut data = Data::new();
         let mut next = Some(StoreQuery::Entries(Page::default()));
         while let Some(query) = next {
@@ -177,38 +347,133 @@ impl Deployment {
         data
     }
 
-    fn configure(&self) {
+    /// Waits until all members have applied the same updates and their logs are empty. Returns their
+    /// timestamp.
+    fn wait_until_settled(&self) -> Timestamp {
+        let mut client = self.client();
+        let mut common = None;
+        wait_until("all members have applied the same updates, and their logs are empty", || {
+            let Some(all) = self.statuses(&mut client) else { return false };
+            common = all.values().next().map(|first| first.replica_ts.clone());
+            all.values().all(|s| {
+                let is_quiet = s.log + s.pending + s.waiting == 0 && !s.full && !s.recovering;
+                is_quiet
+                    && [&s.replica_ts, &s.value_ts, &s.discarded].map(Some) == [common.as_ref(); 3]
+            })
+        });
+        common.expect("there are members")
+    }
+
+    /// Returns the status of each member, if all answer.
+    fn statuses(&self, client: &mut Client<Store>) -> Option<BTreeMap<MemberName, Status>> {
+        let all = client.statuses(STATUS_TIMEOUT);
+        self.members().map(|(_, name)| Some((name, all.get(name.id.index())?.clone()?))).collect()
+    }
+
+    fn client(&self) -> Client<Store> {
+        connect(&self.config, TIMEOUT)
+    }
+
+    // ---- servers ----
+
+    /// Returns the members that do not leave, each after its machine.
+    fn members(&self) -> impl Iterator<Item = (u16, MemberName)> {
+        self.servers.iter().filter_map(|(machine, server)| match server.role {
+            Role::Member(name) => Some((*machine, name)),
+            Role::Gateway | Role::Joining | Role::Leaving => None,
+        })
+    }
+
+    fn member_on(&self, machine: u16) -> MemberName {
+        self.members().find(|(other, _)| *other == machine).expect("the machine has a member").1
+    }
+
+    fn write_shared_files(&self) {
+        text(&chinwag().arg("keygen").arg(self.path("ring")).output().unwrap());
         let token = |token: &str, prefix: &str| {
             let rights = format!("read = ['{prefix}']\nwrite = ['{prefix}']");
             format!("[[tokens]]\nname = 'for /{prefix}'\ntoken = '{token}'\n{rights}\n")
         };
         let tokens = token(FULL_TOKEN, "") + &token(LIMITED_TOKEN, PUBLIC);
         fs::write(self.path("tokens.toml"), tokens).unwrap();
-        for id in 0..REPLICAS {
-            self.cluster.configure_as(ReplicaConfig {
-                api: Some(self.api(id).to_string()),
-                api_tokens: Some(self.path("tokens.toml")),
-                ..ReplicaConfig::new(id, format!("rm{id}").into())
-            });
-        }
-        for client in 0..CLIENTS {
-            let config = self.cluster.as_seen_by(End::Client(client));
-            fs::write(self.client_config(client), toml_of(&config)).unwrap();
-        }
+        fs::write(self.client_config(), toml_of(&self.config)).unwrap();
     }
 
-    fn start_gateway(&mut self) {
+    /// Writes the configuration file of a machine, with its directory and its addresses.
+    fn configure(&self, machine: u16, replica: ReplicaConfig) {
+        let listen = Some(self.listen[usize::from(machine)].to_string());
+        let replica = ReplicaConfig {
+            data_dir: name_of(machine).into(),
+            api: listen.clone(),
+            api_tokens: Some(self.path("tokens.toml")),
+            listen,
+            ..replica
+        };
+        let config = Config { replica: Some(replica), ..self.config.clone() };
+        fs::write(self.path(&format!("{}.toml", name_of(machine))), toml_of(&config)).unwrap();
+    }
+
+    /// Returns the command for each start of the server on this machine.
+    fn command(&self, machine: u16) -> Command {
         let mut command = chinwag();
-        command.args(["gateway", "--listen", &self.api(GATEWAY).to_string()]);
-        command.arg("--config").arg(self.client_config(0));
-        command.arg("--api-tokens").arg(self.path("tokens.toml"));
-        command.stderr(self.cluster.log(GATEWAY));
-        self.cluster.spawn(GATEWAY, command);
+        if machine == GATEWAY {
+            command.args(["gateway", "--listen", &self.listen[usize::from(GATEWAY)].to_string()]);
+            command.arg("--config").arg(self.client_config());
+            command.arg("--api-tokens").arg(self.path("tokens.toml"));
+        } else {
+            command
+                .args(["serve", "--config"])
+                .arg(self.path(&format!("{}.toml", name_of(machine))));
+        }
+        command.stderr(open_log(self.directory.path(), &name_of(machine)));
+        command
     }
 
-    /// Returns the address of a server's API. Its port is free, because the cluster has its own IP address.
-    fn api(&self, id: u16) -> SocketAddr {
-        let first = self.cluster.address(0);
-        SocketAddr::new(first.ip(), first.port() + id)
+    fn spawn(&mut self, machine: u16, role: Role, mut command: Command) {
+        let process = Process::spawn(&mut command);
+        let end = if machine == GATEWAY { End::Client(0) } else { End::Replica(machine) };
+        self.senders.place(process.id(), end);
+        self.servers.insert(machine, Server { role, process: Some(process) });
     }
+
+    fn signal(&self, machine: u16, signal: Signal) {
+        if let Some(Server { process: Some(process), .. }) = self.servers.get(&machine) {
+            process.signal(signal);
+        }
+    }
+
+    /// Frees the machine of a replica that has ended for good.
+    fn clear(&mut self, machine: u16) {
+        self.servers.remove(&machine);
+        fs::remove_dir_all(self.path(&name_of(machine))).unwrap();
+        self.update_urls();
+    }
+
+    fn update_urls(&self) {
+        let serving = self.servers.iter().filter(|(_, server)| server.role != Role::Joining);
+        *self.present_urls.lock().unwrap() =
+            serving.map(|(machine, _)| self.url(*machine)).collect();
+    }
+
+    fn listens(&self, machine: u16) -> bool {
+        TcpStream::connect(self.listen[usize::from(machine)]).is_ok()
+    }
+
+    fn url(&self, machine: u16) -> String {
+        format!("http://{}", self.listen[usize::from(machine)])
+    }
+}
+
+impl Drop for Deployment {
+    fn drop(&mut self) {
+        self.servers.clear();
+        keep_after_panic(
+            &mut self.directory,
+            (0..=GATEWAY).map(name_of).chain(["operator".into()]),
+        );
+    }
+}
+
+fn name_of(machine: u16) -> String {
+    if machine == GATEWAY { "gateway".into() } else { format!("machine{machine}") }
 }

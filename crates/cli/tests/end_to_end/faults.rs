@@ -1,9 +1,14 @@
 //! The faults of processes and of the network, and their schedule.
 
-use super::{deployment::Deployment, report::Report, workload::Round};
+use super::{
+    changes::Operator,
+    deployment::{Deployment, GATEWAY},
+    report::Report,
+    workload::Round,
+};
 use crate::common::processes::wait_until;
 use crate::failures::{
-    cluster::{CLIENTS, GATEWAY, REPLICAS},
+    cluster::CLIENTS,
     proxy::{Counts, End, LinkFaults},
     seeds::TestRng,
 };
@@ -45,15 +50,22 @@ const OF_NETWORK: [Fault; 5] =
     [Fault::Delay, Fault::SlowReplies, Fault::Partition, Fault::OneWay, Fault::Loss];
 
 /// Causes every kind of fault, in a random order. Sometimes a process fails during a fault of the network.
+///
+/// Changes of the members begin between the faults, and all have ended when this function returns.
 pub fn inject_all(
-    deployment: &mut Deployment,
+    (deployment, operator): (&mut Deployment, &mut Operator),
     round: &Round,
     rng: &mut TestRng,
     report: &mut Report,
 ) {
     let mut schedule = [&OF_PROCESSES[..], &OF_NETWORK].concat();
     schedule.shuffle(rng);
-    for first in schedule {
+    // The first faults meet a cluster without a group record. The last ones leave time for the last change.
+    let with_changes = if round.is_first() { 2 } else { 0 }..schedule.len() - 2;
+    for (place, first) in schedule.into_iter().enumerate() {
+        if with_changes.contains(&place) {
+            operator.begin_next(deployment, round, report);
+        }
         let overlaps = OF_NETWORK.contains(&first) && rng.random_bool(0.25);
         let second = overlaps.then(|| *OF_PROCESSES.choose(rng).unwrap());
         for fault in [first].into_iter().chain(second) {
@@ -70,22 +82,25 @@ pub fn inject_all(
         deployment.heal();
         thread::sleep(Duration::from_millis(rng.random_range(0..=400)));
     }
+    operator.finish(deployment, report);
 }
 
 impl Fault {
     fn begin(self, deployment: &mut Deployment, rng: &mut TestRng) {
-        let replica = rng.random_range(0..REPLICAS);
+        let replicas = deployment.replicas();
+        let replica = *replicas.choose(rng).unwrap();
+        let servers = [replicas, vec![GATEWAY]].concat();
         let calm = LinkFaults::default();
         let slow = LinkFaults { latency_ms: LATENCY_MS, ..calm };
         let network = deployment.network();
         match self {
             Self::KillReplica => deployment.kill(replica),
             Self::KillSeveral => {
-                for id in (0..=GATEWAY).filter(|id| *id == GATEWAY || rng.random_bool(0.6)) {
+                for id in servers.into_iter().filter(|id| *id == GATEWAY || rng.random_bool(0.6)) {
                     deployment.kill(id);
                 }
             }
-            Self::Pause => deployment.pause(rng.random_range(0..=GATEWAY)),
+            Self::Pause => deployment.pause(*servers.choose(rng).unwrap()),
             Self::Delay => network.set(|_, _| slow),
             Self::SlowReplies => {
                 network.set(|_, to| if matches!(to, End::Client(_)) { slow } else { calm })

@@ -1,23 +1,27 @@
-//! Three replicas, a gateway and every kind of client, as real processes under random faults.
+//! Three to five members, a gateway and every kind of client, as real processes under random faults.
 //!
 //! The test runs in rounds. In each round, the clients work on new keys while every kind of fault occurs.
 //! Then the faults end, every client must succeed again, and the checks run. Old keys are deleted, so a round
 //! takes the same memory and time however long the test runs. Data directories and sessions continue.
+//! During the faults, members join, leave, are lost and are replaced.
 //! In the first round and every second one after it, the processes are at three distant sites.
 //!
-//! [`deployment`] has the processes, [`faults`] disturbs them, [`workload`] chooses requests, [`clients`]
-//! sends them, [`checks`] judges the results, and [`report`] counts them. The settings are in
-//! docs/contributing.md#end-to-end-test.
+//! [`deployment`] has the processes, [`faults`] disturbs them, [`changes`] adds and removes them,
+//! [`workload`] chooses requests, [`clients`] sends them, [`checks`] judges the results, and [`report`]
+//! counts them. The settings are in docs/contributing.md#end-to-end-test.
 #![cfg(target_os = "linux")]
 
+mod changes;
 mod checks;
 mod clients;
 mod deployment;
 mod faults;
 mod report;
+mod sockets;
 mod workload;
 
 use crate::failures::seeds::{rng_of, seed};
+use changes::Operator;
 use deployment::Deployment;
 use report::Report;
 use std::{
@@ -39,7 +43,9 @@ fn all_clients_keep_their_guarantees_under_faults() {
     let mut deployment = Deployment::start(seed);
     let mut workload = Workload::new(seed, &deployment);
     let mut report = Report::new(seed, workload.kinds());
-    let end = Instant::now() + duration();
+    let mut operator = Operator::new(rng_of([seed, 3]));
+    let end = Instant::now() + Duration::from_secs(setting("CHINWAG_FAULTS_SECONDS"));
+    let changes_min = setting("CHINWAG_FAULTS_CHANGES");
     let mut extra_rounds = 0;
     let mut previous = Vec::new();
 
@@ -48,7 +54,7 @@ fn all_clients_keep_their_guarantees_under_faults() {
         let mut rng = rng_of([seed, 1, number]);
         deployment.network().set_distant(number % 2 == 0);
         workload.run_during(&round, || {
-            faults::inject_all(&mut deployment, &round, &mut rng, &mut report)
+            faults::inject_all((&mut deployment, &mut operator), &round, &mut rng, &mut report)
         });
         report.count_requests(&round.events());
         workload.run_until_all_succeed(&round);
@@ -71,7 +77,7 @@ fn all_clients_keep_their_guarantees_under_faults() {
         deployment.delete(replicas[0].keys().filter(|key| !round.has_key(key)));
         previous = events;
 
-        if Instant::now() >= end {
+        if Instant::now() >= end && report.changes() >= changes_min {
             let missing = report.missing();
             if missing.is_empty() {
                 break;
@@ -83,11 +89,12 @@ fn all_clients_keep_their_guarantees_under_faults() {
 
     assert_eq!(report.violated(), [], "the report has examples");
     let said = deployment.doctor();
-    assert!(said.ends_with("values: equal on rm0, rm1, rm2\n"), "{said}");
+    let members: Vec<_> = deployment.entries().iter().map(|id| format!("{id:?}")).collect();
+    assert!(said.ends_with(&format!("values: equal on {}\n", members.join(", "))), "{said}");
 }
 
-/// Returns the time after which no further round begins.
-fn duration() -> Duration {
-    let Ok(text) = env::var("CHINWAG_FAULTS_SECONDS") else { return Duration::ZERO };
-    Duration::from_secs(text.parse().expect("CHINWAG_FAULTS_SECONDS is a number"))
+/// Returns the number in an environment variable, or zero without it.
+fn setting(name: &str) -> u64 {
+    env::var(name)
+        .map_or(0, |text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }

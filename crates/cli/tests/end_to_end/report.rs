@@ -1,6 +1,7 @@
 //! The totals of a run and its violations, in constant memory.
 
 use super::{
+    changes::Change,
     checks::{Problem, Violations},
     clients::{Kind, Reply, Request},
     faults::Fault,
@@ -52,6 +53,9 @@ pub struct Report {
     rounds: u64,
     requests: BTreeMap<Kind, [u64; COLUMNS.len()]>,
     faults: BTreeMap<Fault, u64>,
+    changes: BTreeMap<Change, u64>,
+    /// How often `chinwag remove` has failed, and was started again.
+    repeated_commands: u64,
     violations: BTreeMap<Problem, (u64, Vec<String>)>,
 }
 
@@ -63,12 +67,31 @@ impl Report {
             rounds: 0,
             requests: kinds.map(|kind| (kind, Default::default())).collect(),
             faults: BTreeMap::new(),
+            changes: BTreeMap::new(),
+            repeated_commands: 0,
             violations: BTreeMap::new(),
         }
     }
 
     pub fn count_fault(&mut self, fault: Fault) {
         *self.faults.entry(fault).or_default() += 1;
+    }
+
+    pub fn count_change(&mut self, change: Change) {
+        *self.changes.entry(change).or_default() += 1;
+    }
+
+    pub fn count_repeated_command(&mut self) {
+        self.repeated_commands += 1;
+    }
+
+    pub fn has_counted(&self, change: Change) -> bool {
+        self.changes.contains_key(&change)
+    }
+
+    /// Returns the number of changes of the members that have ended.
+    pub fn changes(&self) -> u64 {
+        self.changes.values().sum()
     }
 
     pub fn count_requests(&mut self, events: &[Event]) {
@@ -120,7 +143,7 @@ impl fmt::Display for Report {
         fn cells(row: [impl fmt::Display; COLUMNS.len()]) -> String {
             row.map(|cell| format!("{cell:>10}")).concat()
         }
-        let Self { seed, rounds, faults, .. } = self;
+        let Self { seed, rounds, faults, changes, repeated_commands, .. } = self;
         let seconds = self.start.elapsed().as_secs();
         writeln!(f, "\nCHINWAG_FAULTS_SEED={seed}, rounds: {rounds}, seconds: {seconds}")?;
         writeln!(f, "{:24}{}", "under faults", cells(COLUMNS.map(|(heading, _)| heading)))?;
@@ -129,6 +152,7 @@ impl fmt::Display for Report {
         }
         writeln!(f, "{:24}{}", "total", cells(std::array::from_fn(|column| self.total(column))))?;
         writeln!(f, "faults: {faults:?}")?;
+        writeln!(f, "changes: {changes:?}, repeated commands: {repeated_commands}")?;
         for (problem, (count, examples)) in &self.violations {
             writeln!(f, "VIOLATION {problem:?}: {count}\n  {}", examples.join("\n  "))?;
         }

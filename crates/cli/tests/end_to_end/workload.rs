@@ -22,7 +22,7 @@ use rand::{RngExt, seq::IndexedRandom};
 use std::{
     panic::{self, AssertUnwindSafe},
     sync::{
-        Mutex,
+        Mutex, RwLock,
         atomic::{AtomicBool, AtomicU32, Ordering::SeqCst},
     },
     thread,
@@ -59,6 +59,8 @@ pub struct Round {
     additions: AtomicU32,
     texts: AtomicU32,
     events: Mutex<Vec<Event>>,
+    /// Each open request holds this lock for reading.
+    open: RwLock<()>,
 }
 
 impl Round {
@@ -70,7 +72,18 @@ impl Round {
             additions: 0.into(),
             texts: 0.into(),
             events: Mutex::default(),
+            open: RwLock::default(),
         }
+    }
+
+    pub fn is_first(&self) -> bool {
+        self.number == 0
+    }
+
+    /// Waits until all open requests have ended, and holds back further ones while `action` runs.
+    pub fn without_requests<T>(&self, action: impl FnOnce() -> T) -> T {
+        let _closed = self.open.write().unwrap();
+        action()
     }
 
     /// Returns the number of requests that have ended.
@@ -276,6 +289,7 @@ impl Worker {
     }
 
     fn send(&mut self, round: &Round, request: Request, timeout: Duration) -> Reply {
+        let _open = round.open.read().unwrap();
         let begun = round.start.elapsed();
         let reply = self.client.send(&request, timeout);
         let mut events = round.events.lock().unwrap();

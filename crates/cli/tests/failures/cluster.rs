@@ -5,7 +5,7 @@ use crate::common::processes::{
     Process, TIMEOUT, chinwag, config, connect, program, text, toml_of, wait_until,
 };
 use chinwag::{
-    Client, Config, ReplicaId, Route, Service, Timestamp,
+    Client, Config, ReplicaId, Route, Timestamp,
     config::ReplicaConfig,
     services::{OrSet, READY_MADE},
     wire::Status,
@@ -16,7 +16,6 @@ use std::{
     collections::BTreeSet,
     fs::{self, File},
     io::{self, Write},
-    marker::PhantomData,
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     process::{Command, ExitStatus, Stdio},
@@ -28,9 +27,6 @@ use std::{
 /// The number of replicas in a cluster.
 pub const REPLICAS: u16 = 3;
 
-/// The number of the process that a test can start as a gateway.
-pub const GATEWAY: u16 = REPLICAS;
-
 /// The number of clients of a cluster.
 pub const CLIENTS: usize = 3;
 
@@ -40,26 +36,25 @@ const FIRST_PORT: u16 = 21_000;
 
 /// The processes and the network between them. They end when this value is dropped. If the test fails,
 /// their directory stays.
-pub struct Cluster<S = OrSet> {
+pub struct Cluster {
     directory: tempfile::TempDir,
     /// The configuration with the real addresses of the replicas, which bypasses the network.
     direct: Config,
     pub network: Network,
     children: Vec<Option<Process>>,
-    service: PhantomData<S>,
 }
 
-impl<S: Service> Cluster<S> {
-    /// Creates a cluster without starting its replicas.
-    pub fn of_service(seed: u64, has_keys: bool) -> Self {
+impl Cluster {
+    /// Creates a cluster of the service `set` without starting its replicas.
+    pub fn new(seed: u64, has_keys: bool) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let addresses = addresses();
+        let addresses = addresses(REPLICAS);
         let keys = has_keys.then(|| directory.path().join("ring"));
         let direct = Config {
             // A separate name, because a process from an earlier run may still send to one of our ports.
             cluster: format!("failing-{}", addresses[0].ip()),
             key_file: keys,
-            ..config::<S>(&addresses)
+            ..config::<OrSet>(&addresses)
         };
         let mut network = Network::new(seed);
         for (b, at) in addresses.iter().enumerate() {
@@ -71,8 +66,8 @@ impl<S: Service> Cluster<S> {
                 network.link((End::Client(client), None), (end, *at));
             }
         }
-        let children = (0..=GATEWAY).map(|_| None).collect();
-        let cluster = Self { directory, direct, network, children, service: PhantomData };
+        let children = (0..REPLICAS).map(|_| None).collect();
+        let cluster = Self { directory, direct, network, children };
         if has_keys {
             text(&chinwag().arg("keygen").arg(cluster.path("ring")).output().unwrap());
         }
@@ -86,12 +81,7 @@ impl<S: Service> Cluster<S> {
     pub fn configure(&self, id: u16, data_dir: &Path) {
         let text = format!("id = {id}\ndata_dir = 'x'\ngossip_interval_ms = 20\nrecord = 'trace'");
         let replica: ReplicaConfig = toml::from_str(&text).unwrap();
-        self.configure_as(ReplicaConfig { data_dir: data_dir.into(), ..replica });
-    }
-
-    /// Writes the configuration file of a replica with these settings.
-    pub fn configure_as(&self, replica: ReplicaConfig) {
-        let id = replica.id;
+        let replica = ReplicaConfig { data_dir: data_dir.into(), ..replica };
         let config = Config { replica: Some(replica), ..self.as_seen_by(End::Replica(id)) };
         fs::write(self.path(&format!("rm{id}.toml")), toml_of(&config)).unwrap();
     }
@@ -121,8 +111,7 @@ impl<S: Service> Cluster<S> {
 
     /// Opens the log file of a process.
     pub fn log(&self, id: u16) -> File {
-        let log = self.path(&format!("{}.log", process_name(id)));
-        File::options().create(true).read(true).append(true).open(log).unwrap()
+        open_log(self.directory.path(), &format!("rm{id}"))
     }
 
     pub fn run(&mut self, id: u16, init: bool) {
@@ -166,7 +155,7 @@ impl<S: Service> Cluster<S> {
     pub fn assert_running(&mut self, id: u16) {
         let child = self.children[usize::from(id)].as_mut().expect("it was started");
         if let Some(status) = child.status() {
-            panic!("{} ended by itself with {status}", process_name(id));
+            panic!("rm{id} ended by itself with {status}");
         }
     }
 
@@ -187,7 +176,7 @@ impl<S: Service> Cluster<S> {
     }
 
     /// Returns a client that bypasses the network and its faults.
-    pub fn client(&self) -> Client<S> {
+    pub fn client(&self) -> Client<OrSet> {
         connect(&self.direct, TIMEOUT)
     }
 
@@ -222,13 +211,6 @@ impl<S: Service> Cluster<S> {
             last.clear();
             thread::sleep(Duration::from_millis(20));
         }
-    }
-}
-
-impl Cluster {
-    /// Creates a cluster of the service `set` without starting its replicas.
-    pub fn new(seed: u64, has_keys: bool) -> Self {
-        Self::of_service(seed, has_keys)
     }
 
     /// Creates a cluster, and starts it. Returns when all replicas are ready.
@@ -299,34 +281,39 @@ pub fn may(through: &[&str], what: &str) -> bool {
     may
 }
 
-fn process_name(id: u16) -> String {
-    if id == GATEWAY { "gateway".into() } else { format!("rm{id}") }
+/// Opens the log file with this name, for reading and for appending.
+pub fn open_log(directory: &Path, name: &str) -> File {
+    let path = directory.join(format!("{name}.log"));
+    File::options().create(true).read(true).append(true).open(path).unwrap()
+}
+
+/// Keeps the directory of a test that fails, and prints the ends of the logs with these names.
+pub fn keep_after_panic(directory: &mut tempfile::TempDir, logs: impl Iterator<Item = String>) {
+    if !thread::panicking() {
+        return;
+    }
+    directory.disable_cleanup(true);
+    let directory = directory.path();
+    eprintln!("the logs and the data stay in {}", directory.display());
+    for name in logs {
+        let Ok(log) = fs::read_to_string(directory.join(format!("{name}.log"))) else { continue };
+        let last: Vec<_> = log.lines().rev().take(10).collect();
+        eprintln!("{name} said, the last first:\n{}", last.join("\n"));
+    }
 }
 
 /// Returns addresses that only this cluster uses. Linux assigns all of 127.0.0.0/8 to loopback.
-fn addresses() -> Vec<SocketAddr> {
+pub fn addresses(count: u16) -> Vec<SocketAddr> {
     static CLUSTERS: AtomicU32 = AtomicU32::new(1);
     let [_, _, high, low] = std::process::id().to_be_bytes();
     let number = CLUSTERS.fetch_add(1, Ordering::Relaxed) as u8;
     let at = Ipv4Addr::new(127, 64 | high & 0x3f, low, number);
-    (0..REPLICAS).map(|id| (at, FIRST_PORT + id).into()).collect()
+    (0..count).map(|id| (at, FIRST_PORT + id).into()).collect()
 }
 
-impl<S> Drop for Cluster<S> {
+impl Drop for Cluster {
     fn drop(&mut self) {
         self.children.clear();
-        if !thread::panicking() {
-            return;
-        }
-        self.directory.disable_cleanup(true);
-        let directory = self.directory.path();
-        eprintln!("the logs and the data stay in {}", directory.display());
-        for name in (0..=GATEWAY).map(process_name) {
-            let Ok(log) = fs::read_to_string(directory.join(format!("{name}.log"))) else {
-                continue;
-            };
-            let last: Vec<_> = log.lines().rev().take(10).collect();
-            eprintln!("{name} said, the last first:\n{}", last.join("\n"));
-        }
+        keep_after_panic(&mut self.directory, (0..REPLICAS).map(|id| format!("rm{id}")));
     }
 }

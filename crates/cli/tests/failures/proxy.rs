@@ -157,11 +157,54 @@ impl Network {
         let door = |socket: &UdpSocket| socket.local_addr().expect("it is bound");
         self.doors.insert((a.0, b.0), door(&facing_a));
         self.doors.insert((b.0, a.0), door(&facing_b));
-        if let Some(to) = a.1 {
-            let path = Path { way: to_a.clone(), out: facing_a.clone(), to };
-            self.listen(facing_b.clone(), Some(b.1), path, to_b.clone());
+        let mut peer_a = BTreeMap::new();
+        if let Some(at) = a.1 {
+            peer_a.insert(at, Path { way: to_b.clone(), out: facing_b.clone(), to: b.1 });
+            let peer_b = [(b.1, Path { way: to_a.clone(), out: facing_a.clone(), to: at })].into();
+            let ways = [to_a.clone(), to_b.clone()];
+            self.listen((facing_b, at), peer_b, move |_| ways.clone());
         }
-        self.listen(facing_a, a.1, Path { way: to_b, out: facing_b, to: b.1 }, to_a);
+        self.listen((facing_a, b.1), peer_a, move |_| [to_b.clone(), to_a.clone()]);
+    }
+
+    /// Links the replicas at these addresses with each other and with this number of clients. Returns the
+    /// addresses at which all ends reach them.
+    ///
+    /// Unlike the doors of [`Network::link`], these addresses fit into a group record. But they do not show
+    /// the end of a client socket, so `end_of` must tell it.
+    pub fn publish(
+        &mut self,
+        replicas: &[SocketAddr],
+        clients: usize,
+        end_of: impl Fn(SocketAddr) -> End + Clone + Send + 'static,
+    ) -> Vec<SocketAddr> {
+        let doors: Vec<_> = replicas.iter().map(|_| bind(POLL)).collect();
+        let of_replicas = || (0..).map(End::Replica).zip(replicas).zip(&doors);
+        for ((to, _), _) in of_replicas() {
+            for ((from, _), _) in of_replicas() {
+                self.way(from, to);
+            }
+            for client in (0..clients).map(End::Client) {
+                self.way(client, to);
+                self.way(to, client);
+            }
+        }
+        for ((to, at), door) in of_replicas() {
+            let ways = self.ways.clone();
+            let path = |from, out: &Arc<UdpSocket>| Path {
+                way: ways[&(from, to)].clone(),
+                out: out.clone(),
+                to: *at,
+            };
+            let peers =
+                of_replicas().map(|((from, source), out)| (*source, path(from, out))).collect();
+            let end_of = end_of.clone();
+            self.listen((door.clone(), *at), peers, move |socket| {
+                let from = end_of(socket);
+                [(from, to), (to, from)].map(|ends| ways[&ends].clone())
+            });
+        }
+        doors.iter().map(|door| door.local_addr().expect("it is bound")).collect()
     }
 
     /// Returns the address to which `from` sends datagrams for `to`.
@@ -186,36 +229,37 @@ impl Network {
         way
     }
 
-    /// Forwards the datagrams that arrive at `door`. All senders except `peer` are clients, whose replies
-    /// take the direction `back`.
+    /// Forwards the datagrams that arrive at `door` to the replica `to`. All senders except `peers` are
+    /// clients, for which `ways_of` returns the directions of requests and of replies.
     fn listen(
         &mut self,
-        door: Arc<UdpSocket>,
-        peer: Option<SocketAddr>,
-        path: Path,
-        back: Arc<Way>,
+        (door, to): (Arc<UdpSocket>, SocketAddr),
+        peers: BTreeMap<SocketAddr, Path>,
+        ways_of: impl Fn(SocketAddr) -> [Arc<Way>; 2] + Send + 'static,
     ) {
         let stop = Arc::clone(&self.stop);
         let flights = self.flights.clone();
         self.threads.push(thread::spawn(move || {
-            let mut mappings = BTreeMap::<SocketAddr, Weak<UdpSocket>>::new();
+            let mut mappings = BTreeMap::<SocketAddr, (Arc<Way>, Weak<UdpSocket>)>::new();
             let mut buffer = vec![0; BUFFER_BYTES];
             while !stop.load(Relaxed) {
                 // No datagram arrived in time, or the system reported an absent receiver of an earlier one
                 // (ICMP).
                 let Ok((length, from)) = door.recv_from(&mut buffer) else { continue };
-                let out = if Some(from) == peer {
-                    path.out.clone()
-                } else if let Some(out) = mappings.get(&from).and_then(Weak::upgrade) {
-                    out
-                } else {
-                    let back = Path { way: back.clone(), out: door.clone(), to: from };
-                    let out = relay_replies(back, flights.clone());
-                    mappings.retain(|_, socket| socket.strong_count() > 0);
-                    mappings.insert(from, Arc::downgrade(&out));
-                    out
+                let mapped = |(way, out): &(Arc<Way>, Weak<UdpSocket>)| {
+                    Some(Path { way: way.clone(), out: out.upgrade()?, to })
                 };
-                Path { out, ..path.clone() }.enter(&buffer[..length], &flights);
+                let known =
+                    peers.get(&from).cloned().or_else(|| mappings.get(&from).and_then(mapped));
+                let path = known.unwrap_or_else(|| {
+                    let [way, back] = ways_of(from);
+                    let back = Path { way: back, out: door.clone(), to: from };
+                    let out = relay_replies(back, flights.clone());
+                    mappings.retain(|_, (_, socket)| socket.strong_count() > 0);
+                    mappings.insert(from, (way.clone(), Arc::downgrade(&out)));
+                    Path { way, out, to }
+                });
+                path.enter(&buffer[..length], &flights);
             }
         }));
     }

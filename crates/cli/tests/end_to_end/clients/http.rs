@@ -4,7 +4,7 @@
 //! server with the same idempotency key.
 
 use super::{Client, Reply, Request};
-use crate::failures::{cluster::GATEWAY, seeds::TestRng};
+use crate::{end_to_end::deployment::PresentUrls, failures::seeds::TestRng};
 use chinwag::services::StoreOp;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::{Value, json};
@@ -23,6 +23,8 @@ type Headers = BTreeMap<&'static str, String>;
 
 pub struct Http {
     name: String,
+    present_urls: PresentUrls,
+    /// The servers for the last request.
     urls: Vec<String>,
     access_token: &'static str,
     agent: Agent,
@@ -42,12 +44,18 @@ struct Response {
 }
 
 impl Http {
-    pub fn new(name: String, urls: Vec<String>, access_token: &'static str, rng: TestRng) -> Self {
+    pub fn new(
+        name: String,
+        present_urls: PresentUrls,
+        access_token: &'static str,
+        rng: TestRng,
+    ) -> Self {
         let agent =
             Agent::config_builder().http_status_as_error(false).proxy(None).build().new_agent();
         Self {
             name,
-            urls,
+            present_urls,
+            urls: Vec::new(),
             access_token,
             agent,
             rng,
@@ -142,6 +150,8 @@ impl Http {
 impl Client for Http {
     fn send(&mut self, request: &Request, timeout: Duration) -> Reply {
         let end = Instant::now() + timeout;
+        self.urls.clone_from(&self.present_urls.lock().unwrap());
+        let gateway = self.urls.len() - 1;
         let mut headers = self.headers(request);
         let has_key = headers.contains_key(KEY);
         let may_repeat = has_key || matches!(request, Request::Query { .. });
@@ -151,11 +161,7 @@ impl Client for Http {
         let forgets_token = is_put && !self.keeps_session && self.rng.random_bool(0.5);
         // The gateway gets most queries, because all its datagrams cross the network.
         let at_gateway = matches!(request, Request::Query { .. }) && self.rng.random_bool(0.6);
-        let mut server = if at_gateway {
-            GATEWAY.into()
-        } else {
-            self.rng.random_range(0..=usize::from(GATEWAY))
-        };
+        let mut server = if at_gateway { gateway } else { self.rng.random_range(0..=gateway) };
         let mut may_take_effect = false;
         self.acknowledged_by.clear();
         loop {
@@ -181,7 +187,7 @@ impl Client for Http {
             if forgets_token {
                 headers.remove(SESSION);
             }
-            server = (server + self.rng.random_range(1..=usize::from(GATEWAY))) % self.urls.len();
+            server = (server + self.rng.random_range(1..=gateway)) % self.urls.len();
             thread::sleep(Duration::from_millis(self.rng.random_range(0..=100)));
         }
     }

@@ -1,0 +1,135 @@
+//! Changes of the members, one after the other. The faults of `faults.rs` occur during them.
+
+use super::{
+    deployment::{Deployment, MACHINES},
+    report::Report,
+    workload::Round,
+};
+use crate::{
+    common::processes::{Process, wait_until},
+    failures::{cluster::REPLICAS, seeds::TestRng},
+};
+use chinwag::protocol::MemberName;
+use rand::seq::{IndexedRandom, SliceRandom};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Change {
+    /// `serve --join` on a free machine.
+    Join,
+    /// `remove`.
+    Leave,
+    /// A member gets SIGKILL and loses its data, and then `remove --lost`.
+    RemoveLost,
+    /// A member gets SIGKILL and loses its data, and then `serve --join --replacing` on a free machine.
+    Replace,
+}
+
+/// Makes the changes.
+pub struct Operator {
+    rng: TestRng,
+    pending: Option<Pending>,
+}
+
+/// A change that has begun.
+struct Pending {
+    change: Change,
+    /// The machine of the new replica, or else of the removed one.
+    machine: u16,
+    /// The arguments and the process of `chinwag remove`, until it has succeeded.
+    removal: Option<(Vec<String>, Process)>,
+}
+
+impl Operator {
+    pub fn new(rng: TestRng) -> Self {
+        Self { rng, pending: None }
+    }
+
+    /// Begins a change, unless the last one is still pending. There must be no fault at this moment.
+    pub fn begin_next(&mut self, deployment: &mut Deployment, round: &Round, report: &mut Report) {
+        if !self.is_idle(deployment, report) {
+            return;
+        }
+        let mut members = deployment.replicas();
+        members.shuffle(&mut self.rng);
+        let change = self.choose(members.len(), report);
+        let (machine, removal) = match change {
+            Change::Join => (self.begin_join(deployment, members[1], None), None),
+            Change::Leave => {
+                (members[0], Some(vec![deployment.begin_leave(members[0]).to_string()]))
+            }
+            Change::RemoveLost => {
+                let lost = round.without_requests(|| deployment.destroy(members[0]));
+                (members[0], Some(vec![lost.to_string(), "--lost".into(), "--yes".into()]))
+            }
+            Change::Replace => {
+                let lost = round.without_requests(|| deployment.destroy(members[0]));
+                (self.begin_join(deployment, members[1], Some(lost)), None)
+            }
+        };
+        let removal = removal.map(|arguments| (arguments.clone(), deployment.remove(&arguments)));
+        self.pending = Some(Pending { change, machine, removal });
+    }
+
+    /// Waits for the end of the pending change.
+    pub fn finish(&mut self, deployment: &mut Deployment, report: &mut Report) {
+        let change = self.pending.as_ref().map(|pending| (pending.change, pending.machine));
+        wait_until(&format!("{change:?} ends without faults"), || self.is_idle(deployment, report));
+    }
+
+    /// Chooses a change that keeps three to five members. Kinds that have not occurred yet come first.
+    fn choose(&mut self, members: usize, report: &Report) -> Change {
+        let mut possible = vec![Change::Replace];
+        if members < MACHINES.into() {
+            possible.extend([Change::Join; 3]);
+        }
+        if members > REPLICAS.into() {
+            possible.extend([Change::Leave, Change::Leave, Change::RemoveLost]);
+        }
+        possible.shuffle(&mut self.rng);
+        possible.iter().copied().find(|change| !report.has_counted(*change)).unwrap_or(possible[0])
+    }
+
+    /// Starts a new replica on any free machine, and returns this machine.
+    fn begin_join(
+        &mut self,
+        deployment: &mut Deployment,
+        through: u16,
+        lost: Option<MemberName>,
+    ) -> u16 {
+        let taken = deployment.replicas();
+        let free: Vec<_> = (0..MACHINES).filter(|machine| !taken.contains(machine)).collect();
+        let machine = *free.choose(&mut self.rng).expect("a machine is free");
+        deployment.begin_join(machine, through, lost);
+        machine
+    }
+
+    /// Counts the pending change if it has ended, and repeats a command that a fault has defeated. Returns
+    /// whether no change is pending now.
+    fn is_idle(&mut self, deployment: &mut Deployment, report: &mut Report) -> bool {
+        let Some(Pending { change, machine, removal }) = &mut self.pending else { return true };
+        deployment.assert_running();
+        if let Some((arguments, command)) = removal {
+            match command.status().map(|status| status.code()) {
+                None => {}
+                Some(Some(0)) => *removal = None,
+                // The command was refused, or has waited in vain.
+                Some(Some(1 | 3)) => {
+                    report.count_repeated_command();
+                    *command = deployment.remove(arguments);
+                }
+                Some(code) => panic!("`remove` with {arguments:?} has ended with {code:?}"),
+            }
+        }
+        let has_ended = match change {
+            Change::Join | Change::Replace => deployment.has_joined(*machine),
+            Change::Leave | Change::RemoveLost => {
+                removal.is_none() && !deployment.replicas().contains(machine)
+            }
+        };
+        if has_ended {
+            report.count_change(*change);
+            self.pending = None;
+        }
+        has_ended
+    }
+}

@@ -1,0 +1,67 @@
+//! Tells the network on which machine a datagram has begun.
+//!
+//! All processes send to the same addresses, because group records name them. And a server has many client
+//! sockets, with ports that the system chooses. So only the system can tell which process owns a socket.
+
+use crate::failures::{cluster::CLIENTS, proxy::End};
+use std::{
+    collections::BTreeMap,
+    fs,
+    net::SocketAddr,
+    path::PathBuf,
+    sync::{Arc, Mutex},
+};
+
+/// The end of the network of each process that has a fixed one, by its process identifier.
+#[derive(Clone, Default)]
+pub struct Senders(Arc<Mutex<BTreeMap<u32, End>>>);
+
+impl Senders {
+    /// Puts all further sockets of a process at this end.
+    pub fn place(&self, process: u32, end: End) {
+        let mut all = self.0.lock().unwrap();
+        all.retain(|other, _| fs::exists(format!("/proc/{other}")).unwrap_or(false));
+        all.insert(process, end);
+    }
+
+    pub fn forget(&self, process: u32) {
+        self.0.lock().unwrap().remove(&process);
+    }
+
+    /// Returns the end of a socket. The sockets of other processes are spread over the ends of the clients.
+    pub fn end_of(&self, socket: SocketAddr) -> End {
+        let links = links_to(socket.port());
+        let all = self.0.lock().unwrap().clone();
+        let owner = all.into_iter().find(|(process, _)| {
+            let files = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
+            files
+                .filter_map(|file| fs::read_link(file.path()).ok())
+                .any(|link| links.contains(&link))
+        });
+        owner.map_or(End::Client(usize::from(socket.port()) % CLIENTS), |(_, end)| end)
+    }
+}
+
+/// Returns the targets of the file descriptors of all UDP sockets with this port.
+fn links_to(port: u16) -> Vec<PathBuf> {
+    let tables = ["udp", "udp6"].map(|name| fs::read_to_string(format!("/proc/net/{name}")));
+    let suffix = format!(":{port:04X}");
+    let link = |row: &str| {
+        let mut columns = row.split_whitespace();
+        let inode = columns.nth(1)?.ends_with(&suffix).then(|| columns.nth(7))??;
+        Some(format!("socket:[{inode}]").into())
+    };
+    tables.iter().flatten().flat_map(|table| table.lines()).filter_map(link).collect()
+}
+
+#[test]
+fn socket_belongs_to_the_end_of_its_process() {
+    let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let address = socket.local_addr().unwrap();
+    let senders = Senders::default();
+    assert!(matches!(senders.end_of(address), End::Client(_)));
+
+    senders.place(std::process::id(), End::Replica(4));
+
+    assert_eq!(senders.end_of(address), End::Replica(4));
+}
