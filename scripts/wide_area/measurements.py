@@ -1,13 +1,11 @@
 """The measurements. Each compares chinwag with a peer or a limit on the same links."""
 
-import collections
 import contextlib
 import dataclasses
 import http.client
 import math
 import os
 import statistics
-import sys
 import threading
 import time
 

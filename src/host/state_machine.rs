@@ -160,23 +160,21 @@ impl<S: Service> StateMachine<S> {
         }
     }
 
-    /// Turns the copy of a member into the next state of this reader.
-    pub fn adopt_copy(
+    /// Reports the state that this replica has made of a copy. Without `original`, no observer wants steps.
+    pub fn trace_copy(
         &self,
         from: ReplicaId,
-        copy: &mut Replica<S>,
+        original: Option<Replica<S>>,
+        adopted: &Replica<S>,
         observer: &mut impl Observer<S>,
     ) {
-        let original = observer.wants_steps().then(|| copy.clone());
-        self.node.adopt_copy(copy);
         if let Some(original) = &original {
-            let input = StepInput::Copy { from, original, adopted: copy };
-            self.trace(input, &Effects::default(), observer);
+            self.trace(StepInput::Copy { from, original, adopted }, &Effects::default(), observer);
         }
     }
 
     /// Continues with a copy that is durable. Returns the timers to start.
-    pub fn continue_with_copy(
+    pub fn restart_with_copy(
         &mut self,
         copy: Replica<S>,
         observer: &mut impl Observer<S>,

@@ -173,6 +173,7 @@ impl<S: Service> Observer<S> for Recorder {
                 TraceInput::Message { from: *from, message: message.clone() }
             }
             StepInput::Handled(Input::Timer(timer)) => TraceInput::Timer(*timer),
+            StepInput::Handled(Input::Trim(wanted)) => TraceInput::Trim { wanted: wanted.clone() },
             // Only clients get these inputs.
             StepInput::Handled(Input::Request(_) | Input::Cancel(_)) => return,
             StepInput::Refused(from, message, reason) => {

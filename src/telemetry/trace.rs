@@ -218,6 +218,11 @@ pub enum TraceInput<S: Service> {
         /// The identifiers of the dropped requests.
         queries: Vec<RequestId>,
     },
+    /// The host shortens a long log, although a member may lack the records.
+    Trim {
+        /// The records that the host wants to remove. The handler can remove fewer.
+        wanted: Timestamp,
+    },
     /// The host drops the kept command to change the members, as if it had been lost.
     DropCommand,
     /// A copy has arrived, and the host begins to make it durable. The state does not change yet.
@@ -295,7 +300,7 @@ impl TraceState {
             discarded: replica.discarded().clone(),
             log: replica.log_len() as u64,
             pending: replica.pending_count() as u64,
-            dedup_entries: replica.executed().len() as u64,
+            dedup_entries: replica.executed_count() as u64,
             known_by_peer: known_by_peer.clone(),
             epoch_by_peer: epoch_by_peer.clone(),
             pending_acks: pending_acks.clone(),

@@ -121,6 +121,7 @@ impl<S: Service> Checker<S> {
                     self.epochs.check_losses(&held)?;
                 }
                 Change::Discard { upto } => self.check_discarded(states, (node, state), upto)?,
+                Change::Trim { upto } => self.epochs.check_trimmed(&state.replica, upto)?,
                 Change::Enter { group, .. } => self.epochs.check_entered(group, &held)?,
                 Change::Join { .. }
                 | Change::Accept { .. }
@@ -154,7 +155,8 @@ impl<S: Service> Checker<S> {
             }
         }
         let before = std::mem::replace(&mut self.histories[node], history);
-        let dropped = before.received.difference(&self.histories[node].received).min();
+        let dropped = before.received.difference(&self.histories[node].received);
+        let dropped = dropped.filter(|key| !is_in_gap(replica.gaps(), **key)).min();
         ensure(dropped.is_none() || me == ReplicaId::READER, || {
             format!("{me:?} loses {dropped:?} by its copy")
         })

@@ -71,6 +71,12 @@ impl Epochs {
         self.check_losses(held)
     }
 
+    /// A replica trims only records in the cut of its group, because a majority has those.
+    pub fn check_trimmed<S: Service>(&self, replica: &Replica<S>, upto: &Timestamp) -> CheckResult {
+        let group = self.group_of(replica);
+        ensure(group.cut.covers(upto), || format!("{upto:?} is trimmed beyond the cut of {group}"))
+    }
+
     /// A majority holds the cut, and the cut has all records of a member that leaves.
     fn check_succession(&self, before: &Group, group: &Group, held: Held<'_>) -> CheckResult {
         ensure(group.cut.covers(&before.cut), || {

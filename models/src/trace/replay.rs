@@ -187,7 +187,15 @@ impl<S: Service> Replayer<S> {
         adopted: Digest,
     ) -> Result<(), StepMismatch> {
         let mut replica = original.clone();
-        self.node.adopt_copy(&mut replica);
+        match &self.state {
+            Some(own) if !self.node.is_reader() => {
+                let continued = self.node.continue_with_copy(&mut replica, &own.replica);
+                continued.map_err(|why| {
+                    StepMismatch::new(format!("it cannot use this copy, because {why}"))
+                })?;
+            }
+            Some(_) | None => self.node.adopt_copy(&mut replica),
+        }
         let mut differences = Vec::new();
         compare("state after the copy", &adopted, &Digest::of_replica(&replica), &mut differences);
         if !differences.is_empty() {
@@ -247,6 +255,7 @@ impl<S: Service> Replayer<S> {
             TraceInput::Refused { .. } => {
                 return Err(StepMismatch::new("only requests are refused with a reply"));
             }
+            TraceInput::Trim { wanted } => self.node.handle(state, Input::Trim(wanted.clone()), fx),
             TraceInput::DropCommand => {
                 if state.sequencer.command.take().is_none() {
                     return Err(StepMismatch::new("it keeps no command"));
@@ -281,6 +290,7 @@ fn compare<T: PartialEq + Debug>(
 /// Describes a change in the journal.
 fn journalled<S: Service>(change: &Change<Instrumented<S>>) -> String {
     match change {
+        Change::Trim { upto } => format!("trims all up to {upto:?}"),
         Change::Discard { upto } => format!("discards all up to {upto:?}"),
         Change::Join { view } => format!("joins {view:?}"),
         Change::Accept { proposal } => format!("accepts {proposal:?}"),

@@ -135,7 +135,10 @@ impl Shadow {
                 manager.step(local, Input::Message(*from, message)).0
             }
             TraceInput::Refused { .. } => return,
-            TraceInput::DropCommand | TraceInput::Copy { .. } | TraceInput::Install => {
+            TraceInput::Trim { .. }
+            | TraceInput::DropCommand
+            | TraceInput::Copy { .. }
+            | TraceInput::Install => {
                 unreachable!("a trace with such a step has no shadow")
             }
             TraceInput::GiveUp { queries } => {
@@ -257,6 +260,7 @@ fn is_about_the_group<S: Service>(input: &TraceInput<S>) -> bool {
     matches!(
         input,
         TraceInput::Message { message: Message::Sequencing(Sequencing::Command(_)), .. }
+            | TraceInput::Trim { .. }
             | TraceInput::DropCommand
             | TraceInput::Copy { .. }
             | TraceInput::Install

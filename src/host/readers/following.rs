@@ -437,13 +437,10 @@ impl<S: Service> Following<S> {
             Ok(replica) => replica,
             Err(why) => return Ok(CopyProgress::Unreadable(from, why)),
         };
-        machine.adopt_copy(from, &mut replica, observer);
-        journal.finish_checkpoint(machine.replica_mut(), true, observer)?;
-        match journal.begin_checkpoint_of_copy(&mut replica)? {
-            None => copy.installing = Some(replica),
-            Some(end) => return Ok(copy.on_failed_checkpoint(now, from, end, journal)),
-        }
-        Ok(CopyProgress::Pending)
+        let original = observer.wants_steps().then(|| replica.clone());
+        machine.node().adopt_copy(&mut replica);
+        machine.trace_copy(from, original, &replica, observer);
+        copy.begin_install((from, now), replica, machine, journal, observer)
     }
 
     /// Continues with the copy as soon as it is durable.

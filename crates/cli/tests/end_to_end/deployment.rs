@@ -228,16 +228,14 @@ impl Deployment {
         self.spawn(machine, Role::Joining, self.command(machine));
     }
 
-    /// Returns whether the new replica on this machine serves as a member.
+    /// Returns whether the new replica on this machine serves as a member. There must be no fault.
     pub fn has_joined(&mut self, machine: u16) -> bool {
         if !self.listens(machine) {
             return false;
         }
         let address = self.public[usize::from(machine)].to_string();
-        let own = Config::describe(&address, self.config.key_file.as_deref(), STATUS_TIMEOUT);
-        let Some(name) = own.ok().and_then(|own| own.group.name_of(own.replica)) else {
-            return false;
-        };
+        let own = Config::describe(&address, self.config.key_file.as_deref(), TIMEOUT).unwrap();
+        let name = own.group.name_of(own.replica).expect("only a member has the API");
         self.servers.get_mut(&machine).expect("it has begun to join").role = Role::Member(name);
         self.update_urls();
         true

@@ -1,15 +1,18 @@
 //! Recordings with changes of the members, and with copies.
 
-use super::{Small, SmallStep, accepted, renumber, start};
+use super::{Small, SmallStep, accepted, renumber, settle_and_stop, start};
 use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, text, wait_until};
 use chinwag::{
-    Config, ReplicaId, Route, net,
-    protocol::{Change, Message},
+    Config, ReplicaId, Route, Timestamp, net,
+    protocol::{
+        Change, Destination, Effects, GAP_NUMBERS, Gap, Group, MemberState, Membership, Message,
+        Replica, ReplicaManager, rules::STANDARD,
+    },
     services::{OrSet, OrSetOp, READY_MADE},
     telemetry::{TraceInput, TraceOwner},
 };
-use chinwag_models::trace::{self, Conformance, Trace};
-use std::{path::Path, process::Stdio, sync::Arc, time::Duration};
+use chinwag_models::trace::{self, Checker, Conformance, End, Instrumented, Trace};
+use std::{num::NonZeroU64, path::Path, process::Stdio, sync::Arc, time::Duration};
 
 /// Starts a replica that joins through rm2 and records, with this data directory.
 fn join(cluster: &Cluster, directory: &str, address: &str) -> Process {
@@ -180,6 +183,105 @@ fn assert_missing_recording_is_reported(path: &Path) {
     assert!(
         missing.iter().any(|why| why.starts_with("joined-") && why.ends_with("recorded nothing"))
     );
+}
+
+/// Records renewals, new periods and trimmed logs while rm2 is absent, and its return by a copy.
+fn record_absence() -> Cluster {
+    let mut cluster = Cluster::of::<OrSet>(3).launch::<OrSet>(|replica| {
+        replica.record = Some("trace".into());
+        replica.gossip_interval_ms = 100;
+        replica.backlog_records_max = NonZeroU64::new(8);
+        replica.retry_window_s = NonZeroU64::new(1);
+        replica.period_updates_min = NonZeroU64::new(5);
+    });
+    add(&cluster, 0, "before");
+    cluster.wait_until_all_agree::<OrSet>();
+    cluster.kill(0);
+    cluster.kill(1);
+    add(&cluster, 2, "unsent");
+    cluster.kill(2);
+    cluster.run(0, false);
+    cluster.run(1, false);
+    for number in 0..10 {
+        add(&cluster, number % 2, &number.to_string());
+    }
+    wait_until("both members have trimmed their logs", || {
+        let is_trimmed =
+            |id| cluster.status::<OrSet>(id).is_some_and(|s| s.discarded.get(ReplicaId(1)) > 0);
+        is_trimmed(0) && is_trimmed(1)
+    });
+    cluster.run(2, false);
+    cluster.wait_until_all_agree::<OrSet>();
+    add(&cluster, 2, "after");
+    cluster
+}
+
+#[test]
+fn recording_with_a_return_by_a_copy_conforms() {
+    let mut cluster = record_absence();
+    let whole: Small = Trace::read(&settle_and_stop::<OrSet>(&mut cluster)).unwrap();
+    let mut untrimmed = whole.clone();
+    remove_steps(&mut untrimmed, |_, step| matches!(step.input, TraceInput::Trim { .. }));
+    let mut crashed = whole.clone();
+    crash_before_install(&mut crashed);
+
+    let summary = accepted(trace::check(&whole).unwrap());
+
+    assert_eq!((summary.missing.len(), summary.updates, summary.copies), (0, 13, 1));
+    assert!(summary.quiescent && summary.groups > 0, "{summary:?}");
+    assert!(trace::check(&untrimmed).unwrap().is_refused());
+    assert_eq!(accepted(trace::check(&crashed).unwrap()).copies, 1);
+}
+
+/// Replaces the step that installs the copy of rm2 by a crash and a start, which recovers the copy.
+fn crash_before_install(trace: &mut Small) {
+    let last = trace.boots.len() - 1;
+    let mut next = trace.boots[last].clone();
+    let install = next.steps.iter().position(|step| step.input == TraceInput::Install).unwrap();
+    next.steps = trace.boots[last].steps.split_off(install);
+    trace.boots[last].end = End::Cut;
+    next.header.boot += 1;
+    let start = &mut next.steps[0];
+    start.input = TraceInput::Start { replica: start.after.replica };
+    let pull = Message::Pull { replica_ts: start.after.replica_ts.clone() };
+    start.sends = [0, 1].map(|peer| (Destination::Replica(ReplicaId(peer)), pull.clone())).into();
+    trace.boots.push(next);
+    renumber(trace, last + 1);
+}
+
+/// A replay finds an altered step first, so these properties get their steps directly.
+#[test]
+fn each_property_of_groups_can_fail() {
+    let founders = Membership::of(3);
+    let held: Timestamp = [1, 0, 1].into_iter().collect();
+    let mut states: Vec<_> = founders
+        .members()
+        .map(|id| {
+            ReplicaManager::new(id, founders).start(Replica::empty(3), &mut Effects::default())
+        })
+        .collect();
+    let log = Change::<Instrumented<OrSet>>::Log { replica_ts: held.clone(), records: Vec::new() };
+    states[0].replica.commit(&STANDARD, &log);
+    let enter = |alter: &dyn Fn(&mut Group)| {
+        let mut group = Group { epoch: 1, ..Group::founding(founders, &[]) };
+        alter(&mut group);
+        Change::Enter { group: Arc::new(group), is_member: true }
+    };
+    let gap = Gap { origin: ReplicaId(2), last: 0, end: GAP_NUMBERS };
+    let cases = [
+        ("only one group", vec![enter(&|_| ()), enter(&|group| group.changes = 1)]),
+        ("a majority must hold the cut", vec![enter(&|group| group.cut = held.clone())]),
+        ("loses its records", vec![enter(&|group| group.entries[0].state = MemberState::Free)]),
+        ("counts a part as lost", vec![enter(&|group| group.gaps.push(gap))]),
+        ("trimmed beyond the cut", vec![Change::Trim { upto: held.clone() }]),
+    ];
+
+    for (expected, journal) in cases {
+        let states: Vec<_> = states.iter().map(Some).collect();
+        let why = Checker::new(founders).step(&states, 1, &journal).unwrap_err();
+
+        assert!(why.contains(expected), "{why}");
+    }
 }
 
 /// Alters the first step for which `alter` returns `Some`. It also gets the number of the replica.
