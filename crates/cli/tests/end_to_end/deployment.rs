@@ -20,6 +20,7 @@ use chinwag::{
     wire::Status,
 };
 use rustix::process::Signal;
+use serde_json::Value;
 use std::{
     collections::BTreeMap,
     fs::{self, File},
@@ -27,7 +28,7 @@ use std::{
     mem,
     net::{SocketAddr, TcpStream},
     path::PathBuf,
-    process::{self, Command},
+    process::{Command, Stdio},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -150,11 +151,6 @@ impl Deployment {
         self.path("client.toml")
     }
 
-    /// Returns the URL of each machine, whether it has a server or not.
-    pub fn urls(&self) -> Vec<String> {
-        (0..=GATEWAY).map(|machine| self.url(machine)).collect()
-    }
-
     pub fn present_urls(&self) -> PresentUrls {
         Arc::clone(&self.present_urls)
     }
@@ -259,17 +255,15 @@ impl Deployment {
             let cut = from == End::Replica(machine) && matches!(to, End::Client(_));
             LinkFaults { cut, ..LinkFaults::default() }
         });
-        self.senders.place(process::id(), End::Replica(machine));
-        let mut client = self.client();
         let mut held = None;
         wait_until("the other members have all updates of one", || {
-            let Some(all) = self.statuses(&mut client) else { return false };
-            let held = held.get_or_insert_with(|| all[&name].replica_ts.clone());
-            all.values().all(|status| status.replica_ts.covers(held))
+            let all = self.replica_timestamps(machine);
+            let Some(own) = all.get(&name) else { return false };
+            let held = held.get_or_insert_with(|| own.clone());
+            self.members().all(|(_, other)| all.get(&other).is_some_and(|ts| ts.covers(held)))
         });
         self.kill(machine);
         self.clear(machine);
-        self.senders.forget(process::id());
         self.network.calm();
         name
     }
@@ -366,6 +360,23 @@ impl Deployment {
     fn statuses(&self, client: &mut Client<Store>) -> Option<BTreeMap<MemberName, Status>> {
         let all = client.statuses(STATUS_TIMEOUT);
         self.members().map(|(_, name)| Some((name, all.get(name.id.index())?.clone()?))).collect()
+    }
+
+    /// Runs `chinwag status` on a machine, and returns the replica timestamp of each member that answers.
+    fn replica_timestamps(&self, machine: u16) -> BTreeMap<MemberName, Timestamp> {
+        let mut command = chinwag();
+        command.args(["status", "--json", "--timeout-ms", "10000"]);
+        command.arg("--config").arg(self.client_config());
+        let child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        self.senders.place(child.id(), End::Replica(machine));
+        let output = String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap();
+        let parse = |line: &str| {
+            let mut json: Value = line.parse().unwrap();
+            let held =
+                serde_json::from_value(json.pointer_mut("/status/replica_ts")?.take()).unwrap();
+            Some((json["name"].as_str().unwrap().parse().unwrap(), held))
+        };
+        output.lines().filter_map(parse).collect()
     }
 
     fn client(&self) -> Client<Store> {

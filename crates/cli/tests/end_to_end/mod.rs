@@ -37,6 +37,10 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// of them has a longer time limit for requests, because the machine may be slow.
 const EXTRA_ROUNDS_MAX: u32 = 10;
 
+/// How many changes follow the other faults of a round, if a setting asks for more. They take far less time
+/// than changes during faults.
+const EXTRA_CHANGES_MAX: u64 = 12;
+
 #[test]
 fn all_clients_keep_their_guarantees_under_faults() {
     let seed = seed();
@@ -54,7 +58,12 @@ fn all_clients_keep_their_guarantees_under_faults() {
         let mut rng = rng_of([seed, 1, number]);
         deployment.network().set_distant(number % 2 == 0);
         workload.run_during(&round, || {
-            faults::inject_all((&mut deployment, &mut operator), &round, &mut rng, &mut report)
+            faults::inject_all((&mut deployment, &mut operator), &round, &mut rng, &mut report);
+            for _ in 0..changes_min.saturating_sub(report.changes()).min(EXTRA_CHANGES_MAX) {
+                operator.begin_next(&mut deployment, &round, &mut report);
+                operator.finish(&mut deployment, &mut report);
+                report.count_undisturbed_change();
+            }
         });
         report.count_requests(&round.events());
         workload.run_until_all_succeed(&round);

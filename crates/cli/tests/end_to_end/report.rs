@@ -54,6 +54,8 @@ pub struct Report {
     requests: BTreeMap<Kind, [u64; COLUMNS.len()]>,
     faults: BTreeMap<Fault, u64>,
     changes: BTreeMap<Change, u64>,
+    /// The number of those changes that have met no other fault.
+    undisturbed_changes: u64,
     /// How often `chinwag remove` has failed, and was started again.
     repeated_commands: u64,
     violations: BTreeMap<Problem, (u64, Vec<String>)>,
@@ -68,6 +70,7 @@ impl Report {
             requests: kinds.map(|kind| (kind, Default::default())).collect(),
             faults: BTreeMap::new(),
             changes: BTreeMap::new(),
+            undisturbed_changes: 0,
             repeated_commands: 0,
             violations: BTreeMap::new(),
         }
@@ -79,6 +82,10 @@ impl Report {
 
     pub fn count_change(&mut self, change: Change) {
         *self.changes.entry(change).or_default() += 1;
+    }
+
+    pub fn count_undisturbed_change(&mut self) {
+        self.undisturbed_changes += 1;
     }
 
     pub fn count_repeated_command(&mut self) {
@@ -143,7 +150,8 @@ impl fmt::Display for Report {
         fn cells(row: [impl fmt::Display; COLUMNS.len()]) -> String {
             row.map(|cell| format!("{cell:>10}")).concat()
         }
-        let Self { seed, rounds, faults, changes, repeated_commands, .. } = self;
+        let Self { seed, rounds, faults, changes, undisturbed_changes, repeated_commands, .. } =
+            self;
         let seconds = self.start.elapsed().as_secs();
         writeln!(f, "\nCHINWAG_FAULTS_SEED={seed}, rounds: {rounds}, seconds: {seconds}")?;
         writeln!(f, "{:24}{}", "under faults", cells(COLUMNS.map(|(heading, _)| heading)))?;
@@ -152,7 +160,8 @@ impl fmt::Display for Report {
         }
         writeln!(f, "{:24}{}", "total", cells(std::array::from_fn(|column| self.total(column))))?;
         writeln!(f, "faults: {faults:?}")?;
-        writeln!(f, "changes: {changes:?}, repeated commands: {repeated_commands}")?;
+        writeln!(f, "changes: {changes:?}, {undisturbed_changes} of them without other faults")?;
+        writeln!(f, "repeated commands: {repeated_commands}")?;
         for (problem, (count, examples)) in &self.violations {
             writeln!(f, "VIOLATION {problem:?}: {count}\n  {}", examples.join("\n  "))?;
         }

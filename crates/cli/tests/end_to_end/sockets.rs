@@ -24,10 +24,6 @@ impl Senders {
         all.insert(process, end);
     }
 
-    pub fn forget(&self, process: u32) {
-        self.0.lock().unwrap().remove(&process);
-    }
-
     /// Returns the end of a socket. The sockets of other processes are spread over the ends of the clients.
     pub fn end_of(&self, socket: SocketAddr) -> End {
         let links = links_to(socket.port());

@@ -289,7 +289,7 @@ impl Worker {
     }
 
     fn send(&mut self, round: &Round, request: Request, timeout: Duration) -> Reply {
-        let _open = round.open.read().unwrap();
+        let _open = round.open.read();
         let begun = round.start.elapsed();
         let reply = self.client.send(&request, timeout);
         let mut events = round.events.lock().unwrap();

@@ -20,12 +20,13 @@ async function send(client, { update, query }) {
 }
 
 let lasting;
-let seconds;
+let settings;
 for await (const line of createInterface({ input: process.stdin })) {
   const order = JSON.parse(line);
-  // The time limit of a client is fixed, so another client continues the session.
-  if (order.seconds !== seconds) {
-    seconds = order.seconds;
+  // The time limit and the servers of a client are fixed, so another client continues the session.
+  const wanted = JSON.stringify([order.seconds, [...order.urls].sort()]);
+  if (wanted !== settings) {
+    settings = wanted;
     lasting = connect(order, lasting?.session);
   }
   console.log(JSON.stringify(await send(order.mode === "New" ? connect(order) : lasting, order)));

@@ -29,12 +29,13 @@ def send(client, order):
 
 
 lasting = None
-seconds = None
+settings = None
 for line in sys.stdin:
     order = json.loads(line)
-    # The time limit of a client is fixed, so another client continues the session.
-    if order["seconds"] != seconds:
-        seconds = order["seconds"]
+    # The time limit and the servers of a client are fixed, so another client continues the session.
+    wanted = (order["seconds"], sorted(order["urls"]))
+    if wanted != settings:
+        settings = wanted
         lasting = connect(order, lasting.session if lasting else "")
     if order["mode"] == "Same":
         send(lasting, order)

@@ -154,17 +154,16 @@ impl Kind {
     pub fn connect(self, number: usize, deployment: &Deployment, rng: TestRng) -> Box<dyn Client> {
         use script::Mode::{Fork, New, Same};
         let config = deployment.client_config();
-        let urls = deployment.urls();
-        let present = deployment.present_urls();
+        let urls = deployment.present_urls();
         let name = format!("client{number}");
         match self {
             Self::RustBlocking => Box::new(rust::Blocking::new(&config, rng)),
             Self::RustAsync => Box::new(rust::Async::new(&config, rng)),
             Self::CommandLine => Box::new(CommandLine::new(config, deployment.path(&name), rng)),
-            Self::Http => Box::new(Http::new(name, present, FULL_TOKEN, rng)),
-            Self::HttpLimited => Box::new(Http::new(name, present, LIMITED_TOKEN, rng)),
+            Self::Http => Box::new(Http::new(name, urls, FULL_TOKEN, rng)),
+            Self::HttpLimited => Box::new(Http::new(name, urls, LIMITED_TOKEN, rng)),
             Self::HttpWithoutSession => {
-                Box::new(Http::new(name, present, FULL_TOKEN, rng).without_session())
+                Box::new(Http::new(name, urls, FULL_TOKEN, rng).without_session())
             }
             Self::Python => Box::new(Script::start(PYTHON, &[Same], urls, rng)),
             Self::PythonNew => Box::new(Script::start(PYTHON, &[New], urls, rng)),

@@ -2,7 +2,7 @@
 
 use super::{Client, FULL_TOKEN, Reply, Request};
 use crate::common::processes::{Process, TIMEOUT};
-use crate::failures::seeds::TestRng;
+use crate::{end_to_end::deployment::PresentUrls, failures::seeds::TestRng};
 use rand::seq::{IndexedRandom, SliceRandom};
 use serde::Serialize;
 use serde_json::json;
@@ -13,6 +13,9 @@ use std::{
     process::Command,
     time::Duration,
 };
+
+/// The clients divide their time limit among their servers, so they get only the last ones of the list.
+const URLS_MAX: usize = 4;
 
 pub const PYTHON: Language = Language {
     interpreter: "python3",
@@ -57,7 +60,7 @@ pub struct Script {
     socket: BufReader<UnixStream>,
     modes: &'static [Mode],
     last_mode: Mode,
-    urls: Vec<String>,
+    present_urls: PresentUrls,
     rng: TestRng,
 }
 
@@ -66,7 +69,7 @@ impl Script {
     pub fn start(
         language: Language,
         modes: &'static [Mode],
-        urls: Vec<String>,
+        present_urls: PresentUrls,
         rng: TestRng,
     ) -> Self {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/end_to_end/clients");
@@ -78,16 +81,25 @@ impl Script {
             .stdin(theirs.try_clone().unwrap())
             .stdout(theirs);
         let _process = Process::spawn(&mut command);
-        Self { _process, socket: BufReader::new(ours), modes, last_mode: Mode::Same, urls, rng }
+        Self {
+            _process,
+            socket: BufReader::new(ours),
+            modes,
+            last_mode: Mode::Same,
+            present_urls,
+            rng,
+        }
     }
 }
 
 impl Client for Script {
     fn send(&mut self, request: &Request, timeout: Duration) -> Reply {
         self.last_mode = *self.modes.choose(&mut self.rng).unwrap();
-        self.urls.shuffle(&mut self.rng);
+        let mut urls = self.present_urls.lock().unwrap().clone();
+        urls.drain(..urls.len().saturating_sub(URLS_MAX));
+        urls.shuffle(&mut self.rng);
         let mut order = json!({
-            "mode": self.last_mode, "urls": self.urls, "token": FULL_TOKEN, "seconds": timeout.as_secs()
+            "mode": self.last_mode, "urls": urls, "token": FULL_TOKEN, "seconds": timeout.as_secs()
         });
         match request {
             Request::Update(op) => order["update"] = json!(op),
