@@ -58,9 +58,9 @@ fn member_returns_by_a_copy_and_keeps_its_updates() {
     });
     cluster.run(2, false);
     wait_until("the member has returned and all logs are empty", || {
-        cluster.statuses::<Store>().is_some_and(|all| {
-            all.iter().all(|s| s.log == 0 && s.value_ts == all[0].value_ts)
-        })
+        cluster
+            .statuses::<Store>()
+            .is_some_and(|all| all.iter().all(|s| s.log == 0 && s.value_ts == all[0].value_ts))
     });
     client_at(&cluster, 2).update(StoreOp::Add { key: "unsent".into(), amount: 1 }).unwrap();
     cluster.kill(2);
