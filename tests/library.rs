@@ -4,6 +4,7 @@ mod common;
 mod fuzz;
 
 mod async_client;
+mod audits;
 mod byzantine;
 mod conversions;
 mod corpus;

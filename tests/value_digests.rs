@@ -4,7 +4,7 @@ use crate::common::hosts;
 use chinwag::{
     AppliedUpdate, Datum, Service, Timestamp,
     encoding::{DEPTH_MAX, DigestComparison, ValueDigest},
-    host::{Counters, Host, Input, VALUE_DIGEST_REST_FACTOR},
+    host::{CAPTURE_IDLE_TIMEOUT, Counters, Host, Input, VALUE_DIGEST_REST_FACTOR},
     protocol::{ClientId, Membership, Sender},
     storage::MemoryStorage,
     wire::{NoDigest, Packet},
@@ -284,6 +284,11 @@ impl Bench {
         self.send(&Packet::Message(chinwag::protocol::Message::Update(update)));
     }
 
+    fn digest_now(&mut self) -> Result<ValueDigest, NoDigest> {
+        assert_eq!(self.digest_at(None), Err(NoDigest::Captured));
+        self.digest_at(Some(self.updates))
+    }
+
     fn digest_at(&mut self, count: Option<u64>) -> Result<ValueDigest, NoDigest> {
         let at = count.map(|count| Timestamp::from_iter([count]));
         match self.send(&Packet::ValueRequest { round: 7, at }) {
@@ -294,34 +299,46 @@ impl Bench {
 }
 
 #[test]
-fn replica_computes_one_digest_for_each_timestamp() {
+fn replica_computes_one_digest_for_each_capture() {
     let mut bench = Bench::new();
     bench.add(1);
 
-    bench.send(&Packet::StatusRequest { round: 0 });
-    assert_eq!(bench.digest_at(None), Err(NoDigest::OtherTimestamp));
-    assert_eq!(bench.digest_at(Some(2)), Err(NoDigest::OtherTimestamp));
-    assert_eq!(DIGESTS.get(), 0);
-    let first = bench.digest_at(Some(1)).unwrap();
-    bench.add(1);
+    assert_eq!(bench.digest_at(Some(1)), Err(NoDigest::NoCapture));
+    assert_eq!(bench.digest_at(None), Err(NoDigest::Captured));
+    assert_eq!(bench.digest_at(Some(2)), Err(NoDigest::Behind));
+    bench.add(2);
+    bench.add(4);
+    let digests = [2, 2, 3].map(|count| bench.digest_at(Some(count)));
 
-    assert_eq!(bench.digest_at(Some(1)), Ok(first));
     assert_eq!(DIGESTS.get(), 1);
-    assert_ne!(bench.digest_at(Some(2)).unwrap(), first);
+    let expected = ValueDigest::of(&Watched(3), &Timestamp::zero(1)).unwrap().unwrap();
+    assert_eq!(digests, [Ok(expected), Ok(expected), Err(NoDigest::NoCapture)]);
 }
 
 #[test]
 fn replica_rests_in_proportion_to_the_last_digest() {
     let mut bench = Bench::new();
     let took = Duration::from_secs(2);
-    bench.digest_at(Some(0)).unwrap();
+    bench.digest_now().unwrap();
     bench.now += took;
     bench.add(1);
 
     bench.now += took * VALUE_DIGEST_REST_FACTOR - hosts::MS;
-    assert_eq!(bench.digest_at(Some(1)), Err(NoDigest::RateLimited));
+    assert_eq!(bench.digest_at(None), Err(NoDigest::RateLimited));
     bench.now += hosts::MS;
-    assert!(bench.digest_at(Some(1)).is_ok());
+    assert!(bench.digest_now().is_ok());
+}
+
+#[test]
+fn capture_is_dropped_without_requests() {
+    let results = [CAPTURE_IDLE_TIMEOUT - hosts::MS, CAPTURE_IDLE_TIMEOUT].map(|pause| {
+        let mut bench = Bench::new();
+        bench.digest_at(None).unwrap_err();
+        bench.now += pause;
+        bench.digest_at(Some(0)).err()
+    });
+
+    assert_eq!(results, [None, Some(NoDigest::NoCapture)]);
 }
 
 #[test]
@@ -329,9 +346,9 @@ fn replica_survives_a_panic_in_the_digest() {
     let mut bench = Bench::new();
 
     bench.add(13);
-    assert!(matches!(bench.digest_at(Some(1)), Err(NoDigest::Failed(_))));
+    assert!(matches!(bench.digest_now(), Err(NoDigest::Failed(_))));
     bench.add(1);
-    assert_eq!(bench.digest_at(Some(2)), Err(NoDigest::OptedOut));
+    assert_eq!(bench.digest_now(), Err(NoDigest::OptedOut));
     bench.add(1);
-    assert!(bench.digest_at(Some(3)).is_ok());
+    assert!(bench.digest_now().is_ok());
 }

@@ -438,6 +438,15 @@ pub const BUGS: &[Bug] = bugs! {
     "updates its timestamp table from a fragment",
         { learn: |known, ts, _, covered| { let mut known = known.clone(); if covered { known.merge(ts); } known } } => test;
 
+    // ---- found by tests: comparison of values ----
+    "compares at a target before its capture", { may_compare: |_, _, has_lost| !has_lost } => test;
+    "compares at a target with a lost update", { may_compare: |captured, target, _| target.covers(captured) } => test;
+    "compares when it has received the target", { has_reached: |_, held, target| held.covers(target) } => test;
+    "compares all records since its capture", { is_compared: |_, _, _| true } => test;
+    "selects compared records by their numbers", { is_compared: |target, key, _| key.seq <= target.get(key.origin) } => test;
+    "compares without an update whose first record is later", { is_fresh_in_capture: |is_first, _| is_first } => test;
+    "applies each compared record", { is_fresh_in_capture: |_, _| true } => test;
+
     // ---- found by tests: changes of the members ----
     "takes the table of another epoch", { takes_table: |_, _| true } => test;
     "discards before a lost entry is closed", { blocks_discard: |peer, membership| membership.is_member(peer) } => test;

@@ -69,14 +69,11 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         result
     }
 
-    /// Asks these replicas for their value timestamps, and for the digests of their values at `at`. Returns
-    /// the replies that arrive within `wait`.
-    ///
-    /// A replica computes a digest only if `at` is its value timestamp.
+    /// Sends each replica a [`Packet::ValueRequest`] with its timestamp. Returns the replies that arrive
+    /// within `wait`.
     pub fn value_reports(
         &mut self,
-        of: &[ReplicaId],
-        at: Option<&Timestamp>,
+        requests: &[(ReplicaId, Option<Timestamp>)],
         wait: Duration,
     ) -> BTreeMap<ReplicaId, ValueReport> {
         // A new round tells the replies from late ones, which belong to another timestamp.
@@ -85,24 +82,22 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         // An earlier client can have used the same port.
         let round = self.report_rounds.wrapping_add((front_end.0 >> 32) as u32);
         let mut reports = BTreeMap::new();
-        let request = Packet::<S>::ValueRequest { round, at: at.cloned() };
-        let Ok(request) = codec.encode(Sender::FrontEnd(front_end), &request) else {
-            return reports;
-        };
-        let mut silent: BTreeMap<_, _> = of
-            .iter()
-            .filter_map(|replica| Some((*replica, self.session.address_of(*replica)?)))
-            .collect();
+        let addressed = requests.iter().filter_map(|(replica, at)| {
+            let request = Packet::<S>::ValueRequest { round, at: at.clone() };
+            let request = codec.encode(Sender::FrontEnd(front_end), &request).ok()?;
+            Some((*replica, (self.session.address_of(*replica)?, request)))
+        });
+        let mut silent: BTreeMap<_, _> = addressed.collect();
         let mut again = self.clock.now();
         let deadline = again + wait;
         let mut end = deadline;
         while self.clock.now() < end && !silent.is_empty() {
             let now = self.clock.now();
             // A distant replica may need a handshake before it can answer.
-            let links = silent.values().filter_map(|address| self.transport.link(*address));
+            let links = silent.values().filter_map(|(address, _)| self.transport.link(*address));
             end = deadline + links.map(|link| link.round_trip * 2).max().unwrap_or_default();
             if now >= again {
-                for address in silent.values() {
+                for (address, request) in silent.values() {
                     let _ = self.transport.send((*address).into(), request.clone());
                 }
                 again = now + retry_after;

@@ -122,6 +122,9 @@ pub struct ReplicaConfig {
     /// Also send gossip after this number of updates. 0 turns this off.
     #[serde(default)]
     pub gossip_batch: u32,
+    /// The time between two comparisons of the members' values, in seconds. With 0, this member begins none.
+    #[serde(default = "audit_interval_s")]
+    pub audit_interval_s: u32,
     /// The address for metrics and health pages: a loopback port, or a literal address with a port. Off by
     /// default.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -177,6 +180,10 @@ fn is_no_id(id: &u16) -> bool {
 
 fn is_no_path(path: &Path) -> bool {
     path.as_os_str().is_empty()
+}
+
+fn audit_interval_s() -> u32 {
+    3_600
 }
 
 fn gossip_interval_ms() -> u64 {
@@ -370,6 +377,7 @@ impl ReplicaConfig {
             listen: None,
             gossip_interval_ms: gossip_interval_ms(),
             gossip_batch: 0,
+            audit_interval_s: audit_interval_s(),
             http_listen: None,
             api: None,
             api_tokens: None,

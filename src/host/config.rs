@@ -21,6 +21,8 @@ pub struct HostConfig {
     pub codec: Codec,
     /// How often each peer is considered for gossip.
     pub gossip_interval: Duration,
+    /// The time between two comparisons of values that a member begins. With `None`, it begins none.
+    pub audit_interval: Option<Duration>,
     /// How long the replica refuses updates after a start, so that peers can report lost data. A replica
     /// without data waits for all peers. Zero disables these questions, and the digests in gossip.
     pub grace: Duration,
@@ -71,6 +73,8 @@ impl HostConfig {
             node: replica_manager(config, replica),
             codec: config.codec(),
             gossip_interval: Duration::from_millis(replica.gossip_interval_ms),
+            audit_interval: Some(Duration::from_secs(replica.audit_interval_s.into()))
+                .filter(|interval| !interval.is_zero()),
             grace: START_GRACE,
             durability,
             ack_replicas,
@@ -95,6 +99,7 @@ impl HostConfig {
             node,
             codec,
             gossip_interval: Duration::from_millis(100),
+            audit_interval: None,
             grace: Duration::ZERO,
             durability: Durability::Fsync,
             ack_replicas: 1,

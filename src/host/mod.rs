@@ -19,6 +19,7 @@
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 mod admission;
+mod audit;
 mod changes;
 mod clients;
 mod config;
@@ -37,9 +38,12 @@ mod state_machine;
 mod status;
 mod subscriptions;
 mod timers;
-mod value_digests;
 
 pub use admission::{Penalties, WAITING_UPDATES_MAX};
+pub use audit::{
+    CAPTURE_BYTES_MAX, CAPTURE_IDLE_TIMEOUT, Comparison, FIRST_AUDIT_AFTER,
+    VALUE_DIGEST_REST_FACTOR, Verdict,
+};
 pub use changes::COMMAND_KEPT_FOR;
 pub use clients::QUERY_TIMEOUT;
 pub use config::{HostConfig, START_GRACE, replica_manager};
@@ -60,30 +64,30 @@ pub use status::lagging_replicas;
 pub(crate) use status::{lags, recorded_by};
 pub use subscriptions::{MAILBOX_MAX, POLLS_MAX, Subscription, Subscriptions};
 pub use timers::{LEADER_STAGGER, LEADER_TIMEOUT, VOTE_RETRY_INTERVAL};
-pub use value_digests::VALUE_DIGEST_REST_FACTOR;
 
 use crate::{
     net::{Address, Link},
     protocol::{
         Change, Destination, Effects, Gossip, GossipWindow, Group, Input as NodeInput,
         ManagerState, Message, Phase, Refusal, Relation, ReplicaId, RequestId, Sender, Sequencing,
-        Service, ServiceTypes, Timer, Update,
+        Service, ServiceTypes, Timer, Timestamp, Update,
     },
     storage::{Storage, catch_read_failure},
     wire::{
-        ChunkRequest, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, Evidence, GROUP_BYTES_MAX,
-        GroupReply, GroupRequest, InstanceId, LAGS_MAX, LinkError, Packet, Readiness, Rejection,
-        RestoreOffer, Schema, Status, description, payload,
+        AuditMessage, ChunkRequest, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, Evidence,
+        GROUP_BYTES_MAX, GroupReply, GroupRequest, InstanceId, LAGS_MAX, LinkError, Packet,
+        Readiness, Rejection, RestoreOffer, Schema, Status, description, payload,
     },
 };
 use admission::{Admission, Decision, Denial};
+use audit::Audits;
 use changes::Departure;
 use clients::Clients;
 use deferred::Deferred;
 use journal::Journal;
 use lifecycle::Lifecycle;
 use outbox::Outbox;
-use peers::{Peers, Verdict};
+use peers::Peers;
 use readers::{CopyProgress, Following, Joining, Readers};
 use snapshots::{Receiver, Snapshots};
 use state_machine::{InterruptedStep, StateMachine};
@@ -92,7 +96,6 @@ use std::{mem, net::SocketAddr, task::Waker, time::Duration};
 use subscriptions::Subscribers;
 use timers::Timers;
 use tracing::{info, warn};
-use value_digests::ValueDigests;
 
 /// Maximum number of inputs that share one write to the journal.
 pub const BATCH_INPUTS_MAX: usize = 64;
@@ -127,7 +130,7 @@ pub struct Host<S: Service, D, O = ()> {
     timers: Timers,
     snapshots: Snapshots,
     subscribers: Subscribers<S>,
-    value_digests: ValueDigests,
+    audits: Audits<S>,
     observer: (Statistics, O),
     report_links_at: Duration,
     /// The settings that all processes of the cluster share, as the text of a configuration file.
@@ -216,7 +219,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             timers: Timers::new(config.node.id, config.gossip_interval),
             snapshots: Snapshots::new(config.background),
             subscribers: Subscribers::new(feed, machine.replica(), config.codec),
-            value_digests: ValueDigests::new(config.background),
+            audits: Audits::new(&config, now),
             report_links_at: now,
             spare_effects: Effects::default(),
             machine,
@@ -283,6 +286,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 joining.ask(now, &self.machine, following, &mut self.outbox)?;
             }
         }
+        let Self { audits, machine, lifecycle, peers, outbox, observer, .. } = self;
+        audits.advance(now, machine, (lifecycle, peers), outbox, observer)?;
         let replica = self.machine.replica();
         let held = (replica.replica_ts(), replica.votes().view);
         self.peers.pull_missing(now, held, self.outbox.messages_mut());
@@ -428,6 +433,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 .map(|text| text[..text.floor_char_boundary(DATA_PROBLEM_BYTES_MAX)].into()),
             conflicts: self.peers.conflicts(),
             links: self.peers.links().take(LAGS_MAX.into()).collect(),
+            divergence: self.audits.divergence(),
             ..status
         }
     }
@@ -645,7 +651,14 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.timers.start_due(now, peers.into_iter().map(|to| Timer::Gossip { to }));
             }
             (_, Packet::ValueRequest { round, at }) => {
-                self.value_digests.on_request(from, round, at)
+                self.pull_target(at.as_ref());
+                self.audits.on_client_request(from, round, at);
+            }
+            (Sender::Replica(peer), Packet::Audit(message)) => {
+                if let AuditMessage::Request(_, at) = &message {
+                    self.pull_target(at.as_ref());
+                }
+                self.audits.on_message(peer, message);
             }
             (
                 _,
@@ -667,10 +680,18 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 | Packet::Declined { .. }
                 | Packet::Status(..)
                 | Packet::ValueReport(..)
+                | Packet::Audit(_)
                 | Packet::PollReply { .. },
             ) => return Ok(Some(DropReason::Unexpected)),
         }
         Ok(None)
+    }
+
+    /// Requests the missing updates up to the target of a comparison, because gossip can be too rare for it.
+    fn pull_target(&mut self, target: Option<&Timestamp>) {
+        if let Some(target) = target {
+            self.peers.on_dependencies(target, self.machine.replica().replica_ts());
+        }
     }
 
     // ---- readers ----
@@ -796,6 +817,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let replica = self.machine.replica();
         self.outbox.set_group(node.membership, replica.standing());
         self.lifecycle.on_group(node.membership);
+        self.audits.on_group(node.rules(), node.membership);
         self.observer.started(node.membership);
         if let Some(group) = replica.group() {
             self.peers.set_group(group, now);
@@ -959,9 +981,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
         let arrival = peers::Arrival::new(envelope, peer, packet);
         match peers.verify_identity(&arrival, machine.state(), lifecycle, outbox, observer)? {
-            Verdict::Accepted => {}
-            Verdict::FirstContact { directory } => journal.pin(peer, directory)?,
-            Verdict::Dropped(why) => return Ok(Some(why)),
+            peers::Verdict::Accepted => {}
+            peers::Verdict::FirstContact { directory } => journal.pin(peer, directory)?,
+            peers::Verdict::Dropped(why) => return Ok(Some(why)),
         }
         if let Some(why) = peers.verify_history(&arrival, machine, outbox, observer)? {
             return Ok(Some(why));
@@ -1080,6 +1102,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.readers.on_changes(&fx.journal);
         self.on_group_changes(now, &fx.journal);
         self.journal.queue(&mut fx.journal);
+        self.audits.on_processed(&fx.processed);
         self.subscribers.on_processed(&mut fx.processed);
         self.outbox.messages_mut().append(&mut fx.sends);
         self.spare_effects = fx;
@@ -1219,6 +1242,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         to: Receiver,
         request: ChunkRequest,
     ) -> Option<DropReason> {
+        // A backup is still possible, because `repair` saves the wrong value first.
+        if self.audits.is_outvoted() && !matches!(to, Receiver::Client(..)) {
+            return Some(DropReason::Diverged);
+        }
         let Self { snapshots, machine, journal, outbox, .. } = self;
         snapshots.on_request(now, (to, request), machine.replica_mut(), journal, outbox)
     }
@@ -1315,13 +1342,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.outbox.release_to_client(to, &packet, &mut self.observer);
             }
         }
-        let awaits_data = self.lifecycle.awaits_data();
-        for (to, report) in
-            self.value_digests
-                .answer(now, self.machine.replica_mut(), awaits_data, || self.journal.sync())?
-        {
-            self.outbox.release_to_client(to, &report, &mut self.observer);
-        }
         Ok(self.outbox.take_released(&mut self.observer))
     }
 
@@ -1379,6 +1399,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn readiness(&self) -> Readiness {
         Readiness::of(
             !self.lifecycle.is_serving() || self.joining.is_some(),
+            self.audits.is_outvoted(),
             self.journal.is_disk_full(),
             self.admission.is_log_full(),
         )
@@ -1388,7 +1409,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn next_deadline(&self, now: Duration) -> Duration {
         let is_busy = self.journal.is_checkpoint_running()
             || self.snapshots.is_busy()
-            || self.value_digests.is_busy();
+            || self.audits.is_busy();
         let deadlines = [
             is_busy.then_some(now + BACKGROUND_POLL_INTERVAL),
             (!self.deferred.is_empty() && !self.journal.is_behind()).then_some(now),
@@ -1400,7 +1421,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             self.lifecycle.deadline(),
             self.joining.as_ref().map(Joining::deadline),
             self.subscribers.deadline(now).filter(|_| self.may_publish()),
-            self.value_digests.deadline(),
+            self.audits.deadline(),
         ];
         deadlines.into_iter().flatten().min().unwrap_or(now + self.timers.gossip_interval())
     }

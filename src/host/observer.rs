@@ -6,7 +6,7 @@ use crate::{
         RequestId, Sender, Service, Timer,
     },
     storage::Saved,
-    wire::{Conflict, DecodeError, LostPeer, PeerLink, Readiness},
+    wire::{Conflict, DecodeError, Divergence, LostPeer, PeerLink, Readiness},
 };
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -72,6 +72,11 @@ pub trait Observer<S: Service> {
     /// address of the process that is refused or refuses.
     fn conflict(&mut self, peer: ReplicaId, at: SocketAddr, conflict: Conflict) {
         let _ = (peer, at, conflict);
+    }
+
+    /// An audit has compared the value with those of these peers. `divergence` has all known differences.
+    fn audited(&mut self, peers: &[ReplicaId], divergence: Option<&Divergence>) {
+        let _ = (peers, divergence);
     }
 
     /// A query is blocked on missing dependencies.
@@ -195,6 +200,11 @@ impl<S: Service, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
         self.1.conflict(peer, at, conflict);
     }
 
+    fn audited(&mut self, peers: &[ReplicaId], divergence: Option<&Divergence>) {
+        self.0.audited(peers, divergence);
+        self.1.audited(peers, divergence);
+    }
+
     fn query_blocked(&mut self, id: RequestId) {
         self.0.query_blocked(id);
         self.1.query_blocked(id);
@@ -248,6 +258,8 @@ pub enum DropReason {
     Starting,
     /// A client asked for a backup while the backup of another client is in progress.
     BackupInProgress,
+    /// A replica asked for a copy, and a majority of the members has another value than this one.
+    Diverged,
     /// A request would exceed the share of its address, or its client must pause after a panic of the
     /// service.
     Overloaded,
@@ -275,6 +287,7 @@ impl DropReason {
         match self {
             Self::Impossible => "implausible timestamp",
             Self::BackupInProgress => "backup in progress",
+            Self::Diverged => "diverged",
             Self::Overloaded => "overloaded",
             Self::Refused => "refused_request",
             Self::MissingDependency => "missing dependencies",

@@ -25,6 +25,7 @@ pub(super) struct StateMachine<S: Service> {
     node: ReplicaManager,
     founders: Membership,
     state: ManagerState<S>,
+    replacements: u64,
 }
 
 /// A step that a panic of the service has ended. The state is invalid until [`StateMachine::roll_back`].
@@ -58,7 +59,7 @@ impl<S: Service> StateMachine<S> {
         }
         let mut fx = Effects::default();
         let state = node.start(replica, &mut fx);
-        Ok((Self { node, founders, state }, feed, fx.start_timers))
+        Ok((Self { node, founders, state, replacements: 0 }, feed, fx.start_timers))
     }
 
     pub fn node(&self) -> &ReplicaManager {
@@ -76,6 +77,11 @@ impl<S: Service> StateMachine<S> {
     /// Returns the replica for checkpoints, which move the rows of its tables but change none.
     pub fn replica_mut(&mut self) -> &mut Replica<S> {
         &mut self.state.replica
+    }
+
+    /// Returns how often the replica has been replaced, so that its value has changed without a step.
+    pub fn replacements(&self) -> u64 {
+        self.replacements
     }
 
     pub fn digests(&self) -> Digests<'_, S> {
@@ -186,6 +192,7 @@ impl<S: Service> StateMachine<S> {
         // A causal update is applied before its handler changes any other variable. Keeping them spares the
         // other clients a new vote and lost queries.
         if new.is_some_and(|(key, _)| key.origin != ReplicaId::SEQUENCER) {
+            // The value is the same as before the step, so this is no replacement.
             self.state.replica = replica;
             return Ok(Rollback { failed_update, restart_timers: None });
         }
@@ -227,6 +234,7 @@ impl<S: Service> StateMachine<S> {
         let mut fx = Effects::default();
         self.node.membership = replica.group().map_or(self.founders, |group| group.membership());
         self.state = self.node.start(replica, &mut fx);
+        self.replacements += 1;
         fx.start_timers
     }
 }

@@ -86,6 +86,7 @@ impl Statistics {
             conflicts: Vec::new(),
             links: Vec::new(),
             leader_changes: self.leader_changes,
+            divergence: None,
         }
     }
 

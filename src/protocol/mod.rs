@@ -49,7 +49,9 @@ pub use node::{Input, Node, NodeState};
 pub use phase::{Barrier, OrderedRequest, Phase, Sequencer};
 pub use readers::{ReaderProgress, ReaderReply, RecentRecords};
 pub use record::{LogRecord, ProcessedRecord, Update};
-pub use replica::{Change, ClusterSecret, GAPS_MAX, RESTORES_MAX, Replica, Restore};
+pub use replica::{
+    Capture, Change, ClusterSecret, GAPS_MAX, RESTORES_MAX, Reach, Replica, Restore,
+};
 pub(crate) use replica_manager::UpdateClass;
 pub use replica_manager::{GossipWindow, ManagerState, Relation, ReplicaManager, WaitingQuery};
 pub use rules::Rules;

@@ -4,6 +4,7 @@
 //! the state.
 
 mod belonging;
+mod capture;
 mod converting;
 mod failures;
 mod lineage;
@@ -11,6 +12,7 @@ mod restoring;
 mod retired;
 
 pub use belonging::GAPS_MAX;
+pub use capture::{Capture, Reach};
 pub use lineage::ClusterSecret;
 pub use restoring::{RESTORES_MAX, Restore};
 

@@ -328,6 +328,26 @@ rules! {
     /// A reader drops the votes in a copy. Otherwise it would try to complete an open proposal.
     fn reader_keeps_votes() -> bool { false }
 
+    // ---- comparison of values ----
+
+    /// A captured value cannot go back in time. A target with a lost update is unusable too, because a reader
+    /// can have applied that update, and the members pass its number without it.
+    fn may_compare(captured: &Timestamp, target: &Timestamp, has_lost: bool) -> bool {
+        target.covers(captured) && !has_lost
+    }
+
+    /// A replica has the records for a comparison when it has applied them, not when it has received them.
+    fn has_reached(value_ts: &Timestamp, replica_ts: &Timestamp, target: &Timestamp) -> bool {
+        value_ts.covers(target)
+    }
+
+    /// The target must cover the whole timestamp of a compared record. Its number is not enough, because a
+    /// blocked record can be overtaken by later ones of its origin.
+    fn is_compared(target: &Timestamp, key: RecordKey, ts: &Timestamp) -> bool { target.covers(ts) }
+
+    /// A second record of an update is applied to a captured value if the first one is beyond the target.
+    fn is_fresh_in_capture(is_first: bool, first_is_skipped: bool) -> bool { is_first || first_is_skipped }
+
     // ---- the start ----
 
     /// A replica with data serves after the grace period even if peers are silent. An empty one does not.

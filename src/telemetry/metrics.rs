@@ -16,7 +16,10 @@ use prometheus_client::{
     },
     registry::{Registry, Unit},
 };
-use std::sync::{Arc, atomic::AtomicU64};
+use std::{
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
 
 type Label = [(&'static str, String); 1];
 type Real = Gauge<f64, AtomicU64>;
@@ -98,6 +101,8 @@ struct Gauges {
     in_flight: Family<Label, Gauge>,
     loss: Family<Label, Gauge<f64, AtomicU64>>,
     leader_changes: Counter,
+    differs: Family<Label, Gauge>,
+    uncompared: Family<Label, Real>,
     held: Family<Label, Gauge>,
 }
 
@@ -216,6 +221,10 @@ fn gauges(r: &mut Registry) -> Gauges {
     let help = "The share of lost packets on the connection to a peer";
     r.register_with_unit("peer_loss", help, Unit::Other("ratio".into()), all.loss.clone());
     r.register("leader_changes", "Changes of the leader of the vote", all.leader_changes.clone());
+    let help = "1 if a peer had another value at the last audit that compared it";
+    r.register("peer_value_differs", help, all.differs.clone());
+    let help = "Time since the last comparison of values with a peer, or since the start";
+    r.register_with_unit("peer_uncompared", help, Unit::Seconds, all.uncompared.clone());
     r.register("updates_held", "Updates ever received, by origin", all.held.clone());
     all
 }
@@ -255,12 +264,13 @@ impl Metrics {
 
     /// Removes the series of a peer that is no member any more, so that they raise no alert.
     pub(crate) fn forget(&self, peer: ReplicaId) {
-        let Gauges { round_trip, in_flight, loss, silent, lag, .. } = &self.gauges;
+        let Gauges { round_trip, in_flight, loss, silent, lag, differs, uncompared, .. } =
+            &self.gauges;
         let label = [("peer", format!("{peer:?}"))];
-        for family in [round_trip, loss] {
+        for family in [round_trip, loss, uncompared] {
             family.remove(&label);
         }
-        for family in [in_flight, silent, lag] {
+        for family in [in_flight, silent, lag, differs] {
             family.remove(&label);
         }
     }
@@ -272,6 +282,13 @@ impl Metrics {
             let label = [("peer", format!("{peer:?}"))];
             self.gauges.silent.get_or_create_owned(&label).set(seconds.into());
         }
+    }
+
+    /// Sets whether a peer has another value, and the time since that was last examined.
+    pub(crate) fn audit(&self, peer: ReplicaId, differs: bool, age: Duration) {
+        let label = [("peer", format!("{peer:?}"))];
+        self.gauges.differs.get_or_create_owned(&label).set(differs.into());
+        self.gauges.uncompared.get_or_create_owned(&label).set(age.as_secs_f64());
     }
 
     /// Updates the metrics that follow from the state.

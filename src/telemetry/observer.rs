@@ -12,7 +12,7 @@ use crate::{
         Metrics, WARN_INTERVAL, Warnings,
         live::{self, GossipCounts, Live},
     },
-    wire::{Conflict, LinkError, LostPeer, PeerLink, Readiness},
+    wire::{Conflict, Divergence, LinkError, LostPeer, PeerLink, Readiness},
 };
 use std::{
     collections::BTreeMap,
@@ -85,6 +85,8 @@ pub struct Telemetry<C> {
     warnings: Warnings,
     /// The peers without contact, and when the log last said so.
     lost: BTreeMap<ReplicaId, (LinkError, Duration)>,
+    /// For each peer of a member, whether its value differs, and when it was compared or became known.
+    audits: BTreeMap<ReplicaId, (bool, Duration)>,
     readiness: Option<Readiness>,
     /// The time at which each query was blocked. The host can drop a query without reporting it here.
     held: BTreeMap<RequestId, Duration>,
@@ -107,6 +109,7 @@ impl<C: Clock> Telemetry<C> {
             me,
             membership: Membership::of(0),
             lost: BTreeMap::new(),
+            audits: BTreeMap::new(),
             clock,
             metrics,
             health,
@@ -133,7 +136,7 @@ impl<C: Clock> Telemetry<C> {
                      `chinwag remove --lost`"
                 );
             }
-            Readiness::Full => warn!("{me:?}: {readiness}"),
+            Readiness::Diverged | Readiness::Full => warn!("{me:?}: {readiness}"),
             Readiness::Recovering | Readiness::Ready => info!("{me:?}: {readiness}"),
         }
         self.readiness = Some(readiness);
@@ -149,6 +152,9 @@ impl<C: Clock> Telemetry<C> {
             self.held.values().min().map_or(Duration::ZERO, |since| now.saturating_sub(*since));
         self.metrics.oldest.set(oldest.as_secs_f64());
         self.metrics.sample((self.me, self.membership), state, readiness);
+        for (peer, (differs, at)) in &self.audits {
+            self.metrics.audit(*peer, *differs, now.saturating_sub(*at));
+        }
         let live = &self.health.live;
         live.publish(now, || {
             live::live_view((self.me, self.membership), state, &self.gossip, &self.held, now)
@@ -171,9 +177,30 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
             self.metrics.forget(gone);
             self.lost.remove(&gone);
             self.gossip.remove(&gone);
+            self.audits.remove(&gone);
+        }
+        let me = self.me;
+        for peer in membership.members().filter(|peer| *peer != me && membership.is_member(me)) {
+            self.audits.entry(peer).or_insert((false, self.clock.now()));
         }
         self.membership = membership;
         self.metrics.silent((self.me, membership), &[]);
+    }
+
+    fn audited(&mut self, peers: &[ReplicaId], divergence: Option<&Divergence>) {
+        let me = self.me;
+        match divergence {
+            Some(divergence) => error!("{me:?}: {divergence}"),
+            None if self.audits.values().any(|(differs, _)| *differs) => {
+                info!("{me:?}: the values are equal again");
+            }
+            None => debug!("{me:?}: has the same value as {peers:?}"),
+        }
+        for peer in peers {
+            let differs = divergence.is_some_and(|found| found.peers.contains(peer));
+            self.audits.insert(*peer, (differs, self.clock.now()));
+        }
+        self.sample_at = Duration::ZERO;
     }
 
     fn links_measured(&mut self, links: &[PeerLink], leader_changes: u64) {

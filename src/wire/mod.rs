@@ -42,7 +42,7 @@ pub use chunks::{
 };
 pub use cluster_id::{ClusterId, WRITABLE_MAX};
 pub use codec::{Codec, SERVICE_VERSIONS_APART_MAX, WIRE_VERSION};
-pub use comparison::{NoDigest, ValueReport};
+pub use comparison::{AuditMessage, NoDigest, ValueReport};
 pub use conflict::{Conflict, Rejection};
 pub use description::Description;
 pub use error::{DecodeError, EncodeError, StateError};
@@ -60,7 +60,7 @@ pub use position::Position;
 pub use readers::{Pace, ReaderAnswer, ReaderPoll};
 pub use schema::Schema;
 pub use status::{
-    DATA_PROBLEM_BYTES_MAX, DurabilityLevel, PanicReport, PeerLink, Readiness, Status,
+    DATA_PROBLEM_BYTES_MAX, Divergence, DurabilityLevel, PanicReport, PeerLink, Readiness, Status,
 };
 pub use token::{SessionError, SessionToken};
 

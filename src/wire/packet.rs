@@ -6,8 +6,8 @@ use crate::{
         ServiceTypes, Timestamp,
     },
     wire::{
-        Chunk, ChunkRequest, GroupReply, GroupRequest, InstanceId, Poll, ReaderAnswer, ReaderPoll,
-        Rejection, Status, ValueReport,
+        AuditMessage, Chunk, ChunkRequest, GroupReply, GroupRequest, InstanceId, Poll,
+        ReaderAnswer, ReaderPoll, Rejection, Status, ValueReport,
     },
 };
 use derive_where::derive_where;
@@ -83,15 +83,17 @@ pub enum Packet<S: Service> {
     },
     /// The status of a replica, after the `round` of its request.
     Status(u32, Status),
-    /// A client asks for the value timestamp of a replica, and for the digest of its value.
+    /// A client asks a replica to capture its value, or for the digest of this value at a later timestamp.
     ValueRequest {
         /// A number that the reply repeats, so that the client recognises late replies.
         round: u32,
-        /// The value timestamp for which the client wants the digest, if it wants one.
+        /// The timestamp for which the client wants the digest. `None` asks for the capture.
         at: Option<Timestamp>,
     },
     /// The reply to a request for a digest, after the `round` of this request.
     ValueReport(u32, ValueReport),
+    /// Members compare their values.
+    Audit(AuditMessage),
     /// A replica asks which of its updates the peer knows: after a start, and then regularly to test the
     /// link.
     Heartbeat {

@@ -6,9 +6,9 @@ use crate::{
         Standing,
     },
     wire::{
-        CHUNK_BYTES_MAX, Chunk, Codec, DecodeError, Direction, GroupRequest, InstanceId, KIND_AT,
-        Packet, PeerReport, Poll, Reader, ReaderAnswer, ReaderPoll, RestoreOffer, Writer, changes,
-        compact, comparison, sequencing,
+        AuditMessage, CHUNK_BYTES_MAX, Chunk, Codec, DecodeError, Direction, GroupRequest,
+        InstanceId, KIND_AT, Packet, PeerReport, Poll, Reader, ReaderAnswer, ReaderPoll,
+        RestoreOffer, Writer, changes, compact, comparison, sequencing,
         status_payload::{read_status, write_status},
     },
 };
@@ -48,6 +48,7 @@ pub(super) const KIND_DESCRIPTION_REQUEST: u8 = 33;
 pub(super) const KIND_DESCRIPTION: u8 = 34;
 const KIND_GROUP_REQUEST: u8 = 35;
 const KIND_GROUP_REPLY: u8 = 36;
+const KIND_AUDIT: u8 = 37;
 
 /// Flags of gossip: it asks for an acknowledgement, and its sender has a group record.
 const ASKS: u8 = 1;
@@ -67,6 +68,7 @@ pub(crate) fn direction(kind: u8) -> Option<Direction> {
         | KIND_READER_ANSWER
         | KIND_GROUP_REQUEST
         | KIND_GROUP_REPLY
+        | KIND_AUDIT
         | KIND_OFFER => Some(Direction::BetweenReplicas),
         KIND_UPDATE | KIND_QUERY | KIND_TELL | KIND_STATUS_REQUEST | KIND_BACKUP_REQUEST => {
             Some(Direction::ToReplica)
@@ -122,6 +124,7 @@ pub(crate) fn kind<S: Service>(packet: &Packet<S>) -> u8 {
         Packet::Poll(_) => KIND_POLL,
         Packet::PollReply { .. } => KIND_POLL_REPLY,
         Packet::Status(..) | Packet::ValueReport(..) => KIND_STATUS,
+        Packet::Audit(_) => KIND_AUDIT,
         Packet::Heartbeat { .. } => KIND_HEARTBEAT,
         Packet::HeartbeatReply { .. } => KIND_HEARTBEAT_REPLY,
         Packet::ReaderPoll(_) => KIND_READER_POLL,
@@ -154,6 +157,7 @@ pub(crate) fn name<S: Service>(packet: &Packet<S>) -> &'static str {
         Packet::Status(..) => "status",
         Packet::ValueRequest { .. } => "value request",
         Packet::ValueReport(..) => "value report",
+        Packet::Audit(_) => "audit",
         Packet::Heartbeat { .. } => "recovering",
         Packet::HeartbeatReply { .. } => "known",
         Packet::ReaderPoll(_) => "reader poll",
@@ -251,6 +255,7 @@ pub(crate) fn read<S: Service>(
                 (round, true) => Packet::ValueReport(round, comparison::read_report(reader)?),
             });
         }
+        (KIND_AUDIT, Sender::Replica(_)) => return AuditMessage::read(reader).map(Packet::Audit),
         (KIND_POLL, Sender::FrontEnd(client)) => {
             return Poll::read(reader, client).map(Packet::Poll);
         }
@@ -397,6 +402,7 @@ pub(crate) fn write<S: Service>(out: &mut Writer, packet: &Packet<S>) {
         Packet::Status(round, status) => write_status(out.put(round), status),
         Packet::ValueRequest { round, at } => comparison::write_request(out, *round, at.as_ref()),
         Packet::ValueReport(round, report) => comparison::write_report(out, *round, report),
+        Packet::Audit(message) => message.write(out),
         Packet::Heartbeat { replica_ts } => out.timestamp(replica_ts),
         Packet::HeartbeatReply(PeerReport { replica_ts, digests, promises, secret }) => {
             out.timestamp(replica_ts).put(digests).put(promises).put(secret)

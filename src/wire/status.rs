@@ -70,6 +70,36 @@ pub struct Status {
     pub links: Vec<PeerLink>,
     /// How often the replica has followed or become another leader of the vote since its start.
     pub leader_changes: u64,
+    /// The members whose values were different at the last audit that compared them with this replica.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub divergence: Option<Divergence>,
+}
+
+/// A difference between the value of a member and those of its peers.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Divergence {
+    /// The members with another value, at least one.
+    pub peers: Vec<ReplicaId>,
+    /// Whether a majority of the members agrees on another value.
+    pub is_outvoted: bool,
+}
+
+/// Names the peers and the remedy.
+impl fmt::Display for Divergence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let peers: Vec<_> = self.peers.iter().map(|peer| format!("{peer:?}")).collect();
+        write!(
+            f,
+            "an audit has found another value on {} after the same updates. ",
+            peers.join(", ")
+        )?;
+        f.write_str(if self.is_outvoted {
+            "A majority agrees on that value, so this replica is not ready. Find the cause, and replace its \
+             value with `chinwag repair`"
+        } else {
+            "Find the cause, and replace the wrong value with `chinwag repair`"
+        })
+    }
 }
 
 /// The measurements of a replica's connection to one peer.
@@ -95,7 +125,8 @@ impl PeerLink {
 impl Status {
     /// Returns whether the replica accepts updates, or the reason why it does not.
     pub fn readiness(&self) -> Readiness {
-        Readiness::of(self.recovering, self.full, self.log_full)
+        let is_outvoted = self.divergence.as_ref().is_some_and(|found| found.is_outvoted);
+        Readiness::of(self.recovering, is_outvoted, self.full, self.log_full)
     }
 }
 
@@ -165,6 +196,8 @@ pub enum Readiness {
     /// The replica has started, and its peers may still report that it has lost data.
     #[default]
     Recovering,
+    /// A majority of the members agrees on another value. The replica still serves clients that ask it.
+    Diverged,
     /// The disk is full.
     Full,
     /// The log is full, because a member is absent.
@@ -175,14 +208,16 @@ pub enum Readiness {
 
 impl Readiness {
     /// All states.
-    pub const ALL: [Self; 4] = [Self::Recovering, Self::Full, Self::LogFull, Self::Ready];
+    pub const ALL: [Self; 5] =
+        [Self::Recovering, Self::Diverged, Self::Full, Self::LogFull, Self::Ready];
 
-    /// Combines three conditions into one state.
-    pub(crate) fn of(recovering: bool, disk_full: bool, log_full: bool) -> Self {
-        match (recovering, disk_full, log_full) {
-            (true, _, _) => Self::Recovering,
-            (_, true, _) => Self::Full,
-            (_, _, true) => Self::LogFull,
+    /// Combines four conditions into one state.
+    pub(crate) fn of(recovering: bool, outvoted: bool, disk_full: bool, log_full: bool) -> Self {
+        match (recovering, outvoted, disk_full, log_full) {
+            (true, _, _, _) => Self::Recovering,
+            (_, true, _, _) => Self::Diverged,
+            (_, _, true, _) => Self::Full,
+            (_, _, _, true) => Self::LogFull,
             _ => Self::Ready,
         }
     }
@@ -191,6 +226,7 @@ impl Readiness {
     pub fn word(self) -> &'static str {
         match self {
             Self::Recovering => "recovering",
+            Self::Diverged => "diverged",
             Self::Full => "full",
             Self::LogFull => "log full",
             Self::Ready => "ready",
@@ -204,6 +240,7 @@ impl fmt::Display for Readiness {
             Self::Recovering => {
                 "recovering: waiting for its peers to send a copy, or to confirm that it lost no data"
             }
+            Self::Diverged => "its value differs from that of a majority: see `chinwag doctor`",
             Self::Full => "its disk is full: updates are refused",
             Self::LogFull => {
                 "its log is full of updates that an absent replica lacks: updates are refused"

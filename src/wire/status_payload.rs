@@ -28,7 +28,7 @@ pub(crate) fn write_status<'a>(out: &'a mut Writer, status: &Status) -> &'a mut 
     for (peer, conflict) in &status.conflicts {
         out.put(&peer.0).put(conflict);
     }
-    out.put(&status.leader_changes).put(&status.links)
+    out.put(&status.leader_changes).put(&status.links).put(&status.divergence)
 }
 
 pub(crate) fn read_status(reader: &mut Reader<'_>) -> Result<Status, DecodeError> {
@@ -85,6 +85,7 @@ pub(crate) fn read_status(reader: &mut Reader<'_>) -> Result<Status, DecodeError
         conflicts,
         links,
         leader_changes,
+        divergence: reader.take()?,
     })
 }
 

@@ -9,9 +9,10 @@ use chinwag::{
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
     wire::{
-        COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, DurabilityLevel, GroupReply,
-        GroupRequest, InstanceId, LinkError, LostPeer, NoDigest, Packet, PanicReport, PeerLink,
-        PeerReport, Poll, Rejection, RestoreOffer, Status, TRANSFER_ID_BYTES, ValueReport,
+        COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, DurabilityLevel,
+        GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NoDigest, Packet, PanicReport,
+        PeerLink, PeerReport, Poll, Rejection, RestoreOffer, Status, TRANSFER_ID_BYTES,
+        ValueReport,
     },
 };
 use proptest::{collection::vec, prelude::*};
@@ -241,6 +242,8 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
                         (waiting % 3) as usize
                     ],
                     leader_changes: dropped,
+                    divergence: (log % 2 == 1)
+                        .then(|| Divergence { peers: vec![ReplicaId(2)], is_outvoted: true }),
                     lost: vec![lost_peer(log as u32); (dedup_entries % 8) as usize],
                     conflicts: vec![
                         (ReplicaId(log as u16), Conflict::OtherDirectory);

@@ -9,9 +9,9 @@ use chinwag::{
     },
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
     wire::{
-        Chunk, ChunkRequest, ClusterId, Codec, Conflict, DurabilityLevel, Flow, GroupReply,
-        GroupRequest, InstanceId, LinkError, LostPeer, NoDigest, Packet, PeerLink, Rejection,
-        RestoreOffer, Status, TRANSFER_ID_BYTES, ValueReport,
+        AuditMessage, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, DurabilityLevel,
+        Flow, GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NoDigest, Packet,
+        PeerLink, Rejection, RestoreOffer, Status, TRANSFER_ID_BYTES, ValueReport,
     },
 };
 use std::sync::Arc;
@@ -65,6 +65,7 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
     let restore = Restore { backup: 1 << 60, kept: ts.clone(), start: 1 << 51, agreed: true };
     let other = Some(([10, 0, 0, 1], 4_001).into());
     let rejected = Packet::Rejected { to, why: Rejection::SecondProcess, other, timeline: 1 << 51 };
+    let digests = vec![(ReplicaId(1), value_report(&ts).digest.unwrap())];
     let message = Packet::Message;
     let command = GroupCommand { changes: 0, action: GroupAction::RemoveLost { id: ReplicaId(2) } };
     let record = Some(Group { epoch: 1, ..Group::founding(Membership::of(3), &[]) }.into());
@@ -89,6 +90,9 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
         ("status", replica, Packet::Status(7, status(&ts))),
         ("value-request", client, Packet::ValueRequest { round: 7, at: Some(ts.clone()) }),
         ("value-report", replica, Packet::ValueReport(7, value_report(&ts))),
+        ("audit-request", replica, Packet::Audit(AuditMessage::Request(7, Some(ts.clone())))),
+        ("audit-report", replica, Packet::Audit(AuditMessage::Report(7, value_report(&ts)))),
+        ("audit-outcome", replica, Packet::Audit(AuditMessage::Outcome(digests))),
         ("recovering", replica, Packet::Heartbeat { replica_ts: ts.clone() }),
         ("known", replica, Packet::HeartbeatReply(report(ts, 7))),
         ("copy-request", replica, Packet::SnapshotRequest(wanted)),
@@ -170,6 +174,7 @@ fn status(ts: &Timestamp) -> Status {
             loss_permille: 9,
         }],
         leader_changes: 3,
+        divergence: Some(Divergence { peers: vec![ReplicaId(1)], is_outvoted: true }),
     }
 }
 

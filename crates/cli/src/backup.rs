@@ -120,7 +120,9 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
 fn most_advanced(statuses: &[(KnownReplica, Option<Status>)]) -> Result<ReplicaId, CliError> {
     let found = statuses.iter().filter(|(replica, _)| !replica.is_reader);
     let found = found.filter_map(|(replica, status)| Some((replica.name.id, status.as_ref()?)));
-    let ready = found.filter(|(_, status)| status.readiness() != Readiness::Recovering);
+    let ready = found.filter(|(_, status)| {
+        !matches!(status.readiness(), Readiness::Recovering | Readiness::Diverged)
+    });
     let most = ready.max_by_key(|(_, status)| status.replica_ts.weight());
     most.map(|(id, _)| id)
         .ok_or_else(|| CliError::new(1, "no replica is reachable and ready; see `chinwag status`"))

@@ -2,44 +2,42 @@
 
 use crate::{
     CliError,
-    comparison::{Comparison, Verdict},
+    comparison::{self, describe},
     config_with,
     output::rename_program,
     status::{self, StatusArgs, StatusClient},
 };
 use chinwag::{
-    ReplicaId, Timestamp,
-    host::lagging_replicas,
+    ReplicaId,
+    host::{Verdict, lagging_replicas},
     net,
     protocol::MemberName,
     session::KnownReplica,
-    wire::{LinkError, LostPeer, NoDigest, PanicReport, Status},
+    wire::{LinkError, LostPeer, PanicReport, Status},
 };
 use clap::Args;
 use serde_json::json;
-use std::{
-    thread,
-    time::{Duration, Instant},
-};
-
-/// How long `doctor` waits at least for replicas that compute the digests of their values.
-const DIGEST_TIMEOUT: Duration = Duration::from_secs(20);
+use std::time::{Duration, Instant};
 
 /// With this loss on a link with this round trip, Cubic reaches only a few Mbit/s.
 const LOSSY_PERMILLE_MIN: u16 = 10;
 const LOSSY_ROUND_TRIP_MIN: Duration = Duration::from_millis(20);
 
-/// The pause between two attempts to find replicas with equal value timestamps.
-const COMPARE_INTERVAL: Duration = Duration::from_millis(5);
+/// The end of the report about different values.
+const CAUSES_AND_REMEDY: &str = "Likely causes are updates that do not commute, a clock, chance or the order \
+    of a hash table in `apply`, a field with `serde(skip)`, or a wrong migration. Correct the service, and \
+    run `chinwag repair NAME` for each member with a wrong value. Start a wrong reader with an empty \
+    directory. If the replicas only store the same answers in other ways, implement `Service::comparable` \
+    instead";
 
 /// Options of `chinwag doctor`.
 #[derive(Args)]
 pub struct DoctorArgs {
     #[command(flatten)]
     status: StatusArgs,
-    /// How long to look for replicas with equal timestamps to compare their values, in milliseconds.
+    /// How long the comparison of values waits for a replica that is behind, in milliseconds.
     ///
-    /// A comparison pauses the replicas for a time that grows with their data. 0 compares nothing.
+    /// Each replica clones its value and reads all of it. 0 compares nothing.
     #[arg(long, default_value_t = 2_000)]
     compare_ms: u32,
 }
@@ -90,7 +88,7 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
             println!("{who}: {}", rename_program(problem))
         }
     }
-    let verdicts = compare(&mut client, &asked, wait, Duration::from_millis((*compare_ms).into()));
+    let verdicts = compare(&mut client, &asked, Duration::from_millis((*compare_ms).into()));
     for verdict in &verdicts {
         print_verdict(verdict, json);
     }
@@ -102,62 +100,37 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     }
 }
 
-/// Compares the values of the replicas. No step begins after `within`.
-fn compare(
-    client: &mut StatusClient,
-    asked: &[Probe<'_>],
-    wait: Duration,
-    within: Duration,
-) -> Vec<Verdict> {
-    let members = asked.iter().map(|one| one.replica);
+/// Compares the values of the replicas that have answered.
+fn compare(client: &mut StatusClient, asked: &[Probe<'_>], within: Duration) -> Vec<Verdict> {
+    let ids = |is_wanted: fn(&&Probe<'_>) -> bool| -> Vec<_> {
+        asked.iter().filter(is_wanted).map(|one| one.replica).collect()
+    };
     if within.is_zero() {
-        return vec![Verdict::NotCompared(members.collect(), "--compare-ms is 0".into())];
+        return vec![Verdict::NotCompared(ids(|_| true), "--compare-ms is 0".into())];
     }
-    let mut comparison = Comparison::new(members);
-    let answering = asked.iter().filter(|one| one.status.is_some());
-    let mut candidates: Vec<_> = answering.map(|one| one.replica).collect();
-    let end = Instant::now() + within;
-    loop {
-        comparison.on_reports(&candidates, None, &client.value_reports(&candidates, None, wait));
-        if let Some((membership, at)) = comparison.next() {
-            // The digest of a large value takes minutes. A replica keeps it, even if its value changes.
-            let reports = loop {
-                let reports =
-                    client.value_reports(&membership, Some(&at), wait.max(DIGEST_TIMEOUT));
-                if reports.values().all(|report| report.digest != Err(NoDigest::Running)) {
-                    break reports;
-                }
-                thread::sleep(COMPARE_INTERVAL);
-            };
-            comparison.on_reports(&membership, Some(&at), &reports);
-        }
-        if comparison.is_complete() || Instant::now() >= end {
-            return comparison.verdicts();
-        }
-        candidates = comparison.candidates();
-        thread::sleep(COMPARE_INTERVAL);
+    let mut verdicts = comparison::compare(client, &ids(|one| one.status.is_some()), within);
+    let silent = ids(|one| one.status.is_none());
+    if !silent.is_empty() {
+        verdicts.push(Verdict::NotCompared(silent, "no answer".into()));
     }
+    verdicts
 }
 
 fn print_verdict(verdict: &Verdict, json: bool) {
     let numbers = |ids: &[ReplicaId]| ids.iter().map(|id| id.0).collect::<Vec<_>>();
-    let (text, object) = match verdict {
-        Verdict::Equal(ids) => (
-            format!("equal on {}", names(ids)),
-            json!({ "values": "equal", "replicas": numbers(ids) }),
-        ),
-        Verdict::NotCompared(ids, reason) => (
-            format!("not compared on {}: {reason}", names(ids)),
-            json!({ "values": "not compared", "replicas": numbers(ids), "reason": reason }),
-        ),
-        Verdict::Different(at, groups) => {
-            let problem = difference(at, groups);
-            let object = json!({
+    let mut text = describe(verdict);
+    let object = match verdict {
+        Verdict::Equal(ids) => json!({ "values": "equal", "replicas": numbers(ids) }),
+        Verdict::NotCompared(ids, reason) => {
+            json!({ "values": "not compared", "replicas": numbers(ids), "reason": reason })
+        }
+        Verdict::Different(_, groups) => {
+            text = format!("{text}. {CAUSES_AND_REMEDY}");
+            json!({
                 "values": "different", "replicas": numbers(&groups.concat()),
-                "groups": groups.iter().map(|membership| numbers(membership)).collect::<Vec<_>>(),
-                "of": "all", "problem": problem,
-            });
-            (problem, object)
+                "groups": groups.iter().map(|group| numbers(group)).collect::<Vec<_>>(),
+                "of": "all", "problem": text,
+            })
         }
     };
     if json {
@@ -165,23 +138,6 @@ fn print_verdict(verdict: &Verdict, json: bool) {
     } else {
         println!("values: {}", rename_program(&text));
     }
-}
-
-/// Explains that these groups of replicas have different values.
-fn difference(at: &Timestamp, groups: &[Vec<ReplicaId>]) -> String {
-    let groups: Vec<_> = groups.iter().map(|membership| names(membership)).collect();
-    format!(
-        "different after the same updates {at:?}: one value on {}. Likely causes are updates that do not \
-         commute, a clock, chance or the order of a hash table in `apply`, a field with `serde(skip)`, or a \
-         wrong migration. Correct the service, stop the clients, save a replica with the right data with \
-         `chinwag backup --replica N`, and give all replicas this backup with `chinwag restore`. If the \
-         replicas only store the same answers in other ways, implement `Service::comparable` instead",
-        groups.join("; another on ")
-    )
-}
-
-fn names(replicas: &[ReplicaId]) -> String {
-    replicas.iter().map(|replica| format!("{replica:?}")).collect::<Vec<_>>().join(", ")
 }
 
 /// A replica that was asked for its status.
@@ -227,6 +183,7 @@ impl Probe<'_> {
             ));
         }
         found.extend(status.data_problem.clone());
+        found.extend(status.divergence.as_ref().map(ToString::to_string));
         let lasting =
             status.panic.as_deref().filter(|report| !matches!(report, PanicReport::Request(_)));
         found.extend(lasting.map(PanicReport::to_string));

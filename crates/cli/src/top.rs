@@ -286,6 +286,7 @@ mod tests {
         let status = Status {
             leads: false,
             leader_changes: 0,
+            divergence: None,
             links: Vec::new(),
             replica_ts: zero.clone(),
             value_ts: zero.clone(),

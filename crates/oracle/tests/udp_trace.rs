@@ -79,6 +79,7 @@ fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &Atom
         listen: None,
         gossip_interval_ms: 60,
         gossip_batch: 4,
+        audit_interval_s: 0,
         log_records_max: None,
         record: None,
         http_listen: None,

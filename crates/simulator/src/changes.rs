@@ -48,6 +48,7 @@ pub fn settings(seed: u64) -> Settings {
         fragment: random.pick(&[0, 0, 0, 1, 3]),
         log_records_max: random.pick(&[0, 0, 0, 40]),
         reject_missing: random.chance(100).into(),
+        audit_s: random.pick(&[0, 0, 1]),
         ..Settings::default()
     }
 }

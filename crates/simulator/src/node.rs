@@ -161,6 +161,8 @@ impl ClusterConfig {
         }
         let mut replica = ReplicaConfig::new(id.0, PathBuf::new());
         replica.gossip_batch = self.batch;
+        // The checks of idle traffic expect no audits. The runs with changes of the members have them.
+        replica.audit_interval_s = 0;
         replica.log_records_max = self.log_records_max;
         replica.missing_dependencies = self.missing_dependencies;
         replica.durability = durability;

@@ -103,6 +103,8 @@ settings! {
     log_records_max: 0..=100_000;
     /// 1: replicas refuse updates with missing dependencies; 0: they record them.
     reject_missing: 0..=1;
+    /// The interval of audits in a run with changes of the members, in seconds. If zero, there are none.
+    audit_s: 0..=3_600;
     /// The number of HTTP servers. If it is not zero, the run is end-to-end, and its clients use the HTTP
     /// API.
     gateways: 0..=3;

@@ -257,6 +257,12 @@ const BUGS: &[(&str, Rules, u64, &str)] = &[
         "no record stays blocked",
     ),
     (
+        "compares values at different timestamps",
+        Rules { is_compared: |_, _, _| true, ..STANDARD },
+        0,
+        "no audit raises a false alarm",
+    ),
+    (
         "serves sessions with lost updates",
         Rules { refuses_lost: || false, ..STANDARD },
         28,

@@ -145,6 +145,10 @@ impl World {
         if !known.starts_with(ordered) {
             broken = Some("ordered updates have one order".into());
         }
+        let audited = process.host.as_ref().filter(|_| self.settings.audit_s > 0);
+        if let Some(divergence) = audited.and_then(|host| host.status().divergence) {
+            broken = Some(format!("no audit raises a false alarm: {divergence:?}"));
+        }
         let is_new =
             is_member && self.oracle.epochs.insert(index, replica.epoch()) != Some(replica.epoch());
         let mut groups = Vec::new();

@@ -435,6 +435,7 @@ pub(super) fn address_of(endpoint: Endpoint) -> SocketAddr {
 fn shared_config(settings: &Settings) -> Config {
     let mut replica = ReplicaConfig::new(ReplicaId::READER.0, PathBuf::new());
     replica.gossip_batch = settings.batch as u32;
+    replica.audit_interval_s = settings.audit_s as u32;
     replica.log_records_max = NonZeroU64::new(settings.log_records_max);
     replica.durability.ack_replicas = settings.ack_replicas as u16;
     if settings.reject_missing == 1 {

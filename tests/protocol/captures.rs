@@ -1,0 +1,265 @@
+//! Replicas compute equal values at a common timestamp, whenever they have captured their values.
+
+use crate::common::{rm, ts};
+use chinwag::{
+    AppliedUpdate, ReplicaId, RequestId, Service, Timestamp,
+    encoding::ValueDigest,
+    protocol::{
+        Capture, Change, ClientId, Effects, Gap, Interruption, LogRecord, ManagerState, Reach,
+        Replica, ReplicaManager, Rules, Serial, ServicePanic, Update, rules::STANDARD,
+    },
+    services::{Counter, Store, StoreOp},
+};
+use chinwag_models::{
+    mutants::rules_of,
+    test_cluster::{Hook, Numbered, Setting, Step, TestCluster, TestReplica},
+};
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
+
+const SEEDS: u64 = 150;
+
+/// The store, with operations that store timestamps, leave tombstones, and count.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Mixed(Store);
+
+impl Service for Mixed {
+    type Op = StoreOp;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, update: AppliedUpdate<'_, StoreOp>) {
+        self.0.apply(update);
+    }
+
+    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, StoreOp>) {
+        self.0.merge_duplicate(update);
+    }
+
+    fn settled(&mut self, everywhere: &Timestamp) {
+        self.0.settled(everywhere);
+    }
+
+    fn comparable(&self, applied: &Timestamp) -> Option<impl Serialize> {
+        self.0.comparable(applied)
+    }
+
+    fn answer(&self, (): &()) {}
+}
+
+impl Numbered for Mixed {
+    fn op(number: u64) -> StoreOp {
+        let key = (number % 2).to_string();
+        let element = String::new();
+        match number % 5 {
+            0 => StoreOp::Put { key, value: number.to_string() },
+            1 => StoreOp::Add { key, amount: 1 },
+            2 => StoreOp::Insert { key, element },
+            3 => StoreOp::Remove { key, element },
+            _ => StoreOp::Delete(key),
+        }
+    }
+
+    fn query(_: u64) {}
+}
+
+/// Passes each step of a replica to its capture. A restart loses the capture.
+#[derive(Clone, Default)]
+struct Captures(BTreeMap<ReplicaId, Capture<Mixed>>);
+
+impl Hook<Mixed> for Captures {
+    type Failure = Infallible;
+
+    fn replica_started(&mut self, replica: &TestReplica<Mixed>) -> Result<(), Infallible> {
+        self.0.remove(&replica.node.id);
+        Ok(())
+    }
+
+    fn after_replica_step(
+        &mut self,
+        node: &ReplicaManager,
+        _: &ManagerState<Mixed>,
+        fx: &Effects<Mixed>,
+    ) -> Result<(), Infallible> {
+        if let Some(capture) = self.0.get_mut(&node.id) {
+            capture.note(&fx.processed);
+        }
+        Ok(())
+    }
+}
+
+type Cluster = TestCluster<Mixed, Captures>;
+
+fn play(cluster: &mut Cluster, random: &mut Xoshiro256PlusPlus, steps: usize) {
+    for _ in 0..steps {
+        let n = random.random_range(0..64);
+        let [a, b] = [(); 2].map(|()| random.random_range(0..12));
+        let step = match random.random_range(0..100) {
+            0..25 => Step::Post(n, a),
+            25..35 => Step::Update(n),
+            35..40 => Step::Retry(n),
+            40..45 => Step::Turn(n, a),
+            45..65 => Step::Deliver(n),
+            65..70 => Step::Drop(n),
+            70..90 => Step::Gossip(a, b),
+            90..99 => Step::GossipBackwards(a, b),
+            _ => Step::Restart(a),
+        };
+        let Ok(()) = cluster.play(&step);
+    }
+}
+
+/// Runs three comparisons under load. Returns the number of digests that equal an earlier one, or `None`
+/// after a false alarm.
+fn compare(seed: u64, rules: &'static Rules) -> Option<usize> {
+    let random = &mut Xoshiro256PlusPlus::seed_from_u64(seed);
+    let setting = Setting {
+        writable: random.random_range(2..=4),
+        read_only: 0,
+        clients: 3,
+        copies: random.random_range(1..=2),
+        batch: 0,
+        pulls: random.random(),
+        ring: false,
+        relays: false,
+        first_count: 0,
+    };
+    let mut cluster = Cluster::with_setting(&setting, rules, Captures::default(), |_| ());
+    let mut equal = 0;
+    for _ in 0..3 {
+        let mut target = Timestamp::zero(1);
+        let mut open: Vec<_> = setting.membership().members().collect();
+        for id in &open {
+            play(&mut cluster, random, 6);
+            cluster.hook.0.insert(*id, Capture::of(cluster.replica(*id)));
+            target.merge(cluster.replica(*id).value_ts());
+        }
+        let mut digests = Vec::new();
+        for _ in 0..10 {
+            play(&mut cluster, random, 6);
+            open.retain(|id| {
+                let replica = cluster.replicas[id.index()].durable();
+                // A delayed request can cause a new capture after a restart.
+                let capture = cluster.hook.0.entry(*id).or_insert_with(|| Capture::of(replica));
+                let reach = capture.reach(rules, replica, &target);
+                if reach == Reach::Reached {
+                    let (value, applied) = capture.clone().value_at(rules, &target);
+                    digests.push(ValueDigest::of(&value, &applied).unwrap());
+                }
+                reach == Reach::NotYet
+            });
+        }
+        if digests.iter().any(|digest| *digest != digests[0]) {
+            return None;
+        }
+        equal += digests.len().saturating_sub(1);
+    }
+    Some(equal)
+}
+
+#[test]
+fn random_runs_raise_no_false_alarm() {
+    let run = |seed| compare(seed, &STANDARD).unwrap_or_else(|| panic!("seed {seed}"));
+
+    let equal: usize = (0..SEEDS).map(run).sum();
+
+    assert!(equal as u64 > 2 * SEEDS, "only {equal} digests were compared");
+}
+
+#[test]
+fn random_runs_find_the_seeded_bugs() {
+    for bug in [
+        "compares at a target before its capture",
+        "compares all records since its capture",
+        "selects compared records by their numbers",
+        "compares without an update whose first record is later",
+        "applies each compared record",
+    ] {
+        assert!((0..SEEDS).any(|seed| compare(seed, rules_of(bug)).is_none()), "{bug}");
+    }
+}
+
+/// Returns the first record of rm0, which adds 1.
+fn record() -> LogRecord<Counter> {
+    let id = RequestId { front_end: ClientId(1), serial: Serial::default() };
+    LogRecord::new(
+        rm(0),
+        ts([1, 0]),
+        Update { id, acknowledged: id.serial, prev: ts([0, 0]), op: 1 },
+    )
+}
+
+/// Captures the value, makes a change, and returns the value at the target if the replica has reached it.
+fn value_after(
+    mut replica: Replica<Counter>,
+    change: &Change<Counter>,
+    (rules, target): (&Rules, Timestamp),
+) -> Result<Counter, Reach> {
+    let mut capture = Capture::of(&replica);
+    let mut processed = Vec::new();
+    replica.commit_noting(rules, change, &mut processed);
+    capture.note(&processed);
+    match capture.reach(rules, &replica, &target) {
+        Reach::Reached => Ok(capture.value_at(rules, &target).0),
+        other => Err(other),
+    }
+}
+
+fn log(record: LogRecord<Counter>) -> Change<Counter> {
+    Change::Log { replica_ts: record.ts.clone(), records: vec![Arc::new(record)] }
+}
+
+#[test]
+fn void_record_is_not_applied() {
+    let change = log(LogRecord { is_void: true, ..record() });
+
+    let value = value_after(Replica::empty(2), &change, (&STANDARD, ts([1, 0])));
+
+    assert_eq!(value, Ok(Counter::default()));
+}
+
+#[test]
+fn replica_with_a_failed_record_stays_behind() {
+    let mut replica = Replica::empty(2);
+    let panic = ServicePanic { method: "apply".into(), input: "1".into(), message: "no".into() };
+    let failed = Some((record().key(), record().update.id));
+    replica.resume(&STANDARD, vec![Interruption { record: failed, panic }]);
+
+    let values = [&STANDARD, rules_of("compares when it has received the target")]
+        .map(|rules| value_after(replica.clone(), &log(record()), (rules, ts([1, 0]))));
+
+    assert_eq!(values, [Err(Reach::NotYet), Ok(Counter::default())]);
+}
+
+/// A reader has reported the lost record `rm0:1`, and would compare a value that contains it.
+#[test]
+fn target_with_a_lost_update_is_refused() {
+    let change = Change::PassGap { gap: Gap { origin: rm(0), last: 0, end: 100 } };
+
+    let values = [&STANDARD, rules_of("compares at a target with a lost update")]
+        .map(|rules| value_after(Replica::empty(2), &change, (rules, ts([1, 0]))));
+
+    assert_eq!(values, [Err(Reach::Never), Ok(Counter::default())]);
+}
+
+#[test]
+fn capture_gives_the_service_its_retired_entries() {
+    let mut replica = Replica::<Mixed>::empty(3).restored(&STANDARD, 2, true, (1, 100));
+    let mut capture = Capture::of(&replica);
+    let prev = replica.value_ts().clone();
+    let target = prev.with(rm(0), 101);
+    let id = record().update.id;
+    let update = Update { id, acknowledged: id.serial, prev, op: Mixed::op(0) };
+    let records = vec![Arc::new(LogRecord::new(rm(0), target.clone(), update))];
+
+    let mut processed = Vec::new();
+    let change = Change::Log { replica_ts: target.clone(), records };
+    replica.commit_noting(&STANDARD, &change, &mut processed);
+    capture.note(&processed);
+
+    assert_eq!(
+        capture.value_at(&STANDARD, &target),
+        (replica.value().clone(), replica.applied_ts())
+    );
+}
