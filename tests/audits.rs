@@ -1,5 +1,5 @@
-//! Hosts in memory, on a virtual clock: members compare their values under load. The simulator has audits
-//! during changes of the members.
+//! Hosts in memory, on a virtual clock: members compare their values under load, and are repaired. The
+//! simulator has audits during changes of the members.
 
 use crate::common::{
     hosts::{address, codec, config, request, update},
@@ -10,7 +10,10 @@ use chinwag::{
     host::{FIRST_AUDIT_AFTER, Host, HostConfig, Input, Observer},
     protocol::{ClientId, Membership, Sender},
     storage::MemoryStorage,
-    wire::{AuditMessage, ChunkRequest, Divergence, Packet, Readiness},
+    wire::{
+        AuditMessage, ChunkRequest, Divergence, GroupReply, GroupRequest, NoDigest, Packet,
+        Readiness, RepairProgress, RepairRequest,
+    },
 };
 use serde::{Deserialize, Serialize};
 use std::{cell::Cell, collections::BTreeMap, time::Duration};
@@ -66,6 +69,9 @@ struct Network {
     hosts: BTreeMap<u16, Host<Fragile, MemoryStorage, Compared>>,
     /// The sender, the receiver and the bytes of each message.
     travelling: Vec<(u16, u16, Vec<u8>)>,
+    /// The chunks of copies, which wait until `chunks_wait_until`.
+    delayed: Vec<(u16, u16, Vec<u8>)>,
+    chunks_wait_until: Duration,
     /// Selects the lost messages by sender, receiver and content.
     loses: fn(u16, u16, &Packet<Fragile>) -> bool,
     /// The members that get an update in each step.
@@ -85,6 +91,8 @@ impl Network {
             interval,
             hosts: BTreeMap::new(),
             travelling: Vec::new(),
+            delayed: Vec::new(),
+            chunks_wait_until: Duration::ZERO,
             loses: |_, _, _| false,
             loaded: (0..members).collect(),
             updates: 0,
@@ -141,12 +149,18 @@ impl Network {
             self.add(at);
         }
         self.replies.clear();
+        for (from, to, bytes) in self.delayed.extract_if(.., |_| self.now >= self.chunks_wait_until)
+        {
+            self.travelling.push((from, to, bytes));
+        }
         for (from, host) in &mut self.hosts {
             for (to, bytes) in host.handle(self.now, Input::Tick).unwrap().messages {
                 let to = to.socket.port() - address(0).port();
                 let (_, packet) = codec(self.group).decode(&bytes).unwrap();
                 if to == CLIENT {
                     self.replies.push(packet);
+                } else if matches!(packet, Packet::SnapshotChunk(_)) {
+                    self.delayed.push((*from, to, bytes));
                 } else if !(self.loses)(*from, to, &packet) {
                     self.travelling.push((*from, to, bytes));
                     if let Packet::Audit(message) = packet {
@@ -187,6 +201,37 @@ impl Network {
     fn unready(&self) -> Vec<u16> {
         let is_diverged = |id: &u16| self.hosts[id].status().readiness() == Readiness::Diverged;
         self.hosts.keys().copied().filter(is_diverged).collect()
+    }
+
+    /// Repeats the requests of `chinwag repair` until the repair has ended.
+    fn repair(&mut self, member: u16, source: u16) -> RepairProgress {
+        let request =
+            RepairRequest { member: rm(member), source: rm(source), ticket: self.updates };
+        let request = Packet::GroupRequest(GroupRequest::Repair(request));
+        for _ in 0..2_000 {
+            for to in [source, member] {
+                self.send(Sender::Replica(ReplicaId::READER), to, &request);
+            }
+            self.step();
+            for end in [RepairProgress::Installed, RepairProgress::Failed] {
+                if self.replies.contains(&Packet::GroupReply(GroupReply::Repair(end))) {
+                    return end;
+                }
+            }
+        }
+        panic!("the repair does not end");
+    }
+
+    /// Ends the load and the losses. Returns for each member by how much its final value is too high.
+    fn errors(&mut self) -> Vec<i64> {
+        self.loaded.clear();
+        self.loses = |_, _, _| false;
+        self.run_until(|network| {
+            let applied = network.hosts.values().map(|host| host.status().value_ts.weight());
+            applied.min() == Some(network.updates.into())
+        });
+        let updates = i64::try_from(self.updates).unwrap();
+        self.hosts.values().map(|host| host.state().replica.value().0 - updates).collect()
     }
 
     /// Returns whether a member gives the first chunk of a copy to a reader, and of a backup to a client.
@@ -298,4 +343,96 @@ fn restarted_member_regains_its_alarm_before_the_interval() {
 
     assert_eq!(network.unready(), NOBODY);
     network.run_until(|network| network.unready() == [2]);
+}
+
+#[test]
+fn repair_keeps_unsent_updates_and_ends_the_alarm() {
+    let mut network = Network::new(3, SECOND);
+    network.damage(1, 100);
+    network.audit();
+    network.loses = |from, _, packet| from == 1 && matches!(packet, Packet::Message(_));
+    network.add(1);
+
+    let outcome = network.repair(1, 0);
+
+    assert_eq!(outcome, RepairProgress::Installed);
+    let [at_source, own] = [0, 1].map(|id| network.hosts[&id].status().value_ts.get(rm(1)));
+    assert!(at_source < own, "rm1 has no unsent updates");
+    assert_eq!(network.errors(), [0, 0, 0]);
+    network.run_until(|network| network.alarms() == [NOBODY; 3]);
+}
+
+/// Meanwhile the peers discard records that the copy lacks.
+#[test]
+fn slow_copy_repairs_a_member_under_load() {
+    let mut network = Network::new(3, SECOND);
+    network.damage(1, 100);
+    network.audit();
+    network.chunks_wait_until = network.now + SECOND / 2;
+
+    let outcome = network.repair(1, 0);
+
+    assert_eq!((outcome, network.errors()), (RepairProgress::Installed, vec![0, 0, 0]));
+}
+
+#[test]
+fn outvoted_member_repairs_a_wrong_majority() {
+    let mut network = Network::new(3, SECOND);
+    network.damage(1, 100);
+    network.damage(2, 100);
+    network.audit();
+    assert_eq!(network.unready(), [0]);
+
+    let outcomes = [1, 2].map(|member| network.repair(member, 0));
+
+    assert_eq!((outcomes, network.errors()), ([RepairProgress::Installed; 2], vec![0, 0, 0]));
+    network.run_until(|network| network.alarms() == [NOBODY; 3]);
+}
+
+#[test]
+fn member_continues_after_a_failed_repair() {
+    let mut network = Network::new(3, SECOND);
+    network.loaded.clear();
+    network.damage(1, 100);
+    network.loses = |_, _, packet| matches!(packet, Packet::SnapshotRequest(_));
+
+    let outcome = network.repair(1, 0);
+    network.add(0);
+
+    assert_eq!((outcome, network.errors()), (RepairProgress::Failed, vec![0, 100, 0]));
+}
+
+#[test]
+fn late_outcome_does_not_accuse_a_repaired_member() {
+    let mut network = Network::new(3, SECOND);
+    network.damage(1, 100);
+    network.audit();
+    let mut sent = network.audit_messages.iter().map(|(_, _, message)| message);
+    let late = sent.rfind(|message| matches!(message, AuditMessage::Outcome(_))).unwrap().clone();
+    network.repair(1, 0);
+    network.run_until(|network| network.alarms() == [NOBODY; 3]);
+
+    network.send(Sender::Replica(rm(0)), 1, &Packet::Audit(late));
+    network.step();
+
+    assert_eq!(network.alarms(), [NOBODY; 3]);
+}
+
+/// The copy brings updates that no step has passed to the capture.
+#[test]
+fn copy_ends_a_capture() {
+    let mut network = Network::new(3, 3_600 * SECOND);
+    let client = Sender::FrontEnd(ClientId(1));
+    network.send(client, 1, &Packet::ValueRequest { round: 0, at: None });
+    network.repair(1, 0);
+
+    let at = Some(network.hosts[&1].status().value_ts);
+    network.send(client, 1, &Packet::ValueRequest { round: 0, at });
+    network.step();
+
+    let digest = network.replies.iter().find_map(|packet| match packet {
+        Packet::ValueReport(_, report) => Some(report.digest.clone()),
+        _ => None,
+    });
+    assert_eq!(digest, Some(Err(NoDigest::NoCapture)));
 }

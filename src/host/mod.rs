@@ -34,6 +34,7 @@ mod observer;
 mod outbox;
 mod peers;
 mod readers;
+mod repair;
 mod retention;
 mod snapshots;
 mod state_machine;
@@ -80,7 +81,7 @@ use crate::{
     wire::{
         AuditMessage, ChunkRequest, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, Evidence,
         GROUP_BYTES_MAX, GroupReply, GroupRequest, InstanceId, LAGS_MAX, LinkError, Packet,
-        Readiness, Rejection, RestoreOffer, Schema, Status, description, payload,
+        Readiness, Rejection, RepairProgress, RestoreOffer, Schema, Status, description, payload,
     },
 };
 use admission::{Admission, Decision, Denial};
@@ -94,6 +95,7 @@ use lifecycle::Lifecycle;
 use outbox::Outbox;
 use peers::Peers;
 use readers::{CopyProgress, Following, Joining, Readers};
+use repair::Repair;
 use retention::{Surroundings, Upkeep};
 use snapshots::{Receiver, Snapshots};
 use state_machine::{InterruptedStep, StateMachine};
@@ -124,6 +126,7 @@ pub struct Host<S: Service, D, O = ()> {
     /// `Some` if this reader wants to become a member.
     joining: Option<Joining>,
     catching_up: CatchingUp<S>,
+    repair: Repair,
     upkeep: Upkeep,
     departure: Departure,
     /// When to drop the command to change the members that the protocol keeps.
@@ -217,6 +220,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             following: Following::new(&config, &group, now, !lifecycle.awaits_data()),
             joining: config.applicant.clone().map(|applicant| Joining::new(applicant, now)),
             catching_up: CatchingUp::new(config.process_id),
+            repair: Repair::default(),
             upkeep: Upkeep::new(config.retention, machine.replica().period(), now),
             departure: Departure::default(),
             drop_command_at: now,
@@ -323,6 +327,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let Self { catching_up, machine, journal, observer, .. } = self;
         let progress = catching_up.install(now, machine, journal, observer)?;
         self.on_copy_progress(now, progress);
+        if !self.catching_up.is_copying() {
+            self.repair.end(RepairProgress::Failed);
+        }
         if !self.is_installing() {
             self.journal.advance_checkpoint(now, self.machine.replica_mut(), &mut self.observer)?;
         }
@@ -648,6 +655,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 if !self.lifecycle.is_serving() || self.is_installing() {
                     return Ok(Some(DropReason::Starting));
                 }
+                if self.audits.is_outvoted() && !self.repair.permits(now, peer) {
+                    return Ok(Some(DropReason::Diverged));
+                }
                 let held = self.machine.replica().replica_ts();
                 self.upkeep.on_copy_request(now, peer, request.transfer, held);
                 return Ok(self.on_chunk_request(now, Receiver::Member(from), request));
@@ -728,6 +738,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn on_packet_of_reader(&mut self, envelope: Envelope<'_>, packet: Packet<S>) -> Handled {
         let Envelope { now, from, .. } = envelope;
         Ok(match packet {
+            Packet::GroupRequest(request @ GroupRequest::Repair(_))
+                if self.lifecycle.is_serving() =>
+            {
+                return self.on_group_request(envelope, request);
+            }
             // The data may be old or incomplete.
             _ if !self.lifecycle.is_serving() || self.is_installing() => Some(DropReason::Starting),
             Packet::GroupRequest(request) => return self.on_group_request(envelope, request),
@@ -736,6 +751,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 Some(DropReason::NoMember)
             }
             Packet::ReaderPoll(poll) => self.readers.on_poll(now, from.socket, poll),
+            Packet::SnapshotRequest(_) if self.audits.is_outvoted() => Some(DropReason::Diverged),
             Packet::SnapshotRequest(request) => {
                 self.on_chunk_request(now, Receiver::Reader(from), request)
             }
@@ -817,6 +833,12 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                     at.into(),
                     &Packet::GroupReply(GroupReply::Reached { directory }),
                 );
+                return Ok(None);
+            }
+            GroupRequest::Repair(request) => {
+                let place = (self.machine.node().id, self.machine.node().membership);
+                let reply = self.repair.on_request(now, request, place, &mut self.catching_up);
+                self.outbox.queue_addressed(from, &Packet::GroupReply(reply));
                 return Ok(None);
             }
             GroupRequest::Submit(command) => command,
@@ -1050,6 +1072,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Passes a message to the protocol if it is admitted.
     fn on_message(&mut self, envelope: Envelope<'_>, message: Message<S>) -> Handled {
         let Envelope { sender, bytes, .. } = envelope;
+        if self.repair.is_running() && matches!(sender, Sender::Replica(_)) {
+            return Ok(Some(DropReason::Repairing));
+        }
         self.clients.on_message::<S>(envelope);
         let is_foreign =
             matches!(sender, Sender::FrontEnd(_)) && self.outbox.codec().names_other_cluster(bytes);
@@ -1228,8 +1253,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         // everything.
         let is_recovering = !self.lifecycle.accepts_updates(now);
         // The journal would replay these steps on the copy.
-        let is_copying =
-            self.following.as_ref().is_some_and(Following::is_copying) || self.is_installing();
+        let is_copying = self.following.as_ref().is_some_and(Following::is_copying)
+            || self.is_installing()
+            || self.repair.is_running();
         for timer in self.timers.due(now) {
             self.timers.cancel(timer);
             let is_throttled = match timer {
@@ -1313,10 +1339,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         to: Receiver,
         request: ChunkRequest,
     ) -> Option<DropReason> {
-        // A backup is still possible, because `repair` saves the wrong value first.
-        if self.audits.is_outvoted() && !matches!(to, Receiver::Client(..)) {
-            return Some(DropReason::Diverged);
-        }
         let Self { snapshots, machine, journal, outbox, .. } = self;
         snapshots.on_request(now, (to, request), machine.replica_mut(), journal, outbox)
     }
@@ -1335,6 +1357,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             CopyProgress::Pending => {}
             CopyProgress::Unreadable(peer, why) => self.peers.on_unreadable(now, peer, &why),
             CopyProgress::Installed(timers) => {
+                if self.repair.is_running() || self.audits.divergence().is_some() {
+                    self.audits.on_repair(now);
+                }
+                self.repair.end(RepairProgress::Installed);
                 self.lifecycle.on_data();
                 self.follow_group(now, true);
                 self.subscribers.follow(self.machine.node().rules(), self.machine.replica());

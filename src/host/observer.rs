@@ -260,6 +260,8 @@ pub enum DropReason {
     BackupInProgress,
     /// A replica asked for a copy, and a majority of the members has another value than this one.
     Diverged,
+    /// A message of a peer arrived while a repair replaces the value of this replica.
+    Repairing,
     /// A request would exceed the share of its address, or its client must pause after a panic of the
     /// service.
     Overloaded,
@@ -288,6 +290,7 @@ impl DropReason {
             Self::Impossible => "implausible timestamp",
             Self::BackupInProgress => "backup in progress",
             Self::Diverged => "diverged",
+            Self::Repairing => "repairing",
             Self::Overloaded => "overloaded",
             Self::Refused => "refused_request",
             Self::MissingDependency => "missing dependencies",

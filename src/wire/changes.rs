@@ -4,7 +4,7 @@
 use super::{COUNT_MAX, DecodeError, Reader};
 use crate::protocol::{
     ADDRESS_BYTES_MAX, GAP_NUMBERS, Gap, Group, GroupAction, GroupCommand, MEMBERS_MAX, Objection,
-    Timestamp,
+    ReplicaId, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 use std::{net::SocketAddr, sync::Arc};
@@ -27,6 +27,32 @@ pub enum GroupRequest {
     },
     /// Asks the member to submit a command. It can be repeated.
     Submit(GroupCommand),
+    /// Asks for a repair, and for its progress. It goes to the source first, and then to the member.
+    Repair(RepairRequest),
+}
+
+/// The request to replace the value of a member with that of another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct RepairRequest {
+    /// The member with the wrong value.
+    pub member: ReplicaId,
+    /// The member that gives the copy. It does so even if a majority has another value.
+    pub source: ReplicaId,
+    /// A number for this attempt. A request with the same one begins no further copy.
+    pub ticket: u64,
+}
+
+/// The state of a repair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum RepairProgress {
+    /// The source is ready, or the member must finish another copy first.
+    Waiting,
+    /// The member receives or installs the copy.
+    Copying,
+    /// The member continues with the copy and its own updates.
+    Installed,
+    /// The member has given up, and keeps its value.
+    Failed,
 }
 
 /// The reply to a [`GroupRequest`].
@@ -41,13 +67,15 @@ pub enum GroupReply {
     Submitted,
     /// The member has not submitted the command.
     Refused(Objection),
+    /// The reply to the request for a repair.
+    Repair(RepairProgress),
 }
 
 impl GroupRequest {
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         match reader.take()? {
             Self::Submit(command) => checked(command).map(Self::Submit),
-            probe @ Self::Probe { .. } => Ok(probe),
+            other @ (Self::Probe { .. } | Self::Repair(_)) => Ok(other),
         }
     }
 }

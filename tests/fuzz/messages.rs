@@ -11,7 +11,7 @@ use chinwag::{
     wire::{
         AuditMessage, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, DurabilityLevel,
         Flow, GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NoDigest, Packet,
-        PeerLink, Rejection, RestoreOffer, Status, TRANSFER_ID_BYTES, ValueReport,
+        PeerLink, Rejection, RepairRequest, RestoreOffer, Status, TRANSFER_ID_BYTES, ValueReport,
     },
 };
 use std::sync::Arc;
@@ -66,6 +66,7 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
     let other = Some(([10, 0, 0, 1], 4_001).into());
     let rejected = Packet::Rejected { to, why: Rejection::SecondProcess, other, timeline: 1 << 51 };
     let digests = vec![(ReplicaId(1), value_report(&ts).digest.unwrap())];
+    let repair = RepairRequest { member: ReplicaId(1), source: ReplicaId(2), ticket: 7 };
     let message = Packet::Message;
     let command = GroupCommand { changes: 0, action: GroupAction::RemoveLost { id: ReplicaId(2) } };
     let record = Some(Group { epoch: 1, ..Group::founding(Membership::of(3), &[]) }.into());
@@ -105,6 +106,7 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
         ("restores", replica, Packet::Restores(vec![restore])),
         ("removed", replica, Packet::Removed { to, members: 3, kept: 7, changes: 2 }),
         ("group-request", replica, Packet::GroupRequest(GroupRequest::Submit(command))),
+        ("repair-request", replica, Packet::GroupRequest(GroupRequest::Repair(repair))),
         ("group-reply", replica, Packet::GroupReply(GroupReply::Submitted)),
         ("gossip-group", replica, message(Message::Gossip(Gossip { group, ..gossip(1, false) }))),
         ("rejected", replica, rejected),

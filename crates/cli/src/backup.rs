@@ -3,9 +3,11 @@
 use crate::{CliError, config_with, contents, progress::Bar, read_config, services, status};
 use chinwag::encoding::erased::ErasedService;
 use chinwag::{
-    ReplicaId,
+    Config, ReplicaId,
     session::KnownReplica,
-    storage::{Backup, BackupError, BackupFile, BackupWriter, is_empty, restore_start},
+    storage::{
+        Backup, BackupError, BackupFile, BackupHeader, BackupWriter, is_empty, restore_start,
+    },
     wire::{Readiness, Status},
 };
 use clap::Args;
@@ -81,39 +83,52 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
             most_advanced(&status::with_replicas(&client, &statuses))?
         }
     };
-    let bar = Bar::new();
-    bar.begin(format!("backup of {at:?}"), 0);
-    let mut bytes = 0;
-    let mut fetch = |out: &mut dyn Write| {
-        let mut writer = BackupWriter::new(config.identity::<ErasedService>(at), out, &args.file);
-        client.backup(&mut writer, wait, |done, total| {
-            bytes = done;
-            bar.set(done, total);
-        })
-    };
-    let to_output = args.file == Path::new("-");
-    let header = if to_output {
-        fetch(&mut io::stdout().lock())
-    } else {
-        BackupFile::create(&args.file).and_then(|mut file| {
-            let header = fetch(&mut file)?;
-            file.commit().map(|()| header)
-        })
-    };
-    let header = header.map_err(|error| to_cli_error(&error))?;
-    bar.clear();
+    let (header, bytes) = save(&mut client, &config, at, &args.file, wait)?;
     let file = args.file.display();
     let said = if args.json {
         json!({ "file": file.to_string(), "backup": header, "bytes": bytes }).to_string()
     } else {
         format!("{file}: backup of {at:?} at {:?}, {bytes} bytes", header.holds)
     };
-    if to_output {
+    if args.file == Path::new("-") {
         eprintln!("{said}");
     } else {
         println!("{said}");
     }
     Ok(())
+}
+
+/// Writes the backup of a replica to a new file, or to standard output for `-`. Also returns its size in
+/// bytes.
+pub fn save(
+    client: &mut status::StatusClient,
+    config: &Config,
+    at: ReplicaId,
+    path: &Path,
+    wait: Duration,
+) -> Result<(BackupHeader, u64), CliError> {
+    let bar = Bar::new();
+    bar.begin(format!("backup of {at:?}"), 0);
+    let mut bytes = 0;
+    let mut fetch = |out: &mut dyn Write| {
+        let mut writer = BackupWriter::new(config.identity::<ErasedService>(at), out, path);
+        client.backup(&mut writer, wait, |done, total| {
+            bytes = done;
+            bar.set(done, total);
+        })
+    };
+    let to_output = path == Path::new("-");
+    let header = if to_output {
+        fetch(&mut io::stdout().lock())
+    } else {
+        BackupFile::create(path).and_then(|mut file| {
+            let header = fetch(&mut file)?;
+            file.commit().map(|()| header)
+        })
+    };
+    let header = header.map_err(|error| to_cli_error(&error))?;
+    bar.clear();
+    Ok((header, bytes))
 }
 
 /// Returns the ready member that holds the most updates.

@@ -2,7 +2,7 @@
 
 use crate::{
     CliError, backup, call, cluster, directory, error::EXIT_CODES, gateway, generate, health, keys,
-    members, output, recover, serve, status, top,
+    members, output, recover, repair, serve, status, top,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::process::{ExitCode, Termination};
@@ -75,6 +75,9 @@ commands! {
     /// Continue with the members that answer, after a majority is lost for good.
     #[command(after_help = recover::ABOUT)]
     Recover(recover::RecoverArgs) => recover::recover;
+    /// Replace the wrong value of a member with a copy of another member.
+    #[command(after_help = repair::ABOUT)]
+    Repair(repair::RepairArgs) => repair::repair;
     /// Find the problems of a cluster, and print their remedies.
     Doctor(health::DoctorArgs) => health::doctor;
     /// Verify the models of the service, and more: see `check --help`.

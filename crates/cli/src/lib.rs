@@ -39,6 +39,7 @@ mod members;
 mod output;
 mod progress;
 mod recover;
+mod repair;
 mod serve;
 mod services;
 mod status;

@@ -307,7 +307,7 @@ impl Removal {
                 CliError::usage(format!("cannot ask for a change of the members: {error}"))
             })?,
         };
-        Ok(self.link.insert(link).ask(address, &self.command, wait))
+        Ok(self.link.insert(link).ask(address, GroupRequest::Submit(self.command.clone()), wait))
     }
 
     fn is_member(&self, group: &Group) -> bool {
@@ -334,6 +334,11 @@ impl Link {
     pub fn open(settings: &Config, to: SocketAddr) -> io::Result<Self> {
         // The messages are the same for every service, so any one will do.
         services::ready_made_table(Counter::NAME).install();
+        Self::bind(settings, to)
+    }
+
+    /// Opens a link in a process that has selected its service.
+    pub fn bind(settings: &Config, to: SocketAddr) -> io::Result<Self> {
         let own: IpAddr = match to.ip() {
             ip if ip.is_loopback() => ip,
             IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -352,10 +357,10 @@ impl Link {
     pub fn ask(
         &mut self,
         to: SocketAddr,
-        command: &GroupCommand,
+        request: GroupRequest,
         wait: Duration,
     ) -> Option<GroupReply> {
-        let request = Packet::<ErasedService>::GroupRequest(GroupRequest::Submit(command.clone()));
+        let request = Packet::<ErasedService>::GroupRequest(request);
         let bytes = self.codec.encode(Sender::Replica(ReplicaId::READER), &request);
         self.transport.send(to.into(), bytes.expect("the request is short")).ok()?;
         let deadline = Instant::now() + wait;

@@ -13,7 +13,7 @@ use chinwag::{
     net::lookup,
     protocol::{GroupAction, GroupCommand, MemberName, Objection},
     storage::restore_start,
-    wire::GroupReply,
+    wire::{GroupReply, GroupRequest},
 };
 use clap::Args;
 use serde_json::json;
@@ -116,16 +116,17 @@ fn finish(
     let mut may_be_submitted = false;
     while began.elapsed() < Duration::from_secs(args.wait_s.into()) {
         if survey.group.changes == command.changes {
-            match link.ask(address, &command, wait) {
+            match link.ask(address, GroupRequest::Submit(command.clone()), wait) {
                 // The keeper may not have noticed yet what this command has seen.
                 Some(GroupReply::Refused(_))
                     if may_be_submitted || began.elapsed() < MEMBERS_NOTICE_WITHIN => {}
                 Some(GroupReply::Refused(objection)) => {
                     return Err(refusal(&objection.to_string(), &survey));
                 }
-                Some(GroupReply::Submitted | GroupReply::Reached { .. }) | None => {
-                    may_be_submitted = true
-                }
+                Some(
+                    GroupReply::Submitted | GroupReply::Reached { .. } | GroupReply::Repair(_),
+                )
+                | None => may_be_submitted = true,
             }
         } else if names(&survey.group) != survivors {
             return Err(refusal(&format!("{}. Repeat the command", Objection::Changed), &survey));

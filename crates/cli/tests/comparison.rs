@@ -219,10 +219,9 @@ fn correct_service_is_equal_also_under_traffic() {
     let mut verdicts = Vec::new();
     thread::scope(|scope| {
         let writer = scope.spawn(|| {
-            for number in (0..1_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+            for number in (0..30_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
                 site.update(number as u16 % 3, Op::Tag(number));
                 site.update(0, Op::Bury(number));
-                thread::sleep(Duration::from_millis(50));
             }
         });
         while !verdicts.contains(&equal(&[0, 1, 2])) && !writer.is_finished() {

@@ -19,6 +19,7 @@ mod operating;
 mod ordered;
 mod readers;
 mod reload;
+mod repair;
 mod secure;
 mod subscriptions;
 mod trace;

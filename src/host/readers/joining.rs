@@ -154,6 +154,7 @@ impl Joining {
             }
             // The next group record shows what to do.
             GroupReply::Submitted | GroupReply::Refused(Objection::Changed) => return,
+            GroupReply::Repair(_) => return,
             GroupReply::Refused(objection) => objection,
         };
         if objection == Objection::NotLost {

@@ -1,0 +1,147 @@
+//! Replica processes find a wrong value by themselves, and `chinwag repair` replaces it under load.
+
+use crate::common::processes::{Cluster, TIMEOUT, wait_until};
+use chinwag::{
+    Config, ReplicaId, RequestId, Route, Timestamp,
+    host::{Host, HostConfig, Input},
+    net,
+    protocol::{ClientId, Message, Sender, Serial, Update},
+    services::Counter,
+    storage::FileStorage,
+    wire::{Packet, Readiness},
+};
+use std::{
+    fs,
+    io::{Read, Write},
+    net::{SocketAddr, TcpStream},
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+    time::Duration,
+};
+
+/// Starts three members with keys, each of which has applied its own amount under one identifier. Returns
+/// them with the address of the pages of rm1.
+fn diverged(amounts: [i64; 3]) -> (Cluster, SocketAddr) {
+    let mut cluster = Cluster::of::<Counter>(4);
+    let pages = cluster.config.replicas.pop().unwrap();
+    let mut cluster = cluster.with_keys().launch::<Counter>(|replica| {
+        replica.audit_interval_s = 1;
+        replica.http_listen = (replica.id == 1).then(|| pages.clone());
+    });
+    for id in 0..3 {
+        cluster.terminate(id);
+    }
+    for (id, op) in (0..).zip(amounts) {
+        let config = Config::read(cluster.path(id)).unwrap();
+        let identity = config.identity::<Counter>(ReplicaId(id));
+        let storage =
+            FileStorage::open(&cluster.file(&format!("rm{id}")), &identity, false).unwrap();
+        let alone = HostConfig { grace: Duration::ZERO, ..HostConfig::new(&config, 1, [0; 24]) };
+        let mut host = Host::<Counter, _>::open(alone, storage, (), Duration::ZERO).unwrap();
+        let id = RequestId { front_end: ClientId(1), serial: Serial::default() };
+        let update =
+            Update { id, period: 0, acknowledged: id.serial, prev: Timestamp::zero(3), op };
+        let packet = Packet::<Counter>::Message(Message::Update(update));
+        let bytes = &config.codec().encode(Sender::FrontEnd(id.front_end), &packet).unwrap();
+        let from = net::lookup("127.0.0.1:9").unwrap().into();
+        host.handle(Duration::ZERO, Input::Message { from, bytes }).unwrap();
+        assert_eq!(host.status().value_ts.weight(), 1);
+    }
+    for id in 0..3 {
+        let log = fs::File::create(cluster.file(&format!("rm{id}.log"))).unwrap();
+        cluster.run_with(id, |command| {
+            command.stderr(log);
+        });
+    }
+    for id in 0..3 {
+        cluster.wait_until_ready::<Counter>(id);
+    }
+    (cluster, pages.parse().unwrap())
+}
+
+fn page(at: SocketAddr, path: &str) -> String {
+    let mut stream = TcpStream::connect(at).unwrap();
+    stream.write_all(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes()).unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    answer
+}
+
+/// Returns the exit code of a command in the directory of the cluster, and all of its output.
+fn run(cluster: &Cluster, words: &[&str]) -> (i32, String) {
+    let output = cluster.command(words).current_dir(cluster.directory.path()).output().unwrap();
+    let said = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
+    (output.status.code().unwrap(), said)
+}
+
+#[track_caller]
+fn expect(cluster: &Cluster, words: &[&str], code: i32, part: &str) {
+    let (found, said) = run(cluster, words);
+    assert!(found == code && said.contains(part), "{found}: {said}");
+}
+
+/// Ends the load also after a panic.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn damaged_member_is_found_and_repaired_under_load() {
+    let (cluster, pages) = diverged([0, 1_000_000, 0]);
+    let is_over = AtomicBool::new(false);
+    let write = |id| {
+        let mut client = cluster.client::<Counter>(TIMEOUT);
+        client.set_route(Route::Only(ReplicaId(id)));
+        let mut added = 0;
+        while !is_over.load(Ordering::Relaxed) {
+            client.update(1).unwrap();
+            added += 1;
+        }
+        added
+    };
+
+    let added: i64 = thread::scope(|scope| {
+        let writers = [0, 1].map(|id| scope.spawn(move || write(id)));
+        let stop = Stop(&is_over);
+        wait_until("rm1 is not ready", || page(pages, "/readyz").contains("its value differs"));
+        assert!(page(pages, "/readyz").starts_with("HTTP/1.1 503"));
+        let alarm = "chinwag_peer_value_differs{peer=\"rm0\"} 1";
+        wait_until("the metric shows the alarm", || page(pages, "/metrics").contains(alarm));
+        expect(&cluster, &["doctor"], 1, "rm1: an audit has found another value on rm0, rm2");
+        expect(&cluster, &["repair", "rm1"], 1, "add --yes");
+
+        expect(&cluster, &["repair", "rm1", "--yes", "--backup", "old"], 0, "rm1 is repaired");
+
+        expect(&cluster, &["repair", "rm1"], 0, "rm1 needs no repair");
+        wait_until("all alarms end", || {
+            let statuses = cluster.statuses::<Counter>().unwrap_or_default();
+            statuses.len() == 3 && statuses.iter().all(|status| status.divergence.is_none())
+        });
+        drop(stop);
+        writers.into_iter().map(|writer| writer.join().unwrap()).sum()
+    });
+
+    cluster.wait_until_all_agree::<Counter>();
+    assert_eq!(cluster.answers::<Counter>(&()), [i128::from(added); 3]);
+    assert_eq!(cluster.status::<Counter>(1).unwrap().readiness(), Readiness::Ready);
+    expect(&cluster, &["verify", "old"], 0, "backup of rm1");
+    assert!(fs::read_to_string(cluster.file("rm1.log")).unwrap().contains("another value on"));
+}
+
+#[test]
+fn repair_without_a_majority_needs_a_source() {
+    let (cluster, _) = diverged([1, 2, 3]);
+    assert_eq!(run(&cluster, &["keys", "for-clients", "ring", "clients"]).0, 0);
+
+    expect(&cluster, &["repair", "rm1", "--yes"], 1, "no majority agrees");
+    let with_client_key = ["repair", "rm1", "--from", "rm2", "--yes", "--keys", "clients"];
+    expect(&cluster, &with_client_key, 2, "cannot ask for a repair");
+    expect(&cluster, &["repair", "rm1", "--from", "rm2", "--yes"], 0, "rm1 is repaired");
+    expect(&cluster, &["repair", "rm0", "--yes"], 0, "rm0 is repaired");
+
+    assert_eq!(cluster.answers::<Counter>(&()), [3; 3]);
+}
