@@ -8,7 +8,7 @@ use crate::common::{
 use chinwag::{
     AppliedUpdate, Encoding, ReplicaId, Service,
     host::{FIRST_AUDIT_AFTER, Host, HostConfig, Input, Observer},
-    protocol::{ClientId, Membership, Sender},
+    protocol::{ClientId, Membership, Message, Sender},
     storage::MemoryStorage,
     wire::{
         AuditMessage, ChunkRequest, Divergence, GroupReply, GroupRequest, NoDigest, Packet,
@@ -77,6 +77,8 @@ struct Network {
     /// The members that get an update in each step.
     loaded: Vec<u16>,
     updates: u64,
+    /// A member refuses updates while it installs a copy.
+    refused: u64,
     /// The messages about audits so far, each with its sender and its receiver.
     audit_messages: Vec<(u16, u16, AuditMessage)>,
     /// The packets to clients in the last step.
@@ -96,6 +98,7 @@ impl Network {
             loses: |_, _, _| false,
             loaded: (0..members).collect(),
             updates: 0,
+            refused: 0,
             audit_messages: Vec::new(),
             replies: Vec::new(),
         };
@@ -158,6 +161,8 @@ impl Network {
                 let to = to.socket.port() - address(0).port();
                 let (_, packet) = codec(self.group).decode(&bytes).unwrap();
                 if to == CLIENT {
+                    self.refused +=
+                        u64::from(matches!(packet, Packet::Message(Message::Refused { .. })));
                     self.replies.push(packet);
                 } else if matches!(packet, Packet::SnapshotChunk(_)) {
                     self.delayed.push((*from, to, bytes));
@@ -173,7 +178,7 @@ impl Network {
 
     #[track_caller]
     fn run_until(&mut self, holds: impl Fn(&Self) -> bool) {
-        let end = self.now + 5 * FIRST_AUDIT_AFTER;
+        let end = self.now + 2 * FIRST_AUDIT_AFTER;
         while !holds(self) {
             assert!(self.now < end, "alarms: {:?}", self.alarms());
             self.step();
@@ -228,9 +233,9 @@ impl Network {
         self.loses = |_, _, _| false;
         self.run_until(|network| {
             let applied = network.hosts.values().map(|host| host.status().value_ts.weight());
-            applied.min() == Some(network.updates.into())
+            applied.min() == Some((network.updates - network.refused).into())
         });
-        let updates = i64::try_from(self.updates).unwrap();
+        let updates = i64::try_from(self.updates - self.refused).unwrap();
         self.hosts.values().map(|host| host.state().replica.value().0 - updates).collect()
     }
 

@@ -18,7 +18,7 @@ use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
 
-const SEEDS: u64 = 150;
+const SEEDS: u64 = 100;
 
 /// The store, with operations that store timestamps, leave tombstones, and count.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -2,10 +2,10 @@
 
 use crate::common::processes::{Cluster, TIMEOUT, wait_until};
 use chinwag::{
-    Config, ReplicaId, RequestId, Route, Timestamp,
+    ClientError, Config, ReplicaId, RequestId, Route, Timestamp,
     host::{Host, HostConfig, Input},
     net,
-    protocol::{ClientId, Message, Sender, Serial, Update},
+    protocol::{ClientId, Message, Refusal, Sender, Serial, Update},
     services::Counter,
     storage::FileStorage,
     wire::{Packet, Readiness},
@@ -98,8 +98,12 @@ fn damaged_member_is_found_and_repaired_under_load() {
         client.set_route(Route::Only(ReplicaId(id)));
         let mut added = 0;
         while !is_over.load(Ordering::Relaxed) {
-            client.update(1).unwrap();
-            added += 1;
+            match client.update(1) {
+                Ok(_) => added += 1,
+                // rm1 installs its copy, and this client may not turn to another member.
+                Err(ClientError::Refused(Refusal::Overloaded)) if id == 1 => {}
+                Err(error) => panic!("{error}"),
+            }
         }
         added
     };
