@@ -19,6 +19,7 @@
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 mod admission;
+mod audit;
 mod catching_up;
 mod changes;
 mod clients;
@@ -33,15 +34,19 @@ mod observer;
 mod outbox;
 mod peers;
 mod readers;
+mod repair;
 mod retention;
 mod snapshots;
 mod state_machine;
 mod status;
 mod subscriptions;
 mod timers;
-mod value_digests;
 
 pub use admission::{Penalties, WAITING_UPDATES_MAX};
+pub use audit::{
+    CAPTURE_BYTES_MAX, CAPTURE_IDLE_TIMEOUT, Comparison, FIRST_AUDIT_AFTER,
+    VALUE_DIGEST_REST_FACTOR, Verdict,
+};
 pub use changes::COMMAND_KEPT_FOR;
 pub use clients::QUERY_TIMEOUT;
 pub use config::{HostConfig, START_GRACE, replica_manager};
@@ -63,23 +68,24 @@ pub use status::lagging_replicas;
 pub(crate) use status::{lags, recorded_by};
 pub use subscriptions::{MAILBOX_MAX, POLLS_MAX, Subscription, Subscriptions};
 pub use timers::{LEADER_STAGGER, LEADER_TIMEOUT, VOTE_RETRY_INTERVAL};
-pub use value_digests::VALUE_DIGEST_REST_FACTOR;
 
 use crate::{
     net::{Address, Link},
     protocol::{
         Change, Destination, Effects, Gossip, GossipWindow, Group, GroupCommand,
         Input as NodeInput, ManagerState, Message, Phase, Refusal, Relation, ReplicaId,
-        ReplicaManager, RequestId, Sender, Sequencing, Service, ServiceTypes, Timer, Update,
+        ReplicaManager, RequestId, Sender, Sequencing, Service, ServiceTypes, Timer, Timestamp,
+        Update,
     },
     storage::{Storage, catch_read_failure},
     wire::{
-        ChunkRequest, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, Evidence, GROUP_BYTES_MAX,
-        GroupReply, GroupRequest, InstanceId, LAGS_MAX, LinkError, Packet, Readiness, Rejection,
-        RestoreOffer, Schema, Status, description, payload,
+        AuditMessage, ChunkRequest, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, Evidence,
+        GROUP_BYTES_MAX, GroupReply, GroupRequest, InstanceId, LAGS_MAX, LinkError, Packet,
+        Readiness, Rejection, RepairProgress, RestoreOffer, Schema, Status, description, payload,
     },
 };
 use admission::{Admission, Decision, Denial};
+use audit::Audits;
 use catching_up::CatchingUp;
 use changes::Departure;
 use clients::Clients;
@@ -87,8 +93,9 @@ use deferred::Deferred;
 use journal::Journal;
 use lifecycle::Lifecycle;
 use outbox::Outbox;
-use peers::{Peers, Verdict};
+use peers::Peers;
 use readers::{CopyProgress, Following, Joining, Readers};
+use repair::Repair;
 use retention::{Surroundings, Upkeep};
 use snapshots::{Receiver, Snapshots};
 use state_machine::{InterruptedStep, StateMachine};
@@ -97,7 +104,6 @@ use std::{mem, net::SocketAddr, task::Waker, time::Duration};
 use subscriptions::Subscribers;
 use timers::Timers;
 use tracing::{info, warn};
-use value_digests::ValueDigests;
 
 /// Maximum number of inputs that share one write to the journal.
 pub const BATCH_INPUTS_MAX: usize = 64;
@@ -120,6 +126,7 @@ pub struct Host<S: Service, D, O = ()> {
     /// `Some` if this reader wants to become a member.
     joining: Option<Joining>,
     catching_up: CatchingUp<S>,
+    repair: Repair,
     upkeep: Upkeep,
     departure: Departure,
     /// When to drop the command to change the members that the protocol keeps.
@@ -134,7 +141,7 @@ pub struct Host<S: Service, D, O = ()> {
     timers: Timers,
     snapshots: Snapshots,
     subscribers: Subscribers<S>,
-    value_digests: ValueDigests,
+    audits: Audits<S>,
     observer: (Statistics, O),
     report_links_at: Duration,
     /// The settings that all processes of the cluster share, as the text of a configuration file.
@@ -213,6 +220,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             following: Following::new(&config, &group, now, !lifecycle.awaits_data()),
             joining: config.applicant.clone().map(|applicant| Joining::new(applicant, now)),
             catching_up: CatchingUp::new(config.process_id),
+            repair: Repair::default(),
             upkeep: Upkeep::new(config.retention, machine.replica().period(), now),
             departure: Departure::default(),
             drop_command_at: now,
@@ -225,7 +233,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             timers: Timers::new(config.node.id, config.gossip_interval),
             snapshots: Snapshots::new(config.background),
             subscribers: Subscribers::new(feed, machine.replica(), config.codec),
-            value_digests: ValueDigests::new(config.background),
+            audits: Audits::new(&config, now),
             report_links_at: now,
             spare_effects: Effects::default(),
             machine,
@@ -292,6 +300,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 joining.ask(now, &self.machine, following, &mut self.outbox)?;
             }
         }
+        let Self { audits, machine, lifecycle, peers, outbox, observer, .. } = self;
+        audits.advance(now, machine, (lifecycle, peers), outbox, observer)?;
         self.catching_up.ask(now, &mut self.outbox);
         let replica = self.machine.replica();
         let held = (replica.replica_ts(), replica.votes().view);
@@ -317,6 +327,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let Self { catching_up, machine, journal, observer, .. } = self;
         let progress = catching_up.install(now, machine, journal, observer)?;
         self.on_copy_progress(now, progress);
+        if !self.catching_up.is_copying() {
+            self.repair.end(RepairProgress::Failed);
+        }
         if !self.is_installing() {
             self.journal.advance_checkpoint(now, self.machine.replica_mut(), &mut self.observer)?;
         }
@@ -442,6 +455,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 .map(|text| text[..text.floor_char_boundary(DATA_PROBLEM_BYTES_MAX)].into()),
             conflicts: self.peers.conflicts(),
             links: self.peers.links().take(LAGS_MAX.into()).collect(),
+            divergence: self.audits.divergence(),
             ..status
         }
     }
@@ -641,6 +655,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 if !self.lifecycle.is_serving() || self.is_installing() {
                     return Ok(Some(DropReason::Starting));
                 }
+                if self.audits.is_outvoted() && !self.repair.permits(now, peer) {
+                    return Ok(Some(DropReason::Diverged));
+                }
                 let held = self.machine.replica().replica_ts();
                 self.upkeep.on_copy_request(now, peer, request.transfer, held);
                 return Ok(self.on_chunk_request(now, Receiver::Member(from), request));
@@ -672,7 +689,14 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.timers.start_due(now, peers.into_iter().map(|to| Timer::Gossip { to }));
             }
             (_, Packet::ValueRequest { round, at }) => {
-                self.value_digests.on_request(from, round, at)
+                self.pull_target(at.as_ref());
+                self.audits.on_client_request(from, round, at);
+            }
+            (Sender::Replica(peer), Packet::Audit(message)) => {
+                if let AuditMessage::Request(_, at) = &message {
+                    self.pull_target(at.as_ref());
+                }
+                self.audits.on_message(peer, message);
             }
             (
                 _,
@@ -694,10 +718,18 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 | Packet::Declined { .. }
                 | Packet::Status(..)
                 | Packet::ValueReport(..)
+                | Packet::Audit(_)
                 | Packet::PollReply { .. },
             ) => return Ok(Some(DropReason::Unexpected)),
         }
         Ok(None)
+    }
+
+    /// Requests the missing updates up to the target of a comparison, because gossip can be too rare for it.
+    fn pull_target(&mut self, target: Option<&Timestamp>) {
+        if let Some(target) = target {
+            self.peers.on_dependencies(target, self.machine.replica().replica_ts());
+        }
     }
 
     // ---- readers ----
@@ -706,6 +738,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn on_packet_of_reader(&mut self, envelope: Envelope<'_>, packet: Packet<S>) -> Handled {
         let Envelope { now, from, .. } = envelope;
         Ok(match packet {
+            Packet::GroupRequest(request @ GroupRequest::Repair(_))
+                if self.lifecycle.is_serving() =>
+            {
+                return self.on_group_request(envelope, request);
+            }
             // The data may be old or incomplete.
             _ if !self.lifecycle.is_serving() || self.is_installing() => Some(DropReason::Starting),
             Packet::GroupRequest(request) => return self.on_group_request(envelope, request),
@@ -714,6 +751,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 Some(DropReason::NoMember)
             }
             Packet::ReaderPoll(poll) => self.readers.on_poll(now, from.socket, poll),
+            Packet::SnapshotRequest(_) if self.audits.is_outvoted() => Some(DropReason::Diverged),
             Packet::SnapshotRequest(request) => {
                 self.on_chunk_request(now, Receiver::Reader(from), request)
             }
@@ -797,6 +835,12 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 );
                 return Ok(None);
             }
+            GroupRequest::Repair(request) => {
+                let place = (self.machine.node().id, self.machine.node().membership);
+                let reply = self.repair.on_request(now, request, place, &mut self.catching_up);
+                self.outbox.queue_addressed(from, &Packet::GroupReply(reply));
+                return Ok(None);
+            }
             GroupRequest::Submit(command) => command,
         };
         let answers = |peer| self.peers.answers(peer, now);
@@ -844,6 +888,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let replica = self.machine.replica();
         self.outbox.set_group(node.membership, replica);
         self.lifecycle.on_group(node.membership);
+        self.audits.on_group(node.rules(), node.membership);
         self.observer.started(node.membership);
         if let Some(group) = replica.group() {
             self.peers.set_group(group, now);
@@ -1011,9 +1056,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
         let arrival = peers::Arrival::new(envelope, peer, packet);
         match peers.verify_identity(&arrival, machine.state(), lifecycle, outbox, observer)? {
-            Verdict::Accepted => {}
-            Verdict::FirstContact { directory } => journal.pin(peer, directory)?,
-            Verdict::Dropped(why) => return Ok(Some(why)),
+            peers::Verdict::Accepted => {}
+            peers::Verdict::FirstContact { directory } => journal.pin(peer, directory)?,
+            peers::Verdict::Dropped(why) => return Ok(Some(why)),
         }
         if let Some(why) = peers.verify_history(&arrival, machine, outbox, observer)? {
             return Ok(Some(why));
@@ -1027,6 +1072,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Passes a message to the protocol if it is admitted.
     fn on_message(&mut self, envelope: Envelope<'_>, message: Message<S>) -> Handled {
         let Envelope { sender, bytes, .. } = envelope;
+        if self.repair.is_running() && matches!(sender, Sender::Replica(_)) {
+            return Ok(Some(DropReason::Repairing));
+        }
         self.clients.on_message::<S>(envelope);
         let is_foreign =
             matches!(sender, Sender::FrontEnd(_)) && self.outbox.codec().names_other_cluster(bytes);
@@ -1144,6 +1192,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.readers.on_changes(&fx.journal);
         self.on_group_changes(now, &fx.journal);
         self.journal.queue(&mut fx.journal);
+        self.audits.on_processed(&fx.processed);
         self.subscribers.on_processed(&mut fx.processed);
         self.outbox.messages_mut().append(&mut fx.sends);
         self.spare_effects = fx;
@@ -1204,8 +1253,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         // everything.
         let is_recovering = !self.lifecycle.accepts_updates(now);
         // The journal would replay these steps on the copy.
-        let is_copying =
-            self.following.as_ref().is_some_and(Following::is_copying) || self.is_installing();
+        let is_copying = self.following.as_ref().is_some_and(Following::is_copying)
+            || self.is_installing()
+            || self.repair.is_running();
         for timer in self.timers.due(now) {
             self.timers.cancel(timer);
             let is_throttled = match timer {
@@ -1307,6 +1357,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             CopyProgress::Pending => {}
             CopyProgress::Unreadable(peer, why) => self.peers.on_unreadable(now, peer, &why),
             CopyProgress::Installed(timers) => {
+                if self.repair.is_running() || self.audits.divergence().is_some() {
+                    self.audits.on_repair(now);
+                }
+                self.repair.end(RepairProgress::Installed);
                 self.lifecycle.on_data();
                 self.follow_group(now, true);
                 self.subscribers.follow(self.machine.node().rules(), self.machine.replica());
@@ -1385,13 +1439,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.outbox.release_to_client(to, &packet, &mut self.observer);
             }
         }
-        let awaits_data = self.lifecycle.awaits_data();
-        for (to, report) in
-            self.value_digests
-                .answer(now, self.machine.replica_mut(), awaits_data, || self.journal.sync())?
-        {
-            self.outbox.release_to_client(to, &report, &mut self.observer);
-        }
         Ok(self.outbox.take_released(&mut self.observer))
     }
 
@@ -1449,6 +1496,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn readiness(&self) -> Readiness {
         Readiness::of(
             !self.lifecycle.is_serving() || self.joining.is_some(),
+            self.audits.is_outvoted(),
             self.journal.is_disk_full(),
             self.admission.is_log_full(),
         )
@@ -1458,7 +1506,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn next_deadline(&self, now: Duration) -> Duration {
         let is_busy = self.journal.is_checkpoint_running()
             || self.snapshots.is_busy()
-            || self.value_digests.is_busy();
+            || self.audits.is_busy();
         let deadlines = [
             is_busy.then_some(now + BACKGROUND_POLL_INTERVAL),
             (!self.deferred.is_empty() && !self.journal.is_behind()).then_some(now),
@@ -1472,7 +1520,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             self.lifecycle.deadline(),
             self.joining.as_ref().map(Joining::deadline),
             self.subscribers.deadline(now).filter(|_| self.may_publish()),
-            self.value_digests.deadline(),
+            self.audits.deadline(),
         ];
         deadlines.into_iter().flatten().min().unwrap_or(now + self.timers.gossip_interval())
     }

@@ -49,6 +49,7 @@ pub fn settings(seed: u64) -> Settings {
         log_records_max: random.pick(&[0, 0, 0, 40]),
         reject_missing: random.chance(100).into(),
         backlog: random.pick(&[0, 0, 5, 15]),
+        audit_s: random.pick(&[0, 0, 1]),
         ..Settings::default()
     }
 }
