@@ -47,6 +47,7 @@ impl ReplicaManager {
             }
             self.enter(state, group, fx);
         }
+        let needs_copy = self.needs_copy(&state.replica, &gossip.group);
 
         // Then learn which records the peer has. The row of any other sender belongs to another member.
         if relation(&state.replica) == Relation::Member {
@@ -57,6 +58,12 @@ impl ReplicaManager {
         self.answer_waiting(state, fx);
         self.drop_needless_receipts(state);
         self.continue_ordering(state, fx);
+        if needs_copy {
+            // An open vote pulls its missing records. The answer would lack the trimmed ones again, and cause
+            // the next pull without a pause.
+            let is_pull = |message: &Message<S>| matches!(message, Message::Pull { .. });
+            fx.sends.retain(|(to, sent)| *to != Destination::Replica(from) || !is_pull(sent));
+        }
     }
 
     /// Updates the timestamp table with the gossip of a member, whose records this replica has just taken.
