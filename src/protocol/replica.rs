@@ -462,13 +462,24 @@ impl<S: Service> Replica<S> {
         let mut room = bytes;
         for (origin, last) in upto.entries() {
             let discarded = self.after_gaps(origin, self.discarded.get(origin));
-            let mut count = last.saturating_sub(discarded).min(records);
+            // The numbers in a gap have no records, so they must not use up the limit.
+            let is_between =
+                |gap: &&Gap| gap.origin == origin && discarded <= gap.last && gap.end <= last;
+            let gaps = self.gaps().iter().filter(is_between);
+            let skipped: u64 = gaps.clone().map(|gap| gap.end - gap.last).sum();
+            let mut count = last.saturating_sub(discarded).saturating_sub(skipped).min(records);
             if self.log_bytes > bytes && count > 0 {
                 let taken = self.records_after(origin, discarded).take(count as usize);
                 count = taken.take_while(|record| record.takes_room(&mut room)).count() as u64;
             }
             records -= count;
-            limited.set(origin, last.min(self.after_gaps(origin, discarded + count)));
+            let mut end = discarded + count;
+            for gap in gaps {
+                if gap.last <= end {
+                    end += gap.end - gap.last;
+                }
+            }
+            limited.set(origin, last.min(self.after_gaps(origin, end)));
         }
         limited
     }

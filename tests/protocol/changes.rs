@@ -5,9 +5,9 @@ use chinwag::{
     ReplicaId, RequestId,
     protocol::{
         Change, ClientId, Effects, GAP_NUMBERS, GAPS_MAX, Gap, Gossip, Group, GroupAction,
-        GroupCommand, GroupReport, Input, MEMBERS_MAX, ManagerState, MemberName, Membership,
-        Message, Objection, Replica, ReplicaManager, Rules, Sender, Sequencing, Serial, Update,
-        rules::STANDARD,
+        GroupCommand, GroupReport, Input, LogRecord, MEMBERS_MAX, ManagerState, MemberName,
+        Membership, Message, Objection, Replica, ReplicaManager, Rules, Sender, Sequencing, Serial,
+        Update, rules::STANDARD,
     },
     services::{BankAccount, BankOp},
 };
@@ -105,6 +105,23 @@ fn recovery_loses_the_entries_that_no_survivor_knows() {
     assert_eq!(replica.value_ts(), &ts([0, 1 << 50]).with(ReplicaId::SEQUENCER, 1 << 50));
     let sessions = [ts([0, 1, 0]), ts([0, 0, 1]), ts([0, 0, 1 << 50]), ts([0, 1 << 50, 0])];
     assert_eq!(sessions.map(|session| replica.has_lost(&session)), [true, true, false, false]);
+}
+
+/// A single member has no timer for gossip, which would continue a limited discard.
+#[test]
+fn gap_does_not_use_up_the_limit_of_a_discard() {
+    let mut saved = Replica::empty(2);
+    let id = RequestId { front_end: ClientId(1), serial: Serial::default() };
+    let op = BankOp::Deposit(5);
+    let update = Update { id, period: 0, acknowledged: id.serial, prev: ts([0, 0]), op };
+    let records = vec![LogRecord::new(rm(0), ts([1, 0]), update).into()];
+    saved.commit(&STANDARD, &Change::Log { replica_ts: ts([1, 0]), records });
+    let mut survivor = Played::start(rm(1), 2, &STANDARD, saved);
+    survivor.update(2, BankOp::Deposit(5));
+
+    survivor.submit(GroupAction::Recover { survivors: vec![rm(1)], floor: 0 });
+
+    assert_eq!(survivor.1.replica.log_len(), 0);
 }
 
 #[test]
