@@ -96,17 +96,19 @@ pub(super) fn lose_all<S: System>(cursor: &Cursor<'_, S>, state: &mut PackedStat
     }
 }
 
-/// The next steps of the fair continuation: the message with the lowest stamp, to the first node that does
-/// not ignore it; if nothing is in flight, a round in which every node takes its fair steps; if there are
-/// none, the end.
+/// The next steps of the fair continuation: the message with the lowest stamp, an urgent one if there is any,
+/// to the first node that does not ignore it; if nothing is in flight, a round in which every node takes its
+/// fair steps; if there are none, the end.
 pub(super) fn fair_steps<S: System>(
     cursor: &mut Cursor<'_, S>,
     state: &PackedState,
 ) -> Vec<FairStep> {
     let tables = cursor.tables;
-    let Some(&message_id) =
-        state.net.iter().min_by_key(|message_id| tables.messages.get(**message_id).fingerprint)
-    else {
+    let rank = |message_id: &&u32| {
+        let entry = tables.messages.get(**message_id);
+        (!entry.is_urgent, entry.fingerprint)
+    };
+    let Some(&message_id) = state.net.iter().min_by_key(rank) else {
         let nodes = state.nodes.iter().enumerate();
         return nodes.flat_map(|(node, state_id)| node_round(tables, node, *state_id)).collect();
     };

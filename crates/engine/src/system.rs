@@ -75,6 +75,12 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
         false
     }
 
+    /// Whether the fair continuation delivers a message before all that are not urgent. Its order is
+    /// otherwise arbitrary, so an endless exchange of other messages could starve this one.
+    fn is_urgent(&self, _message: &Self::Message) -> bool {
+        false
+    }
+
     /// Whether a message can ever be obsolete; see [`System::is_obsolete`].
     fn may_be_obsolete(&self, _message: &Self::Message) -> bool {
         false

@@ -61,6 +61,8 @@ pub(super) struct MessageEntry<S: System> {
     pub kind: u16,
     /// Whether the message stays in the network when it is delivered.
     pub stays: bool,
+    /// Whether the fair continuation delivers the message first.
+    pub is_urgent: bool,
     /// The sender as a bit set, if the message can become obsolete.
     pub obsoleted_by: u32,
     /// The remaining part of a message that several nodes can take, after one of them has taken it.
@@ -295,6 +297,7 @@ impl<S: System> Tables<S> {
                     kind: self.kind(self.system.message_kind(&envelope.message)),
                     stays: self.rules.network == Network::Set
                         || self.system.repeats(&envelope.message),
+                    is_urgent: self.system.is_urgent(&envelope.message),
                     obsoleted_by: u32::from(self.system.may_be_obsolete(&envelope.message)) << src,
                     sticky: (to.receivers().len() > 1
                         && self.system.keeps_receiver(&envelope.message))
