@@ -7,6 +7,7 @@
 //! and updates that read cannot occur, because a handler is one step and an update returns nothing.
 //! `assert_converged` checks that idle replicas are equal.
 
+mod absences;
 mod captures;
 mod changes;
 mod collection;

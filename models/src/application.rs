@@ -41,6 +41,11 @@ impl Tags {
         if tag == FENCE { self } else { Self(self.0 | 1 << tag) }
     }
 
+    /// Returns the set without this tag.
+    pub fn without(self, tag: Tag) -> Self {
+        Self(self.0 & !Self::of(&[tag]).0)
+    }
+
     /// Returns the union.
     pub fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)

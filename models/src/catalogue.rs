@@ -4,6 +4,7 @@
 //! complete. There is no bound on the order, the delay and (where the network repeats) the number of
 //! deliveries, or on the moments of gossip.
 
+mod absences;
 mod changes;
 mod corner_cases;
 mod handshake;
@@ -300,6 +301,14 @@ pub const CATALOGUE: &[Model] = &[
     changes::REMOVE_DUPLICATES,
     changes::REMOVE_IMMEDIATE,
     changes::REPLACE,
+    absences::TRIM,
+    absences::TRIM_DUPLICATES,
+    absences::ABSENCE,
+    absences::REPAIR,
+    absences::REPAIR_IMMEDIATE,
+    absences::PERIODS,
+    absences::PERIODS_DUPLICATES,
+    absences::PERIODS_FORCED,
     readers::ANY_MEMBER,
     readers::SENT_TWICE,
     readers::CRASH,

@@ -1,11 +1,12 @@
-//! The changes of the members in a model, and the bounds of their search. `node/changes.rs` carries them out.
+//! The changes of the group in a model, and the bounds of their search. `node/changes.rs` and
+//! `node/absences.rs` carry them out.
 //!
 //! The numbers here are those of nodes: the founding members, a reader, and then the new replicas. The entry
 //! of a new replica in timestamps depends on the run.
 
 use std::fmt;
 
-/// One change of the members.
+/// One change of the members, or a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GroupChange {
     /// The next new replica becomes a member.
@@ -16,9 +17,15 @@ pub enum GroupChange {
     Expel(u16),
     /// This founding member stops forever at any moment, and is removed as lost.
     Lose(u16),
+    /// The members get a group record with a newer cut.
+    Renew,
+    /// The members get a group record that begins the next period.
+    EndPeriod,
 }
 
 /// The request for a change. After the last fault, it is repeated until it is carried out.
+///
+/// A member submits its renewals one after the other, and repeats them only until it has any group record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeRequest {
     /// The change.
@@ -40,6 +47,10 @@ pub struct Changes {
     pub prompt_votes: bool,
     /// Whether a removed replica can hear of its removal, and end, before the faults end.
     pub early_end: bool,
+    /// The replicas that can trim their logs at any moment before the faults end.
+    pub trims: &'static [u16],
+    /// The members that can ask once for a copy that they do not need, each with a source.
+    pub repairs: &'static [(u16, u16)],
 }
 
 impl GroupChange {
@@ -51,9 +62,14 @@ impl GroupChange {
     /// Returns the member that the change removes.
     pub fn removed(self) -> Option<u16> {
         match self {
-            Self::Join => None,
+            Self::Join | Self::Renew | Self::EndPeriod => None,
             Self::Leave(member) | Self::Expel(member) | Self::Lose(member) => Some(member),
         }
+    }
+
+    /// Returns whether the change keeps the members.
+    pub fn is_renewal(self) -> bool {
+        matches!(self, Self::Renew | Self::EndPeriod)
     }
 }
 
@@ -70,7 +86,14 @@ impl Changes {
 
     /// Returns these changes without further bounds.
     pub const fn of(requests: &'static [ChangeRequest]) -> Self {
-        Self { requests, early_gossip: None, prompt_votes: false, early_end: false }
+        Self {
+            requests,
+            early_gossip: None,
+            prompt_votes: false,
+            early_end: false,
+            trims: &[],
+            repairs: &[],
+        }
     }
 
     /// Sets [`Changes::early_gossip`].
@@ -88,7 +111,28 @@ impl Changes {
         Self { early_end: true, ..self }
     }
 
-    /// Returns whether the members never change.
+    /// Sets [`Changes::trims`].
+    pub const fn with_trims(self, replicas: &'static [u16]) -> Self {
+        Self { trims: replicas, ..self }
+    }
+
+    /// Sets [`Changes::repairs`].
+    pub const fn with_repairs(self, repairs: &'static [(u16, u16)]) -> Self {
+        Self { repairs, ..self }
+    }
+
+    /// Returns these changes with further requests, whose memory is never freed.
+    pub fn and(self, requests: &[ChangeRequest]) -> Self {
+        Self { requests: [self.requests, requests].concat().leak(), ..self }
+    }
+
+    /// Returns whether a node can install a copy as a member.
+    pub fn may_copy(&self, node: u16) -> bool {
+        self.trims.iter().any(|trimmer| *trimmer != node)
+            || self.repairs.iter().any(|(member, _)| *member == node)
+    }
+
+    /// Returns whether the cluster never gets a group record.
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
@@ -114,14 +158,24 @@ impl fmt::Display for Changes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, request) in self.requests.iter().enumerate() {
             if index > 0 {
-                f.write_str(if request.after > 0 { ", then " } else { " while " })?;
+                let follows =
+                    request.change.is_renewal() && self.requests[index - 1].change.is_renewal();
+                f.write_str(if request.after > 0 || follows { ", then " } else { " while " })?;
             }
             match request.change {
                 GroupChange::Join => f.write_str("a replica joins")?,
                 GroupChange::Leave(member) => write!(f, "rm{member} leaves")?,
                 GroupChange::Expel(member) => write!(f, "rm{member} is removed although it runs")?,
                 GroupChange::Lose(member) => write!(f, "rm{member} is lost and removed")?,
+                GroupChange::Renew => f.write_str("the group is renewed")?,
+                GroupChange::EndPeriod => f.write_str("a period ends")?,
             }
+        }
+        for replica in self.trims {
+            write!(f, "; rm{replica} can trim")?;
+        }
+        for (member, source) in self.repairs {
+            write!(f, "; rm{member} can take a copy of rm{source}")?;
         }
         if let Some(links) = self.early_gossip {
             let links: Vec<_> = links.iter().map(|(a, b)| format!("rm{a} to rm{b}")).collect();

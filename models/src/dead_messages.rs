@@ -2,11 +2,12 @@
 
 use crate::{
     application::Application,
+    changes::GroupChange,
     node::{ClientNodeState, MemberState, ReplicaNode, ReplicaNodeState},
 };
 use chinwag::{
     ReplicaId, RequestId, Timestamp,
-    protocol::{Message, Phase, Sequencing},
+    protocol::{GroupAction, Message, Phase, Sequencing},
 };
 
 /// Returns whether the message can never affect this replica again.
@@ -24,6 +25,12 @@ pub(crate) fn is_dead_at_replica(
         (_, Message::Gossip(_) | Message::Update(_)) if node.node.is_reader() => return false,
         (MemberState::Restored, Message::Update(_)) => return !node.handshakes,
         (_, Message::Tell { .. }) => return false,
+        // The end of a period removes the knowledge that a request is finished.
+        (_, Message::Update(_) | Message::Sequencing(Sequencing::Forward(_)))
+            if node.changes.is_some_and(|role| role.changes.contains(GroupChange::EndPeriod)) =>
+        {
+            return false;
+        }
         _ => {}
     }
     let mut src = src;
@@ -43,6 +50,12 @@ pub(crate) fn is_dead_at_replica(
             }
             Message::Gossip(gossip) if gossip.group.sender.epoch > replica.epoch() => return false,
             _ if !is_member => return group.has_had(name),
+            // A copy restarts the member, and can have fewer discarded records.
+            Message::Gossip(_)
+                if node.changes.is_some_and(|role| role.changes.may_copy(role.place)) =>
+            {
+                return false;
+            }
             Message::Gossip(gossip) => {
                 let confirmed = if local.crashes == 0 { local.state.epoch_by_peer[src] } else { 0 };
                 if gossip.group.sender.epoch > confirmed || !gossip.table.is_empty() {
@@ -50,7 +63,11 @@ pub(crate) fn is_dead_at_replica(
                 }
             }
             Message::Sequencing(Sequencing::Command(command)) => {
-                return command.changes < group.changes;
+                let is_overtaken = match command.action {
+                    GroupAction::Renew { epoch, .. } => epoch < group.epoch,
+                    _ => false,
+                };
+                return command.changes < group.changes || is_overtaken;
             }
             Message::Sequencing(vote) => {
                 if let Some(epoch) = vote.epoch().filter(|epoch| *epoch != replica.epoch()) {
@@ -63,10 +80,10 @@ pub(crate) fn is_dead_at_replica(
     match message {
         Message::Update(update) => is_finished(node, local, update.id),
         Message::Gossip(gossip) => {
-            // After a crash, the table contains only discarded records.
+            // After a crash, the table contains only the discarded records that every member has.
             let floor = |row: usize| match local.crashes {
                 0 => &local.state.known_by_peer[row],
-                _ => replica.discarded(),
+                _ => replica.everywhere(),
             };
             let beyond = |known: &Timestamp| known.covers(&gossip.ts) && *known != gossip.ts;
             let rows = gossip.table.iter().enumerate();

@@ -14,7 +14,7 @@ use crate::{
 use chinwag::{
     ReplicaId, Timestamp,
     protocol::{
-        RecordKey, Rules, Serial,
+        MemberState, RecordKey, Rules, Serial,
         rules::{Repeat, STANDARD, first_beyond},
     },
     testing::seeded::SeededBug,
@@ -294,6 +294,34 @@ pub const BUGS: &[Bug] = bugs! {
     "forgets the barrier of a member that left", "the leader asks all members",
         { inherits_barrier: |_, _| false } => killed("leave-immediate", "every change of the members is finished");
 
+    // ---- long absences ----
+    "trims beyond the cut", "a peer that lacks the records takes a copy",
+        { trimmable: |_, held| held.clone() } => killed("trim", "one of two members can give the other a copy");
+    "drops identifiers with a trimmed record", "the record has left the log",
+        { is_common: |_, _| true } => killed("trim-duplicates", "a late duplicate is never recorded again");
+    "assumes at start that peers have trimmed records", "discarded records are everywhere",
+        { knows_at_start: |_, discarded, _| discarded.clone() } => killed("absence", "a replica never overestimates the data of a peer");
+    "never takes a copy as a member", "gossip brings every record",
+        { needs_copy: |_, _| false } => killed("absence", "gossip terminates");
+    "installs any copy", "the source is up to date",
+        { may_install: |_, _| true } => killed("repair", "the log has no gaps");
+    "drops its own log with a copy", "the copy has everything",
+        { replays_log: || false } => killed("absence", "only a lost member loses records");
+    "takes over the votes in a copy", "the copy replaces the whole state",
+        { keeps_own_votes: || false } => killed("repair-immediate", "an immediate update has one place among all updates");
+
+    // ---- periods ----
+    "records updates of old periods", "an unknown identifier is new",
+        { is_in_window: |period, own| period <= own + 1 } => killed("periods", "an update is applied at most once");
+    "repeats an update in a later period", "the update was refused",
+        { repeat_in: |_, latest| latest } => killed("periods", "an update is applied at most once");
+    "moves members that have not confirmed", "they will learn the period",
+        { moves: |_| true } => killed("periods-duplicates", "a late duplicate is never recorded again");
+    "drops a member's previous window", "the member has moved",
+        { may_have_recorded: |period, own, _| period.abs_diff(own) <= 1 } => killed("periods-duplicates", "a late duplicate is never recorded again");
+    "never drops old periods", "acknowledgements empty the tables",
+        { is_recent: |_, _| true } => killed("periods", "old identifiers eventually expire");
+
     // ---- readers ----
     "never tells a reader that it is too old", "the log has all records that anyone lacks",
         { is_too_old: |_, _| false } => killed("reader-crash", "gossip terminates");
@@ -455,6 +483,14 @@ pub const BUGS: &[Bug] = bugs! {
     "becomes a member before it has caught up", { may_become_member: |_, _, _| true } => test;
     "votes for a group without its cut", { may_vote: |prev, held| held.ordered() >= prev.ordered() } => test;
     "joins without a barrier", { first_barrier: |_| 0 } => test;
+
+    // ---- found by tests: periods ----
+    "records updates of later periods", { is_in_window: |period, own| period + 1 >= own } => test;
+    "drops a member's present window", { may_have_recorded: |period, _, previous| period.abs_diff(previous) <= 1 } => test;
+    "drops identifiers of later periods", { is_recent: |period, newest| period.abs_diff(newest) <= 1 } => test;
+    "drops the window of a lost member", { keeps_window: |state| state == MemberState::Active } => test;
+    "expires identifiers of blocked records", { keeps_blocked_identifiers: || false } => test;
+    "orders expired updates", { may_order: |_| true } => test;
 
     // ---- found by the simulator ----
     "host: starts without a grace period", { Host(HostMutation::NoGracePeriod) } => simulator;

@@ -3,7 +3,7 @@
 //! A feature is a kind of request, a fault, a setting or a low limit. The models of the catalogue are written
 //! by hand, and are larger.
 
-use crate::changes::{Changes, GroupChange};
+use crate::changes::{ChangeRequest, GroupChange};
 use crate::model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, Restart, ServiceKind};
 use std::sync::LazyLock;
 
@@ -42,8 +42,10 @@ const fn setting(
     Feature { name, requests, change: Some(change) }
 }
 
-const LEAVE: Changes = Changes::of(&[GroupChange::Leave(0).at(0)]);
-const REMOVE: Changes = Changes::of(&[GroupChange::Expel(0).at(1)]);
+const RENEWAL: [ChangeRequest; 1] = [GroupChange::Renew.at(0)];
+
+/// The first period expires with the third renewal. The last fault is followed by that one.
+const TWO_PERIODS: [ChangeRequest; 2] = [GroupChange::EndPeriod.at(0); 2];
 
 /// All features. A join is none, because the runs to the end of its pairs would take a minute.
 /// `tell` is the first one, because its requests name the second client.
@@ -63,8 +65,10 @@ pub const FEATURES: &[Feature] = &[
     setting("ring", &["u"], |m| { m.writable = 3; m.links = Links::Ring }),
     setting("read-only", &["uq"], |m| m.read_only = 1),
     setting("reader", &["uq"], |m| m.has_reader = true),
-    setting("leave", &["uq"], |m| m.changes = LEAVE),
-    setting("remove", &["uq"], |m| m.changes = REMOVE),
+    setting("leave", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Leave(0).at(0)])),
+    setting("remove", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Expel(0).at(1)])),
+    setting("copy", &["uq"], |m| m.changes = m.changes.and(&RENEWAL).with_trims(&[0]).with_repairs(&[(1, 0)])),
+    setting("periods", &["uu"], |m| m.changes = m.changes.and(&TWO_PERIODS)),
     setting("outage", &["f"], |m| { m.writable = 3; m.outage = &[0]; m.late_gossip = true }),
     setting("loss", &["uq"], |m| m.network = NetworkModel::Lossy),
     setting("duplicates", &["uq"], |m| m.network = NetworkModel::DuplicatesAll),
@@ -103,25 +107,25 @@ const OF_GOSSIP: &[&str] = &[
     "held-replies",
 ];
 
+/// The features that need a group record.
+const OF_GROUPS: &[&str] = &["leave", "remove", "copy", "periods"];
+
+/// The features that exclude all of [`OF_GROUPS`], with the reason.
+const WITHOUT_GROUPS: &[(&str, &str)] = &[
+    ("read-only", "both set the members"),
+    ("outage", "an outage is not combined with group records"),
+    ("handshake", "the questions after a start know no group records"),
+    ("old-copy", "the questions after a start know no group records"),
+    ("forged", "the properties cannot tell a lost update from an invented one"),
+];
+
 /// Groups of features that exclude each other, with the reason.
 const EXCLUSIVE: &[(&[&str], &str)] = &[
     (&["one-replica", "three-replicas", "ring", "outage"], "both set the number of replicas"),
     (&["handshake", "old-copy"], "both set the questions after a start"),
-    (&["leave", "remove", "read-only"], "both set the members"),
-    (&["leave", "remove", "outage"], "an outage is not combined with changes of the members"),
-    (
-        &["leave", "remove", "handshake", "old-copy"],
-        "the questions after a start know only founding members",
-    ),
-    (
-        &["leave", "remove", "forged"],
-        "the properties cannot tell a lost update from an invented one",
-    ),
+    (&["leave", "remove"], "both set the members"),
     (&["leave", "remove", "subscribers"], "only the runtime follows a feed over a gap"),
-    (
-        &["leave", "remove", "fragments"],
-        "a voter pulls the cut without end if the last fragment always comes first",
-    ),
+    (&["copy", "one-replica"], "a copy needs a second member"),
     (&["leave", "remove", "one-replica"], "a cluster needs one member at least"),
     (&["leave", "remove", "held-replies"], "a single member cannot wait for a second one"),
     (&["old-copy", "outage"], "both stop the first replica"),
@@ -143,7 +147,9 @@ pub fn left_out() -> impl Iterator<Item = (String, &'static str)> {
 /// Returns the reason why two of these features exclude each other, if they do.
 pub fn conflict(features: &[&str]) -> Option<&'static str> {
     let count = |names: &[&str]| names.iter().filter(|name| features.contains(name)).count();
-    EXCLUSIVE.iter().find(|(names, _)| count(names) > 1).map(|(_, reason)| *reason)
+    let exclusive = EXCLUSIVE.iter().find(|(names, _)| count(names) > 1).map(|(_, reason)| *reason);
+    let excluded = WITHOUT_GROUPS.iter().find(|(name, _)| features.contains(name));
+    exclusive.or(excluded.filter(|_| count(OF_GROUPS) > 0).map(|(_, reason)| *reason))
 }
 
 fn pairs() -> impl Iterator<Item = (&'static Feature, &'static Feature)> {

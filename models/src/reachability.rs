@@ -31,6 +31,9 @@ const IMMEDIATE: &str = "an immediate update is applied at two replicas";
 const COMPETE: &str = "two proposals compete for one position";
 const NEW_MEMBER: &str = "a new member records an update";
 const REMOVED: &str = "a member is removed";
+const TRIMMED: &str = "a log is trimmed";
+const MEMBER_COPIED: &str = "a member takes a copy";
+const EXPIRED: &str = "the identifiers of a period expire";
 const INHERITED: &str = "a new leader completes the proposal of another one";
 
 const REQUIRED: &[(&[&str], &[&str])] = &[
@@ -85,6 +88,14 @@ const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["remove-three", "remove-four", "remove-fragments", "remove-immediate"], &[REMOVED]),
     (&["remove-duplicates"], &[REMOVED, RECORDED_TWICE]),
     (&["replace"], &[NEW_MEMBER, "a new member takes the entry of an earlier one"]),
+    (&["trim"], &[TRIMMED]),
+    (&["trim-duplicates"], &[TRIMMED, RECORDED_TWICE]),
+    (&["absence"], &[TRIMMED, MEMBER_COPIED]),
+    (&["repair"], &[MEMBER_COPIED, DISCARDED]),
+    (&["repair-immediate"], &[MEMBER_COPIED, UPDATE_WAITS]),
+    (&["periods"], &[EXPIRED, "an update of a later period is recorded"]),
+    (&["periods-forced"], &[EXPIRED, ORDERED]),
+    (&["periods-duplicates"], &[EXPIRED, RECORDED_TWICE]),
     (&["reader", "reader-crash"], &[COPIED, OWN_WRITES, QUERY_WAITS]),
     (&["reader-sent-twice"], &[COPIED, RECORDED_TWICE]),
     (&["reader-vote"], &[COPIED, ORDERED]),

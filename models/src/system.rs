@@ -332,6 +332,12 @@ impl engine::System for System {
         self.model.network != NetworkModel::Reorders || !self.model.changes.is_empty()
     }
 
+    /// A voter pulls again after a last fragment with a gap, and the answer would overtake the first one
+    /// again.
+    fn is_urgent(&self, message: &Self::Message) -> bool {
+        matches!(message, Message::Gossip(gossip) if !gossip.complete)
+    }
+
     fn may_be_obsolete(&self, message: &Self::Message) -> bool {
         matches!(message, Message::Query { .. })
     }
@@ -388,6 +394,9 @@ impl engine::System for System {
             NodeEvent::Membership(MembershipEvent::Lost) => "lost",
             NodeEvent::Membership(MembershipEvent::Submit(_)) => "command submitted",
             NodeEvent::Membership(MembershipEvent::Heartbeat) => "heartbeat",
+            NodeEvent::Membership(MembershipEvent::Renew) => "renewal",
+            NodeEvent::Membership(MembershipEvent::Trim) => "trim",
+            NodeEvent::Membership(MembershipEvent::Repair(_)) => "repair",
         }
     }
 

@@ -1,5 +1,5 @@
-//! Random runs with changes of the members and all features together. Each run ends with a fair
-//! continuation, and every property is judged.
+//! Random runs with changes of the members, trimming, periods and all other features together. Each run ends
+//! with a fair continuation, and every property is judged.
 
 use chinwag::protocol::{Limits, Rules, rules::STANDARD};
 use chinwag_models::{
@@ -14,6 +14,7 @@ use chinwag_models::{
     system::{NodeEvent, System},
 };
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus, seq::SliceRandom};
+use std::collections::BTreeSet;
 
 type Message = chinwag::protocol::Message<Application>;
 
@@ -28,6 +29,21 @@ const ROUNDS_MAX: usize = 60;
 
 /// Maximum number of deliveries in one round.
 const DELIVERIES_MAX: usize = 500;
+
+/// Maximum number of requested renewals in one run.
+const RENEWALS_MAX: usize = 8;
+
+/// An absence lasts for this number of random stretches, because each renewal needs a vote and gossip.
+const ABSENCE_PHASES: usize = 3;
+
+/// The features of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mix {
+    /// Changes of the members.
+    Changes,
+    /// Renewals, trimming and repairs, mostly together with changes of the members.
+    Absences,
+}
 
 /// One random run.
 struct Walk {
@@ -100,11 +116,41 @@ fn random_model(random: &mut Xoshiro256PlusPlus) -> Model {
     }
 }
 
+/// Adds renewals, trimming and repairs to a model.
+fn add_absences(model: &mut Model, random: &mut Xoshiro256PlusPlus) {
+    // Of fewer members, none can be absent during a renewal.
+    if random.random() {
+        model.writable = model.writable.max(3);
+    }
+    let nodes = model.membership_with_reader().replicas;
+    let mut renewals = Vec::new();
+    for _ in 0..random.random_range(1..=RENEWALS_MAX) {
+        let change =
+            if random.random_ratio(1, 4) { GroupChange::Renew } else { GroupChange::EndPeriod };
+        renewals.push(change.at(random.random_range(0..model.writable)));
+    }
+    let mut repairs = Vec::new();
+    for member in (0..nodes).filter(|_| nodes > 1) {
+        let source = (member + random.random_range(1..nodes)) % nodes;
+        repairs.extend(random.random_ratio(1, 3).then_some((member, source)));
+    }
+    let changes = model.changes.and(&renewals).with_repairs(repairs.leak());
+    model.changes = changes.with_trims(Vec::from_iter(0..nodes).leak());
+    // Without changes, the members stay long enough for several periods.
+    if random.random_ratio(1, 3) {
+        model.changes.requests = renewals.leak();
+        model.changes.repairs = &[];
+    }
+}
+
 impl Walk {
     /// Runs the walk of a seed until its end or its first violation.
-    fn run(seed: u64, rules: &'static Rules, story: Option<Vec<String>>) -> Self {
+    fn run((mix, seed): (Mix, u64), rules: &'static Rules, story: Option<Vec<String>>) -> Self {
         let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
         let mut model = random_model(&mut random);
+        if mix == Mix::Absences {
+            add_absences(&mut model, &mut random);
+        }
         if model.copies > 1 || random.random() {
             let homes = (0..3).map(|_| random.random_range(0..model.writable)).collect::<Vec<_>>();
             model.replica_choice = ReplicaChoice::Home(homes.leak());
@@ -123,12 +169,19 @@ impl Walk {
         for (node, start) in starts.into_iter().enumerate() {
             walk.take(node, start, || "starts".to_owned());
         }
-        walk.take_random_steps();
+        if mix == Mix::Absences {
+            let absent = walk.random.random_range(0..usize::from(model.writable));
+            for _ in 0..ABSENCE_PHASES {
+                walk.take_random_steps(Some(absent));
+            }
+        }
+        walk.take_random_steps(None);
         walk.continue_fairly();
         walk
     }
 
-    fn take_random_steps(&mut self) {
+    /// Takes some steps, during which the node `absent` reaches only clients.
+    fn take_random_steps(&mut self, absent: Option<usize>) {
         let loss = [0, 5, 20][self.random.random_range(0..3)];
         // The messages to and from one node are late for a while.
         let mut slow = usize::MAX;
@@ -145,7 +198,14 @@ impl Walk {
             }
             let index = self.random.random_range(0..self.in_flight.len());
             let node = self.random.random_range(self.in_flight[index].to.receivers());
-            if [node, self.in_flight[index].src].contains(&slow) {
+            let ends = [node, self.in_flight[index].src];
+            let are_replicas =
+                ends.iter().all(|end| matches!(self.locals[*end], NodeState::Replica(_)));
+            let is_cut = are_replicas && absent.is_some_and(|absent| ends.contains(&absent));
+            if is_cut && self.random.random() {
+                self.in_flight.swap_remove(index);
+            }
+            if is_cut || ends.contains(&slow) {
                 continue;
             }
             let envelope = self.in_flight.swap_remove(index);
@@ -165,7 +225,8 @@ impl Walk {
         events.shuffle(&mut self.random);
         let Some(event) = events.pop() else { return };
         let rarity = match event {
-            NodeEvent::Crash | NodeEvent::Membership(MembershipEvent::Lost) => 10,
+            NodeEvent::Crash
+            | NodeEvent::Membership(MembershipEvent::Lost | MembershipEvent::Repair(_)) => 10,
             NodeEvent::Timer(chinwag::protocol::Timer::Order) => 3,
             NodeEvent::Timer(_) | NodeEvent::Membership(_) => 1,
         };
@@ -280,22 +341,44 @@ impl Walk {
     }
 }
 
+/// Asserts that no walk violates a property. Returns the reachability checks that the walks have fulfilled.
+fn assert_properties(mix: Mix) -> BTreeSet<&'static str> {
+    let mut seen = BTreeSet::new();
+    for seed in 0..WALKS {
+        let walk = Walk::run((mix, seed), &STANDARD, None);
+        assert!(walk.violated().is_empty(), "{}", story_of((mix, seed), &STANDARD));
+        let found = walk.system.properties().iter().filter(|p| p.is_found_by(walk.verdict));
+        seen.extend(found.map(|p| p.name));
+    }
+    seen
+}
+
 /// Describes the model, the steps and the last state of the walk of a seed.
-fn story_of(seed: u64, rules: &'static Rules) -> String {
+fn story_of(seed: (Mix, u64), rules: &'static Rules) -> String {
     let walk = Walk::run(seed, rules, Some(Vec::new()));
     let model = chinwag_models::explain::describe_model(&walk.system.model, None);
     let states = walk.locals.iter().map(|local| describe(local).to_string());
     let lines: Vec<_> = walk.story.iter().flatten().cloned().chain(states).collect();
-    format!("{}\n{model}\nseed {seed} violates {:?}", lines.join("\n"), walk.violated())
+    format!("{}\n{model}\nseed {seed:?} violates {:?}", lines.join("\n"), walk.violated())
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn random_changes_keep_every_property() {
-    for seed in 0..WALKS {
-        let walk = Walk::run(seed, &STANDARD, None);
+    assert_properties(Mix::Changes);
+}
 
-        assert!(walk.violated().is_empty(), "{}", story_of(seed, &STANDARD));
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn random_absences_keep_every_property() {
+    let seen = assert_properties(Mix::Absences);
+
+    for witness in [
+        "a member takes a copy",
+        "the identifiers of a period expire",
+        "an update of a later period is recorded",
+    ] {
+        assert!(seen.contains(witness), "no run has reached `{witness}`");
     }
 }
 
@@ -315,7 +398,9 @@ fn random_changes_find_their_seeded_bugs() {
     ];
 
     for (bug, property) in bugs {
-        let finds = |seed| Walk::run(seed, rules_of(bug), None).violated().contains(&property);
+        let finds = |seed| {
+            Walk::run((Mix::Changes, seed), rules_of(bug), None).violated().contains(&property)
+        };
         assert!((0..WALKS).any(finds), "no run finds `{bug}`");
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     changes::{
         Changes,
-        GroupChange::{Expel, Join, Leave, Lose},
+        GroupChange::{Expel, Join, Leave, Lose, Renew},
     },
     model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},
 };
@@ -139,17 +139,18 @@ pub const LEAVE_FOUR: Model = Model {
     ..DEFAULTS
 };
 
-/// The member that leaves has the only copy of a record of the member that is removed later.
+/// The member that leaves has the only copy of a record of the member that is removed later. The renewal
+/// makes the third member the leader.
 pub const LEAVE_ONLY_COPY: Model = Model {
     name: "leave-only-copy",
     purpose: "a member that leaves with the only copy of a record of a lost member",
     writable: 3,
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[0]),
-    changes: Changes::of(&[Join.at(2), Leave(1).at(1).after(1), Expel(0).at(2).after(2)])
+    changes: Changes::of(&[Renew.at(2), Leave(1).at(1), Expel(0).at(2).after(1)])
         .with_gossip(&[(0, 1)])
         .with_prompt_votes(),
-    expected_size: (47, 8),
+    expected_size: (78, 8),
     ..DEFAULTS
 };
 

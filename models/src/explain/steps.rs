@@ -199,5 +199,10 @@ pub fn describe_event(event: &NodeEvent) -> String {
             format!("is asked for change {} of the model", index + 1)
         }
         NodeEvent::Membership(MembershipEvent::Heartbeat) => "sends heartbeats".to_owned(),
+        NodeEvent::Membership(MembershipEvent::Renew) => "asks for a renewal".to_owned(),
+        NodeEvent::Membership(MembershipEvent::Trim) => "trims its log".to_owned(),
+        NodeEvent::Membership(MembershipEvent::Repair(source)) => {
+            format!("asks {source:?} for a copy")
+        }
     }
 }

@@ -62,6 +62,8 @@ pub fn explain_violation(
         "each epoch has one group" => members::groups(view),
         "only a lost member loses records" => members::lost_records(view),
         "every change of the members is finished" => members::unfinished(view),
+        "one of two members can give the other a copy" => members::impossible_copies(view),
+        "old identifiers eventually expire" => members::old_periods(view),
         "no handler panics" => well_formedness::panics(view),
         "a majority makes progress while a minority stays down" => {
             [ordered::ballots(view), final_states::not_answered(view)].concat()

@@ -52,10 +52,17 @@ pub struct ChangeState {
     /// The entry of the replica, or [`ReplicaId::READER`].
     pub id: ReplicaId,
     /// The requests that the replica has got before the last fault, as bits.
-    submitted: u8,
+    submitted: u16,
     has_sent_heartbeats: bool,
     /// The members that have told this replica of its removal. A crash loses them.
     pub(super) told_by: BTreeSet<ReplicaId>,
+    /// Whether the member waits for a copy. A crash ends that.
+    pub(super) wants_copy: bool,
+    pub(super) has_asked_for_repair: bool,
+    /// Ghost: the replica has trimmed its log, or has the copy of a replica that had.
+    pub has_trimmed: bool,
+    /// Ghost: the replica has installed a copy as a member.
+    pub has_installed_copy: bool,
     /// Ghost: the state that the replica must reach.
     pub goal: Goal,
     /// Ghost: the groups that the replica has entered.
@@ -86,6 +93,10 @@ impl ChangeRole {
             submitted: 0,
             has_sent_heartbeats: false,
             told_by: BTreeSet::new(),
+            wants_copy: false,
+            has_asked_for_repair: false,
+            has_trimmed: false,
+            has_installed_copy: false,
             goal,
             groups: Vec::new(),
             held_at_leave: None,
@@ -120,6 +131,10 @@ impl ChangeRole {
             }
             GroupChange::Leave(member) => (is_safe && member == self.place)
                 .then(|| GroupAction::Leave { id: ReplicaId(member), held: Timestamp::zero(0) }),
+            GroupChange::Renew | GroupChange::EndPeriod => {
+                let ends_period = request.change == GroupChange::EndPeriod;
+                Some(GroupAction::Renew { epoch: group.epoch, ends_period })
+            }
             GroupChange::Expel(_) if !is_safe => None,
             GroupChange::Expel(member) | GroupChange::Lose(member) => {
                 (member != self.place).then_some(GroupAction::RemoveLost { id: ReplicaId(member) })
@@ -153,6 +168,7 @@ impl ReplicaNode {
         }
         let is_leaving = local.state.replica.leave().is_some();
         let mut events = Vec::new();
+        let mut has_earlier_renewal = false;
         for (index, request) in (0..).zip(role.changes.requests) {
             // A stored command must take effect without a repetition.
             let is_stored = match request.change {
@@ -160,7 +176,16 @@ impl ReplicaNode {
                 _ => local.state.sequencer.command.is_some(),
             };
             let is_new = request.at == role.place && state.submitted >> index & 1 == 0;
-            let is_due = if is_fair { !is_stored } else { is_new };
+            let is_due = if request.change.is_renewal() {
+                let is_next = is_new && !has_earlier_renewal;
+                has_earlier_renewal |= is_new;
+                let is_first = request.at == role.place && local.state.replica.epoch() == 0;
+                !is_stored && (is_next || is_fair && is_first)
+            } else if is_fair {
+                !is_stored
+            } else {
+                is_new
+            };
             if is_due && self.command(local, index).is_some() {
                 events.push(MembershipEvent::Submit(index));
             }
@@ -168,6 +193,9 @@ impl ReplicaNode {
         let may_be_removed = is_leaving || role.changes.contains(GroupChange::Expel(role.place));
         if may_be_removed && (is_fair || role.changes.early_end && !state.has_sent_heartbeats) {
             events.push(MembershipEvent::Heartbeat);
+        }
+        if is_fair && self.wants_last_renewal(local) {
+            events.push(MembershipEvent::Renew);
         }
         events
     }
@@ -188,11 +216,18 @@ impl ReplicaNode {
         index: u8,
     ) -> (ReplicaNodeState, Vec<Outgoing>) {
         let command = self.command(local, index).expect("only valid commands are events");
-        let me = Sender::Replica(self.place_of(local, self.node.id));
-        let message = Message::Sequencing(Sequencing::Command(command));
-        let (mut next, sends) = self.step(local, Input::Message(me, message));
+        let (mut next, sends) = self.handle_own_command(local, command);
         state_mut(&mut next).submitted |= 1 << index;
         (next, sends)
+    }
+
+    pub(super) fn handle_own_command(
+        &self,
+        local: &ReplicaNodeState,
+        command: GroupCommand,
+    ) -> (ReplicaNodeState, Vec<Outgoing>) {
+        let me = Sender::Replica(self.place_of(local, self.node.id));
+        self.step(local, Input::Message(me, Message::Sequencing(Sequencing::Command(command))))
     }
 
     /// Sends a heartbeat to each member that this replica knows.
@@ -306,12 +341,18 @@ impl ReplicaNode {
                 _ => {}
             }
         }
+        let is_gossip = matches!(input, Input::Message(_, Message::Gossip(_)));
+        let reports_loss = fx.events.iter().any(|event| matches!(event, Event::StateLost { .. }));
+        if self.step_properties && is_gossip && reports_loss {
+            next.violations |= violation::LOSS;
+        }
+        self.check_promises(before, next);
+    }
+
+    /// Checks that the state after a step is sound, and keeps the records and the promises of the one before.
+    pub(super) fn check_promises(&self, before: &ReplicaNodeState, next: &mut ReplicaNodeState) {
         if !self.step_properties {
             return;
-        }
-        let is_gossip = matches!(input, Input::Message(_, Message::Gossip(_)));
-        if is_gossip && fx.events.iter().any(|event| matches!(event, Event::StateLost { .. })) {
-            next.violations |= violation::LOSS;
         }
         // A peer can have heard of each earlier promise. That must not stop the replica after a restart.
         let votes = before.state.replica.votes();
@@ -377,6 +418,6 @@ pub(super) fn describe(body: &[u8]) -> &'static str {
     }
 }
 
-fn state_mut(local: &mut ReplicaNodeState) -> &mut ChangeState {
+pub(super) fn state_mut(local: &mut ReplicaNodeState) -> &mut ChangeState {
     local.changes.as_mut().expect("only a model with changes has these events")
 }

@@ -3,13 +3,14 @@
 use super::{DriverMutation, Outgoing, client_step::ClientStep, panics, violation};
 use crate::{
     application::{Answer, Application, Operations, Tag, Tags},
+    dead_messages::is_answered,
     system::UNANSWERED_RETRIES_MAX,
 };
 use chinwag::{
     RequestId, Timestamp,
     protocol::{
-        Destination, Effects, Event, FrontEnd, FrontEndState, Input, Message, Refusal, Request,
-        Sender,
+        Cancel, Destination, Effects, Event, FrontEnd, FrontEndState, Input, Message, Refusal,
+        Request, Sender,
     },
 };
 
@@ -39,7 +40,7 @@ pub struct ClientNode {
     pub script: Vec<ClientAction>,
     /// The replica for each request, by its number. Without a route, any replica.
     pub route: Option<&'static [u16]>,
-    /// How often the client may time out.
+    /// How often the client may time out. Afterwards, it gives up an update that is outside a window.
     pub retries: u8,
     /// How often the client may lose its state and start again, under the next incarnation.
     pub restarts: u8,
@@ -107,7 +108,8 @@ pub struct ClientNodeState {
     pub retries: u8,
     /// Restarts so far.
     pub restarts: u8,
-    /// Ghost: updates that were in progress at a restart. They may be lost, because nobody repeats them.
+    /// Ghost: updates that were in progress at a restart, or were given up after a refusal. They may be lost,
+    /// because nobody repeats them.
     pub abandoned: Tags,
     /// How often it asked again since the last answer, if it gives up.
     pub unanswered_retries: u8,
@@ -186,7 +188,20 @@ impl ClientNode {
         if let Input::Message(Sender::FrontEnd(from), Message::Tell { body, .. }) = &input {
             self.receive_client_message(&mut next, from.0, body);
         }
-        self.handle(&mut next, input, &mut fx);
+        if let Input::Message(_, Message::Refused { id, reason: Refusal::OutsideWindow { .. } }) =
+            input
+        {
+            // A session ignores the refusal of a request that has ended.
+            if is_answered(local, &id) {
+                return (next, Vec::new());
+            }
+            self.handle(&mut next, input, &mut fx);
+            if next.retries == 0 {
+                self.give_up(&mut next, id.serial.number, &mut fx);
+            }
+        } else {
+            self.handle(&mut next, input, &mut fx);
+        }
         let events = std::mem::take(&mut fx.events);
         self.react(local, &mut next, events, &mut |next, request| {
             self.handle(next, Input::Request(request), &mut fx);
@@ -242,6 +257,22 @@ impl ClientNode {
         }
         fx.sends.append(&mut own.sends);
         fx.events.append(&mut own.events);
+    }
+
+    /// Gives up an update, which may or may not take effect. The later requests do not depend on it.
+    fn give_up(&self, local: &mut ClientNodeState, number: u64, fx: &mut Effects<Application>) {
+        let Some(tag) = tag(&local.state.in_flight[&number].request) else { return };
+        local.abandoned = local.abandoned.with(tag);
+        local.own = local.own.without(tag);
+        for cause in local.dependencies.iter_mut().chain(&mut local.required) {
+            cause.own = cause.own.without(tag);
+        }
+        for request in &mut local.state.outbox {
+            if let Request::Tell { body, .. } = request {
+                *body = told_in(body).without(tag).0.to_le_bytes().to_vec();
+            }
+        }
+        self.handle(local, Input::Cancel(Cancel::InFlight { number }), fx);
     }
 
     /// The front end in its present incarnation.
@@ -303,8 +334,7 @@ impl ClientNode {
 
     /// Handles a message from another client.
     pub fn receive_client_message(&self, next: &mut ClientNodeState, from: u64, body: &[u8]) {
-        let word: [u8; 4] = body.try_into().expect("clients of a model tell four bytes");
-        next.told = next.told.union(Tags(u32::from_le_bytes(word)));
+        next.told = next.told.union(told_in(body));
         if next.heard >> from & 1 == 0 {
             next.heard |= 1 << from;
             self.record(next, ClientEvent::Heard(from));
@@ -414,6 +444,11 @@ impl ClientNode {
             local.history.push(event);
         }
     }
+}
+
+/// Returns the updates that a message between clients mentions.
+fn told_in(body: &[u8]) -> Tags {
+    Tags(u32::from_le_bytes(body.try_into().expect("clients of a model tell four bytes")))
 }
 
 /// The update that a request asks for.

@@ -97,8 +97,8 @@ impl ClientStep<'_> {
                         let (Request::Update(op) | Request::Independent(op)) = &sent.request else {
                             return false;
                         };
-                        (&update.prev, update.acknowledged, &update.op)
-                            == (&sent.prev, sent.acknowledged, op)
+                        (&update.prev, update.acknowledged, update.period, &update.op)
+                            == (&sent.prev, sent.acknowledged, sent.period, op)
                     })
                 }
             }

@@ -3,6 +3,7 @@
 
 use super::{
     Outgoing, ReplicaNode, ReplicaNodeState,
+    absences::{self, COPY},
     changes::{self, REMOVAL},
     handshake::{self, HANDSHAKE},
     reader::{self, READER},
@@ -63,20 +64,28 @@ pub enum MembershipEvent {
     Submit(u8),
     /// The replica sends heartbeats, after which a member can tell it of its removal.
     Heartbeat,
+    /// The member asks for a renewal after the last fault, so that the oldest identifiers expire.
+    Renew,
+    /// The replica trims its log as far as the protocol allows.
+    Trim,
+    /// The member asks this node for a copy, although it lacks no trimmed record.
+    Repair(ReplicaId),
 }
 
-/// The copy for a reader: the data, and the ghost state of its source.
+/// The copy for a reader or a member: the data, and the ghost state of its source.
 #[derive(Serialize, Deserialize)]
 pub(super) struct StateTransfer {
-    replica: Replica<Application>,
+    pub replica: Replica<Application>,
     received: BTreeMap<RecordKey, Arc<LogRecord<Application>>>,
     forgotten: BTreeSet<RequestId>,
+    has_trimmed: bool,
 }
 
 impl StateTransfer {
     pub fn of(source: &ReplicaNodeState) -> Self {
         let ReplicaNodeState { disk, received, forgotten, .. } = source.clone();
-        Self { replica: disk, received, forgotten }
+        let has_trimmed = source.changes.as_ref().is_some_and(|state| state.has_trimmed);
+        Self { replica: disk, received, forgotten, has_trimmed }
     }
 
     /// Replaces the disk and the ghost state of a replica.
@@ -84,6 +93,9 @@ impl StateTransfer {
         next.received = self.received;
         next.forgotten = self.forgotten;
         next.disk = self.replica;
+        if let Some(state) = &mut next.changes {
+            state.has_trimmed = self.has_trimmed;
+        }
     }
 }
 
@@ -97,6 +109,7 @@ impl ReplicaNode {
             self.handshake_events(local),
             this.polls(local, false),
             changes,
+            this.absence_events(local),
         ]
         .concat()
     }
@@ -156,6 +169,12 @@ impl ReplicaNode {
                 let sends = self.send_heartbeats(&mut next);
                 return (next, sends);
             }
+            MembershipEvent::Renew => return self.renew(local),
+            MembershipEvent::Trim => return self.trim(local),
+            MembershipEvent::Repair(source) => {
+                let request = self.repair(&mut next, source);
+                return (next, vec![request]);
+            }
             MembershipEvent::GraceEnds => self.end_grace(&mut next),
             MembershipEvent::BackedUp => next.backup = Some(Box::new(local.disk.clone())),
             MembershipEvent::Restored => {
@@ -196,6 +215,7 @@ pub fn describe_membership_message(body: &[u8]) -> &'static str {
     match body {
         _ if body.starts_with(HANDSHAKE) => handshake::describe(&body[HANDSHAKE.len()..]),
         _ if body.starts_with(REMOVAL) => changes::describe(&body[REMOVAL.len()..]),
+        _ if body.starts_with(COPY) => absences::describe(&body[COPY.len()..]),
         _ => reader::describe(body.strip_prefix(READER).unwrap_or(body)),
     }
 }

@@ -4,6 +4,7 @@
 //! Ghost state is information for properties that no handler reads, such as the updates that a client had
 //! seen. It is part of the state that the checker enumerates, so it is as small as possible.
 
+mod absences;
 mod changes;
 mod client;
 mod client_step;

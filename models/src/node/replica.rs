@@ -14,7 +14,7 @@ use chinwag::{
     Order, ReplicaId, RequestId, Service, Timestamp,
     protocol::{
         Change, Destination, Effects, Event, Gossip, HeldReplies, Input, LogRecord, ManagerState,
-        Message, RecordKey, Replica, ReplicaManager, Sequencing, Timer,
+        Message, RecordKey, Replica, ReplicaManager, Sender, Sequencing, Timer,
     },
 };
 use std::{
@@ -233,10 +233,15 @@ impl ReplicaNode {
         let mut next = local.clone();
         let mut fx = Effects::default();
         if self.on_removal_message(&mut next, &input, &mut fx.sends)
+            || self.on_copy_message(&mut next, &input, &mut fx.sends)
             || self.on_reader_message(&mut next, &input, &mut fx.sends)
         {
             return (next, fx.sends);
         }
+        let from = match input {
+            Input::Message(Sender::Replica(node), _) => Some(node),
+            _ => None,
+        };
         let Some(input) = self.with_entry(local, input) else { return (next, fx.sends) };
         if let Input::Message(sender, message) = &input
             && !self.admit(&mut next, *sender, message, &mut fx.sends)
@@ -287,8 +292,9 @@ impl ReplicaNode {
         next.gossiped_to = self.gossiped_to(local, &next, &input, &sends);
         self.hold_replies(&mut next, &mut sends);
         self.address(&next, &mut sends);
-        if let Input::Message(_, Message::Gossip(reply)) = &input {
-            self.join_after(&mut next, reply);
+        if let (Some(from), Input::Message(_, Message::Gossip(gossip))) = (from, &input) {
+            sends.extend(self.catch_up_after(&mut next, from, gossip));
+            self.join_after(&mut next, gossip);
         }
         (next, sends)
     }
@@ -381,6 +387,7 @@ impl ReplicaNode {
         next.unwritten.clear();
         if let Some(changes) = &mut next.changes {
             changes.told_by.clear();
+            changes.wants_copy = false;
         }
         next.gossiped_to = 0;
         self.restart_from_disk(&mut next);
@@ -410,6 +417,7 @@ impl ReplicaNode {
         let same = |to: usize| {
             was.replica.replica_ts() == is.replica.replica_ts()
                 && was.replica.epoch() == is.replica.epoch()
+                && was.replica.trimmed() == is.replica.trimmed()
                 && was.epoch_by_peer[to] == is.epoch_by_peer[to]
                 && was.known_by_peer[to] == is.known_by_peer[to]
                 && (!self.node.relays || was.known_by_peer == is.known_by_peer)

@@ -130,13 +130,13 @@ pub fn timestamp_table_is_sound(view: &View<'_>) -> bool {
 }
 
 /// A record is discarded only after every replica that needs it has it. Read-only replicas keep no records
-/// for each other, and no replica keeps any for a reader.
+/// for each other, and no replica keeps any for a reader. Trimmed records do not count as discarded here.
 /// See `docs/properties.md#a-log-record-is-discarded-only-after-every-replica-has-it`.
 pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((i, a), (j, b))| {
         !view.waits_for(i, j)
             || a.has_removed(b)
-            || b.state.replica.replica_ts().covers(a.state.replica.discarded())
+            || b.state.replica.replica_ts().covers(a.state.replica.everywhere())
     })
 }
 

@@ -1,7 +1,12 @@
 //! Convergence: all replicas become equal and idle. These are safety properties of idle states, because
 //! stateright's `eventually` misses violations at joins and cycles of the state graph.
 
-use crate::{application::Tags, node::ReplicaNodeState, view::View};
+use super::absences::is_left_to_expiry;
+use crate::{
+    application::Tags,
+    node::{ClientNodeState, ReplicaNodeState},
+    view::View,
+};
 use chinwag::{
     RequestId, Service,
     protocol::{LogRecord, Replica},
@@ -85,7 +90,7 @@ fn lost_updates(view: &View<'_>) -> Tags {
     for c in &view.clients {
         asked_for = asked_for.union(c.own);
     }
-    let blocked = || view.clients.iter().filter(|c| view.waits_for_lost(&c.state.ts));
+    let blocked = || view.clients.iter().filter(|c| has_seen_lost(view, c));
     let stuck = blocked().any(|c| c.required.is_some());
     // Without its dependencies, an ordered update gets no position, and a causal one can be refused for lack
     // of room. Later requests wait for its reply.
@@ -100,8 +105,15 @@ fn lost_updates(view: &View<'_>) -> Tags {
 pub fn all_answered(view: &View<'_>) -> bool {
     view.clients.iter().all(|c| {
         c.required.is_none() && c.state.in_flight.is_empty() && c.state.outbox.is_empty()
-            || view.waits_for_lost(&c.state.ts)
+            || has_seen_lost(view, c)
     })
+}
+
+/// Returns whether a client depends on a lost update. A late reply can take the timestamp of its session past
+/// the gap, but its open requests keep their dependencies.
+fn has_seen_lost(view: &View<'_>, client: &ClientNodeState) -> bool {
+    let open = client.state.in_flight.values().map(|sent| &sent.prev);
+    open.chain([&client.state.ts]).any(|ts| view.waits_for_lost(ts))
 }
 
 /// All logs are empty, except for records that depend on a lost update.
@@ -115,13 +127,13 @@ pub fn logs_become_empty(view: &View<'_>) -> bool {
 }
 
 /// The deduplication table contains only updates without a later acknowledgement, unless the acknowledging
-/// record cannot leave a log.
+/// record cannot leave a log, or only the end of a period removes them.
 /// See `docs/properties.md#the-deduplication-table-eventually-holds-only-unacknowledged-updates`.
 pub fn deduplication_table_empties(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, m)| {
         let replica = &m.state.replica;
         let is_stuck = |client| replica.waiting_of(client).next().is_some();
-        count_acknowledged(replica).all(|id| is_stuck(id.front_end))
+        count_acknowledged(replica).all(|id| is_stuck(id.front_end) || is_left_to_expiry(m, id))
     })
 }
 

@@ -4,6 +4,7 @@
 //! The model checker, the simulator and the trace checker share this table. The simulator omits the step
 //! properties ([`is_step_property`]): it checks only the consequences of steps.
 
+pub(crate) mod absences;
 mod bookkeeping;
 mod causality;
 pub(crate) mod changes;
@@ -143,6 +144,7 @@ pub const PROPERTIES: &[Property] = properties! {
     Always Pair "a subscriber gets every update once and in order"                              => subscriptions::subscribers_get_every_update_once;
     Always Pair "a settled update is applied everywhere"                                        => subscriptions::settled_updates_are_applied;
     Always Pair "each epoch has one group"                                                      => changes::epochs_have_one_group;
+    Always Pair "one of two members can give the other a copy"                                  => absences::copies_are_possible;
     Always Node "each request gets the correct reply"                                            => step_properties::replies_are_correct;
     Always Idle "idle replicas are equal"                                                        => convergence::idle_is_equal;
     Always End  "every update is eventually applied everywhere"                                  => convergence::all_applied_everywhere;
@@ -153,6 +155,7 @@ pub const PROPERTIES: &[Property] = properties! {
     Always End  "every update is eventually settled"                                            => subscriptions::all_settled;
     Always End  "a majority makes progress while a minority stays down"                         => ordered::majority_makes_progress;
     Always End  "only a lost member loses records"                                              => changes::only_lost_members_lose_records;
+    Always End  "old identifiers eventually expire"                                             => absences::old_identifiers_expire;
     Always End  "every change of the members is finished"                                       => changes::changes_are_finished;
 
     Sometimes Node "an update is applied"                                                           => witnesses::an_update_is_applied;
@@ -185,6 +188,10 @@ pub const PROPERTIES: &[Property] = properties! {
     Sometimes Node "a member is removed"                                                           => changes::a_member_is_removed;
     Sometimes Node "a new member takes the entry of an earlier one"                                => changes::an_entry_is_reused;
     Sometimes Node "an update is applied without its lost dependency"                              => changes::an_orphan_is_applied;
+    Sometimes Node "a log is trimmed"                                                              => absences::a_log_is_trimmed;
+    Sometimes Node "a member takes a copy"                                                         => absences::a_member_has_copied;
+    Sometimes Node "the identifiers of a period expire"                                            => absences::a_period_has_expired;
+    Sometimes Node "an update of a later period is recorded"                                       => absences::a_later_period_is_used;
     Sometimes Idle "two updates are applied everywhere"                                             => witnesses::two_updates_are_everywhere;
 };
 

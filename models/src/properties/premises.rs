@@ -85,6 +85,11 @@ const PREMISES: &[(Premise, &[&str])] = &[
             "every change of the members is finished",
         ],
     ),
+    (Premise::Witness("a log is trimmed"), &["one of two members can give the other a copy"]),
+    (
+        Premise::Witness("the identifiers of a period expire"),
+        &["old identifiers eventually expire"],
+    ),
     (Premise::Action("lost"), &["a majority makes progress while a minority stays down"]),
     (
         Premise::Witness("an immediate update is applied at two replicas"),

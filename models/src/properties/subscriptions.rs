@@ -64,13 +64,18 @@ fn unseen(replica: &ReplicaNodeState, seen: Tags) -> impl Iterator<Item = Tag> {
 }
 
 /// Every replica has applied the updates that [`Service::settled`](chinwag::Service::settled) has reported.
+/// Of a trimmed update, this is only true for the reporting replica.
 /// See `docs/properties.md#a-settled-update-is-applied-everywhere`.
 pub fn settled_updates_are_applied(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((i, a), (j, b))| {
         let matters = view.waits_for(i, j) && !a.has_removed(b);
-        settled(a)
-            .map(|r| r.update.op.tag)
-            .all(|tag| a.applied().contains(tag) && (!matters || b.applied().contains(tag)))
+        let replica = &a.state.replica;
+        let is_trimmed = |ts| replica.discarded().covers(ts) && !replica.everywhere().covers(ts);
+        settled(a).all(|r| {
+            let tag = r.update.op.tag;
+            a.applied().contains(tag)
+                && (!matters || is_trimmed(&r.ts) || b.applied().contains(tag))
+        })
     })
 }
 

@@ -229,6 +229,9 @@ impl Writer<'_> {
                 | MembershipEvent::Poll(_)
                 | MembershipEvent::Submit(_)
                 | MembershipEvent::Heartbeat
+                | MembershipEvent::Renew
+                | MembershipEvent::Trim
+                | MembershipEvent::Repair(_)
                 | MembershipEvent::Lost => {
                     unreachable!(
                         "models with handshakes, readers, changes or an outage are not exported"

@@ -80,6 +80,10 @@ const WITNESS_MODELS: &[(&str, &str)] = &[
     ("a member is removed", "leave"),
     ("a new member takes the entry of an earlier one", "replace"),
     ("an update is applied without its lost dependency", "remove"),
+    ("a log is trimmed", "trim"),
+    ("a member takes a copy", "repair"),
+    ("the identifiers of a period expire", "periods"),
+    ("an update of a later period is recorded", "periods"),
     ("a reader takes a copy", "reader"),
     ("a reply waits for another replica", "held-replies"),
 ];

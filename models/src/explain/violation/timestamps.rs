@@ -84,7 +84,7 @@ pub fn overestimates(view: &View<'_>) -> Vec<String> {
 pub fn discarded_early(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for ((i, a), (j, b)) in view.replica_pairs() {
-        let gone = a.state.replica.discarded();
+        let gone = a.state.replica.everywhere();
         let has = b.state.replica.replica_ts();
         if !has.covers(gone) {
             let lacking = a.records().find(|r| {

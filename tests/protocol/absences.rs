@@ -1,0 +1,371 @@
+//! Trimming, copies at members, and periods, in situations that the models are too small for.
+
+use crate::common::{rm, ts};
+use chinwag::{
+    ReplicaId, RequestId, Service, Timestamp,
+    protocol::{
+        Change, ClientId, CopyRefusal, Destination, Effects, FrontEnd, GAP_NUMBERS, Gap, Group,
+        GroupAction, GroupCommand, Input, LogRecord, ManagerState, Membership, Message, Period,
+        Refusal, Replica, ReplicaManager, Request, Routing, Rules, Sender, Sequencing, Serial,
+        Timer, Update, rules::STANDARD,
+    },
+    services::{BankAccount, BankOp},
+};
+use chinwag_models::mutants::rules_of;
+use std::{collections::VecDeque, sync::Arc};
+
+type Sent = (Destination, Message<BankAccount>);
+
+const ALL: &[u16] = &[0, 1, 2];
+
+/// The members that reach each other while rm2 is absent.
+const MAJORITY: &[u16] = &[0, 1];
+
+/// Enough rounds of gossip for a group record, its confirmations, and those of a further record.
+const GOSSIP_ROUNDS: usize = 4;
+
+/// Members whose messages arrive at once, or never. The first one leads each vote.
+struct Members(Vec<(ReplicaManager, ManagerState<BankAccount>)>);
+
+impl Members {
+    fn start(count: u16, rules: &'static Rules, saved: &Replica<BankAccount>) -> Self {
+        let start = |id| {
+            let node = ReplicaManager::new(rm(id), Membership::of(count)).with_rules(rules);
+            let state = node.start(saved.clone(), &mut Effects::default());
+            (node, state)
+        };
+        Self((0..count).map(start).collect())
+    }
+
+    fn three(rules: &'static Rules) -> Self {
+        Self::start(3, rules, &Replica::empty(3))
+    }
+
+    fn replica(&self, id: u16) -> &Replica<BankAccount> {
+        &self.0[usize::from(id)].1.replica
+    }
+
+    fn handle(&mut self, at: u16, input: Input<BankAccount>) -> Vec<Sent> {
+        let (node, state) = &mut self.0[usize::from(at)];
+        let mut fx = Effects::default();
+        node.handle(state, input, &mut fx);
+        fx.sends
+    }
+
+    /// Handles an input and all resulting messages among some members. Returns the messages to others.
+    fn run(&mut self, among: &[u16], at: u16, input: Input<BankAccount>) -> Vec<Sent> {
+        let mut inputs = VecDeque::from([(at, input)]);
+        let mut others = Vec::new();
+        while let Some((at, input)) = inputs.pop_front() {
+            for sent in self.handle(at, input) {
+                match sent {
+                    (Destination::Replica(to), message) if among.contains(&to.0) => {
+                        inputs.push_back((to.0, from_member(at, message)));
+                    }
+                    _ => others.push(sent),
+                }
+            }
+        }
+        others
+    }
+
+    fn gossip(&mut self, among: &[u16]) {
+        for from in among.repeat(GOSSIP_ROUNDS) {
+            for to in among.iter().filter(|to| **to != from) {
+                self.run(among, from, Input::Timer(Timer::Gossip { to: rm(*to) }));
+            }
+        }
+    }
+
+    fn submit(&mut self, among: &[u16], action: GroupAction) -> Vec<Sent> {
+        let changes = self.replica(0).group().map_or(0, |group| group.changes);
+        let command = Sequencing::Command(GroupCommand { changes, action });
+        self.run(among, 0, from_member(0, Message::Sequencing(command)))
+    }
+
+    fn renew(&mut self, among: &[u16]) -> Vec<Sent> {
+        self.submit(
+            among,
+            GroupAction::Renew { epoch: self.replica(0).epoch(), ends_period: false },
+        )
+    }
+
+    /// Ends a period. No member confirms the new group until the next gossip.
+    fn end_period(&mut self, among: &[u16]) {
+        self.submit(
+            among,
+            GroupAction::Renew { epoch: self.replica(0).epoch(), ends_period: true },
+        );
+    }
+
+    fn end_periods(&mut self, among: &[u16], count: usize) {
+        for _ in 0..count {
+            self.end_period(among);
+            self.gossip(among);
+        }
+    }
+
+    /// Sends the same deposit to each of these members.
+    fn deposit(&mut self, members: &[u16], period: Period) {
+        for at in members {
+            self.handle(*at, from_client(deposit(period)));
+        }
+    }
+
+    /// Returns the result of installing a copy at rm2, and checks that a refused copy is unchanged.
+    fn install(&self, copy: &Replica<BankAccount>) -> Result<(), CopyRefusal> {
+        let mut next = copy.clone();
+        let result = self.0[2].0.continue_with_copy(&mut next, self.replica(2));
+        assert!(result.is_ok() || next == *copy);
+        result.map(drop)
+    }
+}
+
+fn from_member(id: u16, message: Message<BankAccount>) -> Input<BankAccount> {
+    Input::Message(Sender::Replica(rm(id)), message)
+}
+
+fn from_client(update: Update<BankAccount>) -> Input<BankAccount> {
+    Input::Message(Sender::FrontEnd(update.id.front_end), Message::Update(update))
+}
+
+/// Returns a deposit of 1, the only update of a client that exists in this period only.
+fn deposit(period: Period) -> Update<BankAccount> {
+    let id = RequestId { front_end: ClientId(period.into()), serial: Serial::default() };
+    Update { id, period, acknowledged: id.serial, prev: ts([0, 0, 0]), op: BankOp::Deposit(1) }
+}
+
+/// Asserts that the protocol applies a deposit once, and that the seeded bug applies it twice.
+fn assert_only_bug_repeats(bug: &str, scenario: fn(&'static Rules) -> Replica<BankAccount>) {
+    let balance = |rules| scenario(rules).value().answer(&());
+
+    assert_eq!([&STANDARD, rules_of(bug)].map(balance), [1, 2]);
+}
+
+/// Returns the step into a group whose members have all been in this period for two renewals.
+fn entering(period: Period) -> Change<BankAccount> {
+    let mut group = Group { epoch: 9, period, ..Group::founding(Membership::of(3), &[]) };
+    for member in &mut group.entries {
+        member.period = period;
+        member.previous_period = period;
+    }
+    Change::Enter { group: group.into(), is_member: true }
+}
+
+/// Adds a record to the log of a replica.
+fn log(
+    replica: &mut Replica<BankAccount>,
+    rules: &Rules,
+    (origin, ts): (ReplicaId, Timestamp),
+    update: Update<BankAccount>,
+) {
+    let replica_ts = replica.replica_ts().with(origin, ts.get(origin));
+    let records = vec![Arc::new(LogRecord::new(origin, ts, update))];
+    replica.commit(rules, &Change::Log { replica_ts, records });
+}
+
+// ---- copies ----
+
+#[test]
+fn copy_of_another_restore_is_refused() {
+    let members = Members::three(&STANDARD);
+
+    let restored = members.replica(0).restored(&STANDARD, 3, true, (7, 1_000));
+
+    assert_eq!(members.install(&restored), Err(CopyRefusal::OtherHistory));
+}
+
+#[test]
+fn copy_without_a_discarded_record_is_refused() {
+    let mut members = Members::three(&STANDARD);
+    let old = members.replica(0).clone();
+    members.deposit(&[0], 0);
+
+    members.gossip(ALL);
+
+    assert_eq!(members.install(&old), Err(CopyRefusal::Older));
+    assert_eq!(members.install(members.replica(0)), Ok(()));
+}
+
+#[test]
+fn copy_of_an_earlier_epoch_is_refused() {
+    let mut members = Members::three(&STANDARD);
+    let old = members.replica(0).clone();
+
+    members.renew(ALL);
+
+    assert_eq!(members.install(&old), Err(CopyRefusal::Older));
+}
+
+/// A member passes a gap before it enters the group that has made it.
+#[test]
+fn copy_without_a_passed_gap_is_refused() {
+    let mut members = Members::three(&STANDARD);
+    let gap = Gap { origin: rm(1), last: 0, end: GAP_NUMBERS };
+
+    members.0[2].1.replica.commit(&STANDARD, &Change::PassGap { gap });
+
+    assert_eq!(members.install(members.replica(0)), Err(CopyRefusal::Older));
+}
+
+#[test]
+fn removed_member_cannot_return_by_a_copy() {
+    let mut members = Members::three(&STANDARD);
+
+    members.submit(MAJORITY, GroupAction::RemoveLost { id: rm(2) });
+
+    assert_eq!(members.install(members.replica(0)), Err(CopyRefusal::Removed));
+}
+
+/// Each answer would cause the next pull at once, until the copy is installed.
+#[test]
+fn voter_stops_pulling_trimmed_records() {
+    let mut members = Members::three(&STANDARD);
+    members.deposit(&[0], 0);
+    let mut late = members.renew(MAJORITY).into_iter().map(|(_, message)| message);
+    let proposal = late.find(|sent| matches!(sent, Message::Sequencing(Sequencing::Propose(_))));
+    members.handle(0, Input::Trim(ts([1, 0, 0])));
+    let (_, pull) = members.handle(2, from_member(0, proposal.unwrap())).remove(0);
+    let (_, answer) = members.handle(0, from_member(2, pull)).remove(0);
+
+    let sent = members.handle(2, from_member(0, answer));
+
+    assert_eq!(sent, []);
+}
+
+// ---- periods ----
+
+#[test]
+fn only_the_windows_of_members_keep_identifiers() {
+    let mut members = Members::three(&STANDARD);
+    let kept = |members: &Members| members.replica(0).kept_periods().collect::<Vec<_>>();
+    for period in 0..8 {
+        members.deposit(&[0], period);
+        members.end_periods(MAJORITY, 1);
+    }
+    let during_absence = kept(&members);
+
+    members.gossip(ALL);
+    members.renew(ALL);
+
+    assert_eq!((during_absence, kept(&members)), (vec![0, 1, 2, 6, 7], vec![7]));
+}
+
+#[test]
+fn absent_member_refuses_later_periods() {
+    assert_only_bug_repeats("records updates of later periods", |rules| {
+        let mut members = Members::three(rules);
+        members.end_periods(MAJORITY, 3);
+        members.deposit(&[0, 2], 3);
+        members.end_periods(MAJORITY, 3);
+        members.gossip(ALL);
+        members.replica(0).clone()
+    });
+}
+
+/// rm2 learns of its move to period 1, and is absent before it has confirmed that.
+#[test]
+fn unconfirmed_member_keeps_its_new_window() {
+    assert_only_bug_repeats("drops a member's present window", |rules| {
+        let mut members = Members::three(rules);
+        members.end_period(ALL);
+        members.deposit(&[0, 2], 2);
+        members.end_periods(MAJORITY, 5);
+        members.gossip(ALL);
+        members.replica(0).clone()
+    });
+}
+
+/// The record of rm2 reaches only rm1 before the removal.
+#[test]
+fn lost_member_keeps_its_window_until_closing() {
+    assert_only_bug_repeats("drops the window of a lost member", |rules| {
+        let mut members = Members::three(rules);
+        members.deposit(&[0, 2], 0);
+        members.end_periods(MAJORITY, 4);
+        members.gossip(&[1, 2]);
+        members.submit(MAJORITY, GroupAction::RemoveLost { id: rm(2) });
+        members.gossip(MAJORITY);
+        members.replica(0).clone()
+    });
+}
+
+/// A fragment brings a record of period 5 without the cut of its group. Then older gossip arrives.
+#[test]
+fn identifier_survives_an_older_group_record() {
+    assert_only_bug_repeats("drops identifiers of later periods", |rules| {
+        let mut replica = Replica::empty(3);
+        log(&mut replica, rules, (rm(0), ts([1, 0, 0])), deposit(5));
+        replica.commit(rules, &entering(1));
+        log(&mut replica, rules, (rm(1), ts([0, 1, 0])), deposit(5));
+        replica
+    });
+}
+
+/// The second record was made behind a barrier, and waits for the first ordered update.
+#[test]
+fn blocked_second_record_outlasts_its_period() {
+    assert_only_bug_repeats("expires identifiers of blocked records", |rules| {
+        let mut replica = Replica::empty(3);
+        let position = ts([0, 0, 0]).with(ReplicaId::SEQUENCER, 1);
+        log(&mut replica, rules, (rm(0), ts([1, 0, 0])), deposit(0));
+        log(&mut replica, rules, (rm(1), position.with(rm(1), 1)), deposit(0));
+        replica.commit(rules, &entering(5));
+        let interest = Update { op: BankOp::Interest(0), ..deposit(5) };
+        log(&mut replica, rules, (ReplicaId::SEQUENCER, position), interest);
+        replica
+    });
+}
+
+#[test]
+fn late_forwarded_update_gets_no_second_position() {
+    let positions = |rules| {
+        let mut members = Members::three(rules);
+        let withdrawal = Update { op: BankOp::Withdraw(1), ..deposit(0) };
+        members.run(ALL, 0, from_client(withdrawal.clone()));
+        members.end_periods(ALL, 3);
+        members.run(ALL, 0, from_member(1, Message::Sequencing(Sequencing::Forward(withdrawal))));
+        members.replica(0).replica_ts().ordered()
+    };
+
+    assert_eq!([&STANDARD, rules_of("orders expired updates")].map(positions), [1, 2]);
+}
+
+#[test]
+fn restored_cluster_keeps_its_period() {
+    let mut old = Members::three(&STANDARD);
+    old.deposit(&[0], 0);
+    old.end_periods(ALL, 4);
+    let mut saved = old.replica(0).restored(&STANDARD, 3, true, (7, 1_000));
+    saved.agree(1_000, true);
+    let mut new = Members::start(3, &STANDARD, &saved);
+
+    let (_, reply) = new.handle(1, from_client(deposit(0))).remove(0);
+    new.end_period(ALL);
+
+    let reason = Refusal::OutsideWindow { period: 4 };
+    assert_eq!(reply, Message::Refused { id: deposit(0).id, reason });
+    assert_eq!([0, 1, 2].map(|id| new.replica(0).period_of(rm(id))), [5; 3]);
+}
+
+#[test]
+fn only_a_refusal_takes_a_client_back() {
+    let client = FrontEnd::new(ClientId(0), 0, Membership::of(3), Routing::Any);
+    let mut state = client.start::<BankAccount>(ts([0, 0, 0]));
+    client.handle(
+        &mut state,
+        Input::Request(Request::Update(BankOp::Deposit(1))),
+        &mut Effects::default(),
+    );
+    let refusal =
+        Message::Refused { id: deposit(0).id, reason: Refusal::OutsideWindow { period: 3 } };
+
+    client.on_period(&mut state, 7);
+    client.on_period(&mut state, 5);
+    let after_replies = client.renew(&mut state, 0);
+    client.handle(&mut state, from_member(2, refusal), &mut Effects::default());
+    let after_refusal = client.renew(&mut state, 0);
+
+    let in_period = |period| Some(Message::Update(Update { period, ..deposit(0) }));
+    assert_eq!([after_replies, after_refusal], [7, 3].map(in_period));
+}
