@@ -37,7 +37,7 @@ def main():
         write_table(rows)
         draw(rows)
         call(work, "update", "--session", f"{work}/idle", "add", "1")
-        sums = [int(call(work, "query", "--session", f"{work}/idle", "--replica", str(i), "get")) for i in range(3)]
+        sums = [int(call(work, "query", "--session", f"{work}/idle", "--replica", str(i), "value")) for i in range(3)]
         assert sums == [rows[-1][1] + 1] * 3, f"{rows[-1][1] + 1} updates, but the sums are {sums}"
         print(f"{rows[-1][1]:,} sessions in {rows[-1][0]:.0f} s; all sums are exact, and the idle session continues")
         judge(rows)
