@@ -16,7 +16,7 @@ use std::{
     sync::{
         Arc, Mutex, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
-        mpsc::{Receiver, RecvTimeoutError, Sender, channel},
+        mpsc::{Receiver, RecvTimeoutError, Sender, channel, sync_channel},
     },
     thread::{self, JoinHandle},
     time::{Duration, Instant},
@@ -30,6 +30,9 @@ const MAPPING_LIFETIME: Duration = Duration::from_secs(5);
 
 /// More than the size of any datagram.
 const BUFFER_BYTES: usize = 65_536;
+
+/// Maximum number of datagrams of clients that wait at one socket. Further ones are lost.
+const WAITING_REQUESTS_MAX: usize = 1_024;
 
 /// An end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -237,29 +240,38 @@ impl Network {
         peers: BTreeMap<SocketAddr, Path>,
         ways_of: impl Fn(SocketAddr) -> [Arc<Way>; 2] + Send + 'static,
     ) {
+        // Clients have a thread of their own, so that peers never wait for the setup of a new client.
+        let (of_clients, requests) = sync_channel::<(SocketAddr, Vec<u8>)>(WAITING_REQUESTS_MAX);
+        let flights = self.flights.clone();
+        let facing_clients = door.clone();
+        self.threads.push(thread::spawn(move || {
+            let mut mappings = BTreeMap::<SocketAddr, (Arc<Way>, Weak<UdpSocket>)>::new();
+            for (from, bytes) in requests {
+                let known =
+                    mappings.get(&from).and_then(|(way, out)| Some((way.clone(), out.upgrade()?)));
+                let (way, out) = known.unwrap_or_else(|| {
+                    let [way, back] = ways_of(from);
+                    let back = Path { way: back, out: facing_clients.clone(), to: from };
+                    let out = relay_replies(back, flights.clone());
+                    mappings.retain(|_, (_, socket)| socket.strong_count() > 0);
+                    mappings.insert(from, (way.clone(), Arc::downgrade(&out)));
+                    (way, out)
+                });
+                Path { way, out, to }.enter(&bytes, &flights);
+            }
+        }));
         let stop = Arc::clone(&self.stop);
         let flights = self.flights.clone();
         self.threads.push(thread::spawn(move || {
-            let mut mappings = BTreeMap::<SocketAddr, (Arc<Way>, Weak<UdpSocket>)>::new();
             let mut buffer = vec![0; BUFFER_BYTES];
             while !stop.load(Relaxed) {
                 // No datagram arrived in time, or the system reported an absent receiver of an earlier one
                 // (ICMP).
                 let Ok((length, from)) = door.recv_from(&mut buffer) else { continue };
-                let mapped = |(way, out): &(Arc<Way>, Weak<UdpSocket>)| {
-                    Some(Path { way: way.clone(), out: out.upgrade()?, to })
-                };
-                let known =
-                    peers.get(&from).cloned().or_else(|| mappings.get(&from).and_then(mapped));
-                let path = known.unwrap_or_else(|| {
-                    let [way, back] = ways_of(from);
-                    let back = Path { way: back, out: door.clone(), to: from };
-                    let out = relay_replies(back, flights.clone());
-                    mappings.retain(|_, (_, socket)| socket.strong_count() > 0);
-                    mappings.insert(from, (way.clone(), Arc::downgrade(&out)));
-                    Path { way, out, to }
-                });
-                path.enter(&buffer[..length], &flights);
+                match peers.get(&from) {
+                    Some(path) => path.enter(&buffer[..length], &flights),
+                    None => drop(of_clients.try_send((from, buffer[..length].to_vec()))),
+                }
             }
         }));
     }
