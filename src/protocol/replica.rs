@@ -4,6 +4,7 @@
 //! the state.
 
 mod belonging;
+mod capture;
 mod converting;
 mod copying;
 mod deduplication;
@@ -13,6 +14,7 @@ mod restoring;
 mod retired;
 
 pub use belonging::GAPS_MAX;
+pub use capture::{Capture, Reach};
 pub use copying::CopyRefusal;
 pub use lineage::ClusterSecret;
 pub use restoring::{RESTORES_MAX, Restore};
