@@ -50,9 +50,11 @@ fn event<S: Hashable>(step: &TraceStep<S>) -> Option<TraceEvent<S>> {
         TraceInput::Timer(timer) => TraceEventKind::Input(Input::Timer(*timer)),
         TraceInput::GiveUp { queries } => TraceEventKind::GiveUp(queries.clone()),
         TraceInput::Trim { wanted } => TraceEventKind::Input(Input::Trim(wanted.clone())),
-        // The proved checker has no such steps. It rejects the next step that shows their effect.
-        TraceInput::DropCommand | TraceInput::Copy { .. } | TraceInput::Install => return None,
-        TraceInput::Refused { .. } => return None,
+        // The proved checker has no commands and copies. It rejects the next step that shows their effect.
+        TraceInput::Refused { .. }
+        | TraceInput::DropCommand
+        | TraceInput::Copy { .. }
+        | TraceInput::Install => return None,
     };
     let effects = Effects { journal: step.journal.clone(), sends, ..Effects::default() };
     let after = &step.after;
