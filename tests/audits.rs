@@ -324,9 +324,10 @@ fn members_compare_without_a_silent_one() {
 #[test]
 fn lagging_member_is_compared_when_it_catches_up() {
     let mut network = Network::new(3, SECOND);
-    network.loaded = vec![0];
+    network.loaded.clear();
     network.loses = |_, to, packet| to == 2 && matches!(packet, Packet::Message(_));
     network.damage(2, 100);
+    network.add(0);
 
     network.run_until(|network| network.comparisons(0, 1) > 0);
     let while_behind = (network.comparisons(0, 2), network.unready());

@@ -259,7 +259,7 @@ const BUGS: &[(&str, Rules, u64, &str)] = &[
     (
         "compares values at different timestamps",
         Rules { is_compared: |_, _, _| true, ..STANDARD },
-        0,
+        1,
         "no audit raises a false alarm",
     ),
     (
