@@ -160,8 +160,34 @@ impl<S: Service> StateMachine<S> {
     }
 
     /// Drops the kept command to change the members, as if it had been lost.
-    pub fn drop_command(&mut self) {
-        self.state.sequencer.command = None;
+    pub fn drop_command(&mut self, observer: &mut impl Observer<S>) {
+        if self.state.sequencer.command.take().is_some() {
+            self.trace(StepInput::DroppedCommand, &Effects::default(), observer);
+        }
+    }
+
+    /// Reports the state that this replica has made of a copy. Without `original`, no observer wants steps.
+    pub fn trace_copy(
+        &self,
+        from: ReplicaId,
+        original: Option<Replica<S>>,
+        adopted: &Replica<S>,
+        observer: &mut impl Observer<S>,
+    ) {
+        if let Some(original) = &original {
+            self.trace(StepInput::Copy { from, original, adopted }, &Effects::default(), observer);
+        }
+    }
+
+    /// Continues with a copy that is durable. Returns the timers to start.
+    pub fn restart_with_copy(
+        &mut self,
+        copy: Replica<S>,
+        observer: &mut impl Observer<S>,
+    ) -> Vec<Timer> {
+        let fx = Effects { start_timers: self.restart(copy), ..Effects::default() };
+        self.trace(StepInput::Installed, &fx, observer);
+        fx.start_timers
     }
 
     /// Forgets the digests of discarded records.

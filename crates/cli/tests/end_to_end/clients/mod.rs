@@ -153,8 +153,8 @@ impl Kind {
     /// Creates the client with this number.
     pub fn connect(self, number: usize, deployment: &Deployment, rng: TestRng) -> Box<dyn Client> {
         use script::Mode::{Fork, New, Same};
-        let config = deployment.client_config(number);
-        let urls = deployment.urls();
+        let config = deployment.client_config();
+        let urls = deployment.present_urls();
         let name = format!("client{number}");
         match self {
             Self::RustBlocking => Box::new(rust::Blocking::new(&config, rng)),
