@@ -69,6 +69,18 @@ pub(super) fn kept_of<S: Service>(
     Some(gap.map_or(replica.replica_ts().get(former), |gap| gap.last))
 }
 
+/// Returns whether gossip counts further records with the entry of this replica, and the entry may belong to
+/// a later member. Such gossip is no evidence of lost data. It arrives if another member has the address of
+/// this one, which was removed. If the replica is still a member, the reply to its heartbeat shows the loss.
+pub(super) fn may_be_for_successor<S: Service>(
+    gossip: &Gossip<S>,
+    machine: &StateMachine<S>,
+) -> bool {
+    let me = machine.node().id;
+    let replica = machine.replica();
+    gossip.group.sender.epoch > replica.epoch() && gossip.ts.get(me) > replica.count_of(me)
+}
+
 /// Returns the reason why this member does not submit a command. `answers` tells whether a peer is reachable.
 pub(super) fn objection<S: Service>(
     command: &GroupCommand,

@@ -1075,6 +1075,16 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if self.repair.is_running() && matches!(sender, Sender::Replica(_)) {
             return Ok(Some(DropReason::Repairing));
         }
+        if let Message::Gossip(gossip) = &message {
+            if changes::may_be_for_successor(gossip, &self.machine) {
+                return Ok(Some(DropReason::NoMember));
+            }
+            // An empty replica takes no gossip until all peers have answered, and a removed one never will.
+            if let Some(group) = gossip.group.record.as_ref().filter(|g| g.epoch > self.group.epoch)
+            {
+                self.lifecycle.on_group(group.membership());
+            }
+        }
         self.clients.on_message::<S>(envelope);
         let is_foreign =
             matches!(sender, Sender::FrontEnd(_)) && self.outbox.codec().names_other_cluster(bytes);

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// The name and version of the format. Each change of the format needs a new version.
-pub const TRACE_FORMAT: &str = "chinwag-trace/1";
+pub const TRACE_FORMAT: &str = "chinwag-trace/2";
 
 /// One line of a trace file.
 #[allow(clippy::large_enum_variant, reason = "nearly every line is a step")]

@@ -72,7 +72,10 @@ fn member_returns_by_a_copy_and_keeps_its_updates() {
         assert!(answers.iter().all(|answer| *answer == answers[0]), "{key}: {answers:?}");
     }
     assert_eq!(text(&cluster.call(&["query", "get", "unsent"])).trim(), "6");
-    assert_eq!(writer.query(StoreQuery::Get("old".into())).unwrap(), StoreAnswer::Values(Vec::new()));
+    assert_eq!(
+        writer.query(StoreQuery::Get("old".into())).unwrap(),
+        StoreAnswer::Values(Vec::new())
+    );
 }
 
 /// Sends a request. Returns the status, the session token and the whole response.

@@ -224,6 +224,18 @@ fn run_with_changes_depends_on_its_plan_alone() {
     assert_eq!(once.end, End::Passed);
 }
 
+/// In 145 and 1104, an empty founder has waited for a removed one. In 270, a removed member has got the
+/// gossip for a later one at its address.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn seeds_of_earlier_failures_pass() {
+    for seed in [145, 270, 1_104] {
+        let end = changes::run(seed, changes::settings(seed), &STANDARD, false).end;
+
+        assert_eq!(end, End::Passed, "seed {seed}");
+    }
+}
+
 /// The bug, the seed at which the search begins, and the violated property.
 const BUGS: &[(&str, Rules, u64, &str)] = &[
     (
