@@ -46,6 +46,7 @@ impl Service for Ran {
 }
 
 /// An input of a replica.
+#[expect(clippy::large_enum_variant, reason = "nearly all values are inputs")]
 #[derive(Clone, Debug)]
 pub enum Act {
     Handle(Input<Ran>),
