@@ -50,6 +50,7 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
         group: None,
         value_bytes_max: None,
         joining_ack_replicas: None,
+        joining_retention: None,
         congestion_control: None,
         key_file: None,
         replica: None,

@@ -104,6 +104,7 @@ impl Config {
         self.replicas = shared.replicas;
         self.value_bytes_max = shared.value_bytes_max;
         self.joining_ack_replicas = self.joining_ack_replicas.or(shared.joining_ack_replicas);
+        self.joining_retention = self.joining_retention.or(shared.joining_retention);
         self.group = shared.group;
         Ok(())
     }
@@ -147,8 +148,10 @@ impl Config {
     /// Returns the text of a configuration file with the settings that all processes share.
     pub(crate) fn description(&self) -> String {
         let own = self.replica.as_ref().map(|replica| replica.durability.ack_replicas);
+        let retention = self.replica.as_ref().and_then(super::JoiningRetention::of);
         let shared = Self {
             joining_ack_replicas: self.joining_ack_replicas.or(own.filter(|count| *count > 1)),
+            joining_retention: retention.or(self.joining_retention),
             readers: Vec::new(),
             key_file: None,
             congestion_control: None,

@@ -69,6 +69,10 @@ pub struct Config {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub joining_ack_replicas: Option<u16>,
+    /// The settings for old sessions and absent members of a replica that joins and sets none itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub joining_retention: Option<JoiningRetention>,
     /// How this process finds the rate at which it sends: `"cubic"`, the default, or `"bbr"`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
@@ -166,6 +170,34 @@ pub struct ReplicaConfig {
     /// The meaning of an acknowledgement.
     #[serde(default)]
     pub durability: DurabilityConfig,
+}
+
+/// The settings of [`ReplicaConfig`] with these names, which a member tells a replica that joins. Otherwise a
+/// new member would shorten the retry window of the whole cluster to the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[doc(hidden)]
+pub struct JoiningRetention {
+    backlog_records_max: Option<NonZeroU64>,
+    retry_window_s: Option<NonZeroU64>,
+    period_updates_min: Option<NonZeroU64>,
+}
+
+impl JoiningRetention {
+    /// Returns the settings of a member, unless it has the defaults.
+    fn of(replica: &ReplicaConfig) -> Option<Self> {
+        let &ReplicaConfig { backlog_records_max, retry_window_s, period_updates_min, .. } =
+            replica;
+        Some(Self { backlog_records_max, retry_window_s, period_updates_min })
+            .filter(|own| *own != Self::default())
+    }
+
+    /// Gives a replica those settings that it does not have itself.
+    pub(crate) fn fill(self, replica: &mut ReplicaConfig) {
+        replica.backlog_records_max = replica.backlog_records_max.or(self.backlog_records_max);
+        replica.retry_window_s = replica.retry_window_s.or(self.retry_window_s);
+        replica.period_updates_min = replica.period_updates_min.or(self.period_updates_min);
+    }
 }
 
 /// How to handle an update whose dependencies have not arrived.

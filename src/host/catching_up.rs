@@ -107,6 +107,11 @@ impl<S: Service> CatchingUp<S> {
         let Some(copy) = self.copy.as_mut().filter(|copy| copy.received.is_none()) else { return };
         let request = copy.transfer.ask(now, &[copy.source]);
         if copy.transfer.has_failed() {
+            warn!(
+                "the copy of {:?} has failed. Check that this peer runs, and that the disk here has room for \
+                 twice its data",
+                copy.source
+            );
             self.give_up(now);
         } else if let Some((source, request)) = request {
             outbox.queue_packet(source, request);

@@ -193,8 +193,13 @@ impl Upkeep {
         let mut needless = replica.replica_ts().clone();
         if !exceeds(SLOW_FACTOR) && !node.is_reader() {
             let peers = node.membership.members().filter(|peer| *peer != node.id);
+            let is_nearly_full = records >= around.log_room - around.log_room / 4;
             for peer in peers.filter(|peer| (around.is_present)(*peer)) {
-                needless.meet(&machine.state().known_by_peer[peer.index()]);
+                let known = &machine.state().known_by_peer[peer.index()];
+                // A member that needs a copy anyway must not stop the others, for example by its full disk.
+                if known.covers(replica.discarded()) || !is_nearly_full {
+                    needless.meet(known);
+                }
             }
         }
         self.copies.retain(|_, copy| {

@@ -62,7 +62,7 @@ impl Statistics {
         Status {
             replica_ts: replica.replica_ts().clone(),
             value_ts: replica.value_ts().clone(),
-            discarded: replica.discarded().clone(),
+            discarded: replica.everywhere().clone(),
             log: replica.log_len() as u64,
             pending: replica.pending_count() as u64,
             waiting: waiting.len() as u64,

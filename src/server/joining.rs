@@ -41,6 +41,7 @@ pub(super) fn join<S: Service>(
     if replica.durability.ack_replicas == 1 {
         replica.durability.ack_replicas = config.joining_ack_replicas.unwrap_or(1);
     }
+    config.joining_retention.unwrap_or_default().fill(&mut replica);
     Ok(Config { replica: Some(replica), group: None, ..config })
 }
 

@@ -17,7 +17,7 @@ pub struct Status {
     pub replica_ts: Timestamp,
     /// The updates that the replica has applied.
     pub value_ts: Timestamp,
-    /// The timestamp up to which log records were discarded.
+    /// The timestamp of the records that have left the log because every member has them.
     pub discarded: Timestamp,
     /// Records in the log.
     pub log: u64,

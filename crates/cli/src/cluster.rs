@@ -334,6 +334,7 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
         group: None,
         value_bytes_max: None,
         joining_ack_replicas: None,
+        joining_retention: None,
         congestion_control: None,
         key_file: Some(KEYS.into()),
         replica: None,

@@ -48,13 +48,13 @@ fn member_returns_by_a_copy_and_keeps_its_updates() {
 
     writer.update(StoreOp::Delete("old".into())).unwrap();
     let mut written = 0;
-    wait_until("both members have trimmed ten backlogs", || {
+    wait_until("both members have trimmed their logs", || {
         for _ in 0..BACKLOG {
             writer.update(put(&format!("key {written}"), "text")).unwrap();
             written += 1;
         }
-        let trimmed = |id| cluster.status::<Store>(id).map(|s| s.discarded.get(ReplicaId(0)));
-        trimmed(0).min(trimmed(1)) > Some(10 * BACKLOG)
+        let is_short = |id| cluster.status::<Store>(id).is_some_and(|s| s.log < 5 * BACKLOG);
+        written > 10 * BACKLOG && is_short(0) && is_short(1)
     });
     cluster.run(2, false);
     wait_until("the member has returned and all logs are empty", || {

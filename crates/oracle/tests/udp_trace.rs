@@ -60,6 +60,7 @@ fn config() -> Config {
         readers: Vec::new(),
         value_bytes_max: None,
         joining_ack_replicas: None,
+        joining_retention: None,
         congestion_control: None,
         key_file: None,
         replica: None,

@@ -175,6 +175,7 @@ impl ClusterConfig {
             key_file: None,
             value_bytes_max: None,
             joining_ack_replicas: None,
+            joining_retention: None,
             congestion_control: None,
             replica: Some(replica),
             client: Default::default(),

@@ -100,6 +100,23 @@ fn limited_log_does_not_stop_a_majority() {
 }
 
 #[test]
+fn member_without_room_for_its_copy_stops_nobody() {
+    let mut world = cluster(3, |settings| settings.log_records_max = 36);
+    world.act(Action::Isolate(2, MONTH_MS));
+    wait_until_trimmed(&mut world, 2);
+
+    world.act(Action::Fill(2, MONTH_MS));
+    world.act(Action::Isolate(2, 0));
+    for _ in 0..3 {
+        let acknowledged = world.count_of("updates acknowledged");
+        wait(&mut world, |world| world.count_of("updates acknowledged") > acknowledged + 20);
+    }
+
+    assert_eq!(world.count_of(COPIES), 0);
+    finish(&mut world);
+}
+
+#[test]
 fn side_without_a_majority_trims_nothing() {
     let mut world = cluster(2, |settings| settings.backlog = 3);
     world.act(Action::Vanish(1));

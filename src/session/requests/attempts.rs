@@ -19,8 +19,10 @@ const BACK_OFF_MAX: u32 = 16;
 pub(super) struct Attempts {
     /// The encoded request. Each repetition sends the same bytes.
     bytes: Vec<u8>,
-    /// The period in `bytes`, if the session may change it. Queries have none, and a key fixes it.
+    /// The period in `bytes`. Queries have none.
     period: Option<Period>,
+    /// Whether an idempotency key fixes the period.
+    has_key: bool,
     /// The replicas that got the request.
     sent: BTreeMap<Contact, Copies>,
     /// The addresses to which the request was sent.
@@ -75,6 +77,7 @@ impl Attempts {
         Self {
             bytes,
             period,
+            has_key: false,
             sent: BTreeMap::new(),
             addresses: BTreeSet::new(),
             round: Vec::new(),
@@ -155,13 +158,25 @@ impl Attempts {
 
     // ---- periods ----
 
-    pub fn period(&self) -> Option<Period> {
-        self.period
+    /// Returns the attempts of an update whose period cannot change.
+    pub fn with_key(self) -> Self {
+        Self { has_key: true, ..self }
+    }
+
+    /// Returns whether the request is an update whose period the session chooses.
+    pub fn is_renewable(&self) -> bool {
+        self.period.is_some() && !self.has_key
+    }
+
+    /// Returns whether the last refusal has said that the update is too old. If it is too new, the replica
+    /// lags, and the others accept it.
+    pub fn has_expired(&self) -> bool {
+        matches!(self.last_refusal, Some(Refusal::OutsideWindow { period }) if Some(period) > self.period)
     }
 
     /// Returns whether the update can move to this other period, because no copy of it can take effect.
     pub fn may_renew(&self, period: Period) -> bool {
-        self.period.is_some_and(|own| own != period) && !self.may_be_recorded()
+        self.is_renewable() && self.period != Some(period) && !self.may_be_recorded()
     }
 
     /// Replaces the update by the same one in another period.
@@ -329,8 +344,13 @@ impl Attempts {
         let is_refused = match self.last_refusal {
             Some(Refusal::Encoding | Refusal::KeyReused) => true,
             Some(Refusal::DependencyFailed) => all_refuse(),
-            // Another member can still accept the update, if it has another period.
-            Some(Refusal::OutsideWindow { .. }) => !self.may_be_recorded() || all_refuse(),
+            // An outstanding copy can still be refused, which makes a new period safe. An absent member must
+            // not keep the session waiting for that.
+            Some(Refusal::OutsideWindow { .. }) if self.has_expired() => {
+                let refusing = roster.members().filter(|member| has_refused(*member)).count();
+                !self.may_be_recorded() || 2 * refusing > roster.members().count()
+            }
+            Some(Refusal::OutsideWindow { .. }) => all_refuse(),
             // One replica with changed types must not stop the clients of the others.
             Some(Refusal::OtherVersion { client, replica }) => {
                 client.version == replica.version && all_refuse()
@@ -356,8 +376,7 @@ impl Attempts {
 
     /// Returns whether the session has to repeat the update after its caller has given up.
     pub fn must_repeat(&self) -> bool {
-        let is_outside = matches!(self.last_refusal, Some(Refusal::OutsideWindow { .. }));
-        self.may_be_recorded() && !self.is_refused_for_good() && !is_outside
+        self.may_be_recorded() && !self.is_refused_for_good() && !self.has_expired()
     }
 
     pub fn abandon(&mut self) {

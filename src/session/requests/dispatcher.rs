@@ -49,6 +49,8 @@ pub(in crate::session) struct Dispatcher<S: Service> {
     hedge_budget: u32,
     /// The number of requests so far.
     submitted: u64,
+    /// The last update that has expired with an unknown outcome, until a flush reports it.
+    expired: Option<ClientError>,
     completions: VecDeque<Completion<S>>,
 }
 
@@ -66,6 +68,7 @@ impl<S: Service> Dispatcher<S> {
             attempts: BTreeMap::new(),
             hedge_budget: HEDGES_AT_ONCE * HEDGE_ONE_IN,
             submitted: 0,
+            expired: None,
             completions: VecDeque::new(),
         }
     }
@@ -140,6 +143,7 @@ impl<S: Service> Dispatcher<S> {
         self.state = self.front_end.resume(seen, next.serial.number);
         self.front_end.on_period(&mut self.state, period);
         self.attempts.clear();
+        self.expired = None;
     }
 
     /// Takes over the period that a replica has named, also for the updates that wait to be sent.
@@ -244,6 +248,9 @@ impl<S: Service> Dispatcher<S> {
         } else {
             self.attempts[&number].update_error(self.id(number), missing)
         };
+        if self.attempts[&number].has_expired() && !error.had_no_effect() {
+            self.expired = Some(error.clone());
+        }
         let must_repeat = self.must_repeat(id);
         self.owners.remove(&number);
         if must_repeat {
@@ -252,6 +259,11 @@ impl<S: Service> Dispatcher<S> {
             self.step(cx, Input::Cancel(Cancel::InFlight { number }));
         }
         Some(error)
+    }
+
+    /// Returns the error of an update that the session has stopped repeating, because it has expired.
+    pub(super) fn take_expired(&mut self) -> Option<ClientError> {
+        self.expired.take()
     }
 
     /// Cancels an abandoned update.
@@ -347,15 +359,25 @@ impl<S: Service> Dispatcher<S> {
     ) {
         let Some(attempts) = self.attempts_mut(id) else { return };
         attempts.on_refusal(replica, reason);
+        let has_expired = attempts.has_expired();
+        let may_try_next = attempts.refusals() as usize <= cx.replicas.roster().in_use().count()
+            && cx.replicas.route() == Route::Fastest;
         self.front_end.on_refused(&mut self.state, id, reason, &mut Effects::default());
         let number = id.serial.number;
-        if !self.owners.contains_key(&number) {
-            // The abandoned update would block all later requests forever.
+        let is_abandoned = !self.owners.contains_key(&number);
+        if is_abandoned && has_expired {
+            // The update would block all later requests forever.
+            let refused = Some(reason);
+            self.expired = Some(ClientError::OutcomeUnknown { id, refused, missing: None });
             self.retract(cx, id);
-        } else if self.renew(cx, number)
+        } else if !is_abandoned
+            && self.renew(cx, number)
             && let Some(attempts) = self.attempts.get_mut(&number)
         {
             transmit(cx, attempts, replica);
+        } else if !has_expired && may_try_next {
+            cx.replicas.penalise(replica);
+            self.step(cx, Input::Timer(Timer::Retry { number }));
         }
     }
 
@@ -503,22 +525,20 @@ impl<S: Service> Dispatcher<S> {
         message: &Message<S>,
         receivers: &mut Vec<(u64, Contact)>,
     ) {
-        let (number, copies, period) = match message {
-            Message::Update(update) => (
-                update.id.serial.number,
-                1,
-                update.id.same_key().is_none().then_some(update.period),
-            ),
-            Message::Query { id, .. } => (id.serial.number, cx.setup.sending.query_copies, None),
+        let (id, copies, period) = match message {
+            Message::Update(update) => (update.id, 1, Some(update.period)),
+            Message::Query { id, .. } => (*id, cx.setup.sending.query_copies, None),
             _ => return,
         };
+        let number = id.serial.number;
         let attempts = self.attempts.entry(number).or_insert_with(|| {
             if self.unsent.len() > self.state.outbox.len() {
                 self.owners.extend(self.unsent.pop_front().map(|id| (number, id)));
             }
             let bytes = encode(cx, (self.front_end.id, &self.state.ts), message);
             let check_after = cx.setup.retry_after.min(cx.setup.give_up_after / 2);
-            Attempts::new((bytes, period), cx.now, cx.now + check_after)
+            let attempts = Attempts::new((bytes, period), cx.now, cx.now + check_after);
+            if id.same_key().is_some() { attempts.with_key() } else { attempts }
         });
         for _ in 0..copies.clamp(1, COPIES_MAX) {
             let Some(replica) = cx.replicas.select(to, &receivers_of(number, receivers)) else {
@@ -620,8 +640,7 @@ fn encode<S: Service>(
 /// Sends a request to a replica, or holds it back until its dependencies are verified, and the nearest
 /// replica and the period are known.
 fn send_copy(cx: &mut Context<'_>, attempts: &mut Attempts, replica: Contact) {
-    // A cluster that is still in its first period has few sessions, and probably stays there.
-    let may_have_expired = attempts.period() > Some(0)
+    let may_have_expired = attempts.is_renewable()
         && cx.trust.heard_at().is_some_and(|at| cx.now >= at + PERIOD_TRUSTED_FOR);
     let must_wait = !cx.trust.is_verified()
         || cx.replicas.is_searching()

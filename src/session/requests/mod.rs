@@ -420,7 +420,8 @@ impl<S: Service> Requests<S> {
                 if self.dispatcher.await_abandoned(id) {
                     return Ok(Some(task));
                 }
-                self.complete(id, Ok(Output::Done));
+                let result = self.dispatcher.take_expired().map_or(Ok(Output::Done), Err);
+                self.complete(id, result);
             }
             Task::Status(mut round) => {
                 if !round.poll(cx) {
@@ -496,6 +497,9 @@ impl<S: Service> Requests<S> {
         }
         let sent_to = self.dispatcher.destinations(id);
         let error = self.dispatcher.give_up(cx, id).unwrap_or(error);
+        if self.open[&id].kind == Kind::Flush && !error.had_no_effect() {
+            self.dispatcher.take_expired();
+        }
         let cause = cx.replicas.address_error().filter(|_| error.had_no_effect());
         self.finish(Completion { id, result: Err(cause.unwrap_or(error)), sent_to });
     }

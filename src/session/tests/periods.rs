@@ -63,9 +63,28 @@ fn unanswered_update_expires_and_its_session_continues() {
 }
 
 #[test]
+fn flush_reports_an_abandoned_update_that_has_expired() {
+    let mut session = session_in(7);
+    let operation = session.submit(START, Operation::Update(1)).unwrap();
+    session.cancel(START, operation);
+    let ClientError::OutcomeUnknown { id, .. } = error(&mut session) else { panic!("it was sent") };
+
+    let repeats = [2, 40].map(|period| {
+        refuse(&mut session, id, period);
+        !session.state().in_flight.is_empty()
+    });
+    let flushed = [(); 2].map(|()| {
+        session.submit(START, Operation::Flush).unwrap();
+        session.poll_completion().unwrap().result.is_ok()
+    });
+
+    assert_eq!((repeats, flushed), ([true, false], [false, true]));
+}
+
+#[test]
 fn idle_session_asks_for_the_period_first() {
     let later = Duration::from_secs(3_600);
-    let mut session = session_in(7);
+    let mut session = session_in(0);
 
     session.submit(later, Operation::Update(1)).unwrap();
     let before = sent_updates(&mut session);

@@ -464,6 +464,7 @@ fn shared_config(settings: &Settings) -> Config {
         key_file: None,
         value_bytes_max: None,
         joining_ack_replicas: None,
+        joining_retention: None,
         congestion_control: None,
         replica: Some(replica),
         client: Default::default(),
