@@ -1520,7 +1520,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let deadlines = [
             is_busy.then_some(now + BACKGROUND_POLL_INTERVAL),
             (!self.deferred.is_empty() && !self.journal.is_behind()).then_some(now),
-            self.upkeep.is_trimming().then_some(now),
+            self.upkeep.deadline().map(|at| at.max(now)),
             self.catching_up.deadline(),
             self.timers.deadline(),
             self.journal.deadline(),

@@ -21,6 +21,9 @@ const SLOW_FACTOR: u64 = 4;
 /// A newer cut must let this part of the log go, or the vote is not worth it.
 const WORTH_A_CUT_ONE_IN: u64 = 4;
 
+/// After a step of trimming, a replica serves its clients for this multiple of the time that the step took.
+const TRIM_REST_FACTOR: u32 = 3;
+
 /// How long a member waits for a renewal before it asks again.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
@@ -60,6 +63,10 @@ pub(super) struct Upkeep {
     period: (Period, Duration),
     /// The records to trim, until they have left the log.
     target: Option<Timestamp>,
+    /// When the last step of trimming began, until the next call shows how long it took. A host reads no
+    /// clock.
+    trimmed_at: Option<Duration>,
+    trim_from: Duration,
     /// The epoch and the time of the last request for a renewal.
     asked: Option<(u64, Duration)>,
     /// The latest copy that each member has got from this replica.
@@ -89,6 +96,8 @@ impl Upkeep {
             retention,
             period: (period, now),
             target: None,
+            trimmed_at: None,
+            trim_from: now,
             asked: None,
             copies: BTreeMap::new(),
         }
@@ -111,14 +120,15 @@ impl Upkeep {
         }
     }
 
-    /// Returns whether further steps of trimming are due at once.
-    pub fn is_trimming(&self) -> bool {
-        self.target.is_some()
+    /// Returns when to call [`Upkeep::next_trim`], while the replica trims its log.
+    pub fn deadline(&self) -> Option<Duration> {
+        self.target.as_ref().map(|_| self.trim_from)
     }
 
     /// Stops trimming until the next call of [`Upkeep::next_trim`], because no step is possible now.
     pub fn pause(&mut self) {
         self.target = None;
+        self.trimmed_at = None;
     }
 
     /// Returns the records to trim in the next step.
@@ -128,11 +138,16 @@ impl Upkeep {
         machine: &StateMachine<S>,
         around: &Surroundings<impl Fn(ReplicaId) -> bool>,
     ) -> Option<Timestamp> {
+        if let Some(began_at) = self.trimmed_at.take() {
+            self.trim_from = now + now.saturating_sub(began_at) * TRIM_REST_FACTOR;
+        }
         let replica = machine.replica();
         let target = self.target.take().or_else(|| self.needless(now, machine, around))?;
         let target = machine.node().trimmable(replica, &target);
         self.target = (!replica.discarded().covers(&target)).then_some(target);
-        self.target.clone()
+        let due = self.target.clone().filter(|_| now >= self.trim_from)?;
+        self.trimmed_at = Some(now);
+        Some(due)
     }
 
     /// Returns the command with which this member asks for a renewal now.
@@ -156,7 +171,7 @@ impl Upkeep {
         }
         let ends_period = now >= self.period.1.saturating_add(retention.retry_window)
             && replica.recently_executed_count() as u64 >= retention.period_updates_min;
-        let needs_cut = !self.is_trimming()
+        let needs_cut = self.target.is_none()
             && self.needless(now, machine, around).is_some_and(|needless| {
                 let all = replica.count_beyond(replica.discarded());
                 all.saturating_sub(replica.count_beyond(&needless)) * WORTH_A_CUT_ONE_IN > all

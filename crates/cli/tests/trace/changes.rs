@@ -107,13 +107,19 @@ fn assert_alterations_are_refused(path: &Path) {
         // A copy of a state that its sender never had.
         ("never sent this", |trace| {
             alter_first(trace, |_, step| match &mut step.input {
-                TraceInput::Copy { original, .. } => Some(original.0 ^= 1),
+                TraceInput::Copy { original, .. } => {
+                    original.0 ^= 1;
+                    Some(())
+                }
                 _ => None,
             })
         }),
         ("make a different state of the same copy", |trace| {
             alter_first(trace, |_, step| match &mut step.input {
-                TraceInput::Copy { adopted, .. } => Some(adopted.0 ^= 1),
+                TraceInput::Copy { adopted, .. } => {
+                    adopted.0 ^= 1;
+                    Some(())
+                }
                 _ => None,
             })
         }),
@@ -149,7 +155,10 @@ fn assert_alterations_are_refused(path: &Path) {
         ("compute a different result", |trace| {
             alter_first(trace, |_, step| {
                 step.journal.iter_mut().find_map(|change| match change {
-                    Change::Enter { group, .. } => Some(Arc::make_mut(group).changes += 1),
+                    Change::Enter { group, .. } => {
+                        Arc::make_mut(group).changes += 1;
+                        Some(())
+                    }
                     _ => None,
                 })
             })
