@@ -270,6 +270,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Handles an input. [`Host::commit`] releases its outputs.
     pub fn handle_input(&mut self, now: Duration, input: Input<'_>) -> Result<(), HostError> {
         self.admission.on_time(now);
+        self.upkeep.on_time(now);
         catch_read_failure(|| match input {
             Input::Message { from, bytes } => {
                 self.on_bytes(now, from, bytes, !self.deferred.is_empty())
@@ -291,6 +292,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn write_and_send(&mut self, now: Duration) -> Result<Output, HostError> {
         self.observer.about_to_commit();
         self.admission.on_time(now);
+        self.upkeep.on_time(now);
         self.snapshots.advance(now, &mut self.journal, &mut self.outbox)?;
         self.readers.answer(now, &self.machine, &mut self.outbox);
         if let Some(following) = &mut self.following {
@@ -1194,6 +1196,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             self.drop_command_at = now + COMMAND_KEPT_FOR;
         }
         self.machine.set_window(self.window_for(now, &input));
+        // The checker of a trace repeats each step with the standard limits.
+        let may_discard =
+            self.observer.wants_steps() || self.upkeep.may_discard(now, &self.machine);
+        self.machine.allow_discarding(may_discard);
         if let Some(interrupted) = self.machine.step(input, &mut fx, &mut self.observer)? {
             return self.roll_back(now, interrupted);
         }

@@ -24,6 +24,10 @@ const WORTH_A_CUT_ONE_IN: u64 = 4;
 /// After a step of trimming, a replica serves its clients for this multiple of the time that the step took.
 const TRIM_REST_FACTOR: u32 = 3;
 
+/// From this length of the log on, a replica discards records in at most half of its time. Otherwise the
+/// return of a member would keep the others from their clients until their logs are empty.
+const PACED_FROM_RECORDS: usize = 32_768;
+
 /// How long a member waits for a renewal before it asks again.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
@@ -63,10 +67,10 @@ pub(super) struct Upkeep {
     period: (Period, Duration),
     /// The records to trim, until they have left the log.
     target: Option<Timestamp>,
-    /// When the last step of trimming began, until the next call shows how long it took. A host reads no
-    /// clock.
-    trimmed_at: Option<Duration>,
-    trim_from: Duration,
+    /// When the last step of trimming or of paced discarding began, and the factor for the rest after it. A
+    /// host reads no clock, so its next call tells the duration.
+    work: Option<(Duration, u32)>,
+    rests_until: Duration,
     /// The epoch and the time of the last request for a renewal.
     asked: Option<(u64, Duration)>,
     /// The latest copy that each member has got from this replica.
@@ -96,8 +100,8 @@ impl Upkeep {
             retention,
             period: (period, now),
             target: None,
-            trimmed_at: None,
-            trim_from: now,
+            work: None,
+            rests_until: now,
             asked: None,
             copies: BTreeMap::new(),
         }
@@ -120,15 +124,35 @@ impl Upkeep {
         }
     }
 
+    /// Begins the rest after the last step, whose end is now.
+    pub fn on_time(&mut self, now: Duration) {
+        if let Some((began_at, factor)) = self.work.take() {
+            self.rests_until = now + now.saturating_sub(began_at) * factor;
+        }
+    }
+
+    /// Returns whether the next step may discard records.
+    pub fn may_discard<S: Service>(&mut self, now: Duration, machine: &StateMachine<S>) -> bool {
+        if machine.replica().log_len() < PACED_FROM_RECORDS
+            || !machine.node().has_records_to_discard(machine.state())
+        {
+            return true;
+        }
+        let is_rested = now >= self.rests_until;
+        if is_rested {
+            self.work.get_or_insert((now, 1));
+        }
+        is_rested
+    }
+
     /// Returns when to call [`Upkeep::next_trim`], while the replica trims its log.
     pub fn deadline(&self) -> Option<Duration> {
-        self.target.as_ref().map(|_| self.trim_from)
+        self.target.as_ref().map(|_| self.rests_until)
     }
 
     /// Stops trimming until the next call of [`Upkeep::next_trim`], because no step is possible now.
     pub fn pause(&mut self) {
         self.target = None;
-        self.trimmed_at = None;
     }
 
     /// Returns the records to trim in the next step.
@@ -138,15 +162,12 @@ impl Upkeep {
         machine: &StateMachine<S>,
         around: &Surroundings<impl Fn(ReplicaId) -> bool>,
     ) -> Option<Timestamp> {
-        if let Some(began_at) = self.trimmed_at.take() {
-            self.trim_from = now + now.saturating_sub(began_at) * TRIM_REST_FACTOR;
-        }
         let replica = machine.replica();
         let target = self.target.take().or_else(|| self.needless(now, machine, around))?;
         let target = machine.node().trimmable(replica, &target);
         self.target = (!replica.discarded().covers(&target)).then_some(target);
-        let due = self.target.clone().filter(|_| now >= self.trim_from)?;
-        self.trimmed_at = Some(now);
+        let due = self.target.clone().filter(|_| now >= self.rests_until)?;
+        self.work = Some((now, TRIM_REST_FACTOR));
         Some(due)
     }
 

@@ -24,6 +24,8 @@ pub(super) struct StateMachine<S: Service> {
     /// Its `membership` follows the newest group record, for the other parts of the host.
     node: ReplicaManager,
     founders: Membership,
+    /// The configured number of records that one step discards.
+    discard_records: u64,
     state: ManagerState<S>,
     replacements: u64,
 }
@@ -59,7 +61,17 @@ impl<S: Service> StateMachine<S> {
         }
         let mut fx = Effects::default();
         let state = node.start(replica, &mut fx);
-        Ok((Self { node, founders, state, replacements: 0 }, feed, fx.start_timers))
+        Ok((
+            Self {
+                discard_records: node.limits.discard_records,
+                node,
+                founders,
+                state,
+                replacements: 0,
+            },
+            feed,
+            fx.start_timers,
+        ))
     }
 
     pub fn node(&self) -> &ReplicaManager {
@@ -96,6 +108,11 @@ impl<S: Service> StateMachine<S> {
     /// Limits the gossip of the following steps, or removes these limits.
     pub fn set_window(&mut self, window: Option<GossipWindow>) {
         self.node.window = window;
+    }
+
+    /// Lets the following steps discard records, or postpones that.
+    pub fn allow_discarding(&mut self, is_allowed: bool) {
+        self.node.limits.discard_records = if is_allowed { self.discard_records } else { 0 };
     }
 
     /// Runs one handler, and passes its events to the observer. Errors: a peer has shown that this replica
