@@ -215,8 +215,12 @@ fn record_absence() -> Cluster {
         add(&cluster, number % 2, &number.to_string());
     }
     wait_until("both members have trimmed their logs", || {
-        let is_trimmed =
-            |id| cluster.status::<OrSet>(id).is_some_and(|s| s.discarded.get(ReplicaId(1)) > 0);
+        // rm2 has only the first record.
+        let is_trimmed = |id| {
+            cluster
+                .status::<OrSet>(id)
+                .is_some_and(|s| s.replica_ts.weight() > u128::from(s.log) + 1)
+        };
         is_trimmed(0) && is_trimmed(1)
     });
     cluster.run(2, false);
