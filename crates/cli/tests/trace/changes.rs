@@ -223,6 +223,11 @@ fn record_absence() -> Cluster {
         };
         is_trimmed(0) && is_trimmed(1)
     });
+    // Gossip from before the trimming can still wait in the links to rm2, and would make the copy needless.
+    for id in [0, 1] {
+        cluster.terminate(id);
+        cluster.run(id, false);
+    }
     cluster.run(2, false);
     cluster.wait_until_all_agree::<OrSet>();
     add(&cluster, 2, "after");
