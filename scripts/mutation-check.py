@@ -2,8 +2,8 @@
 """Measures how many mistakes in src/protocol the properties of `check` find (docs/internals/mutation.md).
 
 Takes a random sample of the mutants of `cargo mutants` from each part of the protocol, and compiles all of them
-into one copy of the workspace, each behind a switch. For each mutant, it searches the models of `check` up to
-the first violated property.
+into one copy of the workspace, each behind a switch. For each mutant, it searches the models of `check`, and
+then judges the random runs of models/tests/changes.rs, up to the first violated property.
 Expected state counts and reachability checks play no part. It also lists the branches that no model takes.
 
 Needs `cargo install cargo-mutants`. Prints a line for each mutant and branch, and a table by part.
@@ -19,6 +19,7 @@ import resource
 import shutil
 import subprocess
 import sys
+import tempfile
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
@@ -28,7 +29,13 @@ OUTSIDE = "outside the models"
 PARTS = [
     (OUTSIDE, r"failures|restoring|lineage|is_held_back|migrated|with_value|::map|with_op|is_sound|is_stamped"
               r"|Refusal::| Node::|Feed<S>::(bytes|note_within_limit)"
-              r"|Pending::(hold|release)|decide_storable|is_void|answer_bytes"),
+              r"|Pending::(hold|release)|decide_storable|is_void|answer_bytes|restored|beginning_in|merge_old_gaps"
+              r"|Group::(risk|find)|from_str|is_superseded|executed_count|::(own_)?tables|capture\.rs"),
+    ("readers", r"readers\.rs|forget_member"),
+    ("trimming, copies and periods", r"absences\.rs|copying\.rs|deduplication\.rs|take_place_of|::trimmed|[pP]eriod"
+                                     r"|is_live|::renew|may_move|has_expired|remove_records"),
+    ("group records", r"group\.rs|belonging\.rs|membership\.rs"),
+    ("changes of the members", r"changes\.rs"),
     ("handshake", r"handshake\.rs"),
     ("feed, settled, held replies", r"feed\.rs|held_replies|Replica<S>::settle"),
     ("positions and barriers", r"positions\.rs|barrier"),
@@ -39,7 +46,7 @@ PARTS = [
 ]
 
 # Printing and sorting decide nothing.
-NO_DECISION = re.compile(r"Debug for|_cmp\b|::rank\b|::kind\b|assert_no_panic|with_rules")
+NO_DECISION = re.compile(r"(Debug|Display) for|_cmp\b|::rank\b|::kind\b|assert_no_panic|with_rules")
 
 # cargo-mutants guesses these constructors, and none of them exists.
 GUESSED = re.compile(r"(?<!Box)(?<!Vec)(?<!Map)(?<!Arc)::(new|from|from_iter)\(")
@@ -58,6 +65,8 @@ use chinwag::{protocol::rules::STANDARD, switch};
 use chinwag_models::{catalogue::CATALOGUE, engine::{Options, Tables}, model::ExpectedVerdict, pairs::PAIRS};
 use chinwag_models::{node::DriverMutation, system::{System, search}};
 use std::sync::{Arc, atomic::Ordering::Relaxed};
+#[path = "../tests/changes.rs"]
+mod walks;
 fn main() {
     let all = || CATALOGUE.iter().chain(PAIRS.iter()).filter(|m| !m.deep && m.expected == ExpectedVerdict::Holds);
     let Some(mutant) = std::env::args().nth(1) else {
@@ -68,16 +77,28 @@ fn main() {
     switch::ACTIVE.store(mutant.parse().unwrap_or(usize::MAX), Relaxed);
     for line in std::io::stdin().lines().map(Result::unwrap) {
         let (name, states) = line.split_once(' ').unwrap();
-        let system = System::new(all().find(|m| m.name == name).unwrap(), &STANDARD, DriverMutation::None);
-        let rules = system.rules();
-        let options = Options { threads: 1, liveness: true, states_max: states.parse().ok(), ..Options::default() };
-        let report = search(&Tables::new(Arc::new(system), rules), &options, &mut |_| {});
-        if let Some(found) = report.violations().next() {
-            return println!("found {name}: {}", found.property.name);
+        let found = match all().find(|m| m.name == name) {
+            Some(model) => {
+                let system = System::new(model, &STANDARD, DriverMutation::None);
+                let rules = system.rules();
+                let options = Options { threads: 1, liveness: true, states_max: states.parse().ok(), ..Options::default() };
+                let report = search(&Tables::new(Arc::new(system), rules), &options, &mut |_| {});
+                report.violations().next().map(|found| found.property.name)
+            }
+            None => (0..states.parse().unwrap()).find_map(walks::violation),
+        };
+        if let Some(property) = found {
+            return println!("found {name}: {property}");
         }
         let reached = (0..4096).filter(|id| switch::REACHED[*id].swap(false, Relaxed));
         println!("{name} {:?}", reached.collect::<Vec<_>>());
     }
+}
+"""
+
+WALKS = """
+pub fn violation(seed: u64) -> Option<&'static str> {
+    [Mix::Changes, Mix::Absences].into_iter().find_map(|mix| Walk::run((mix, seed), &STANDARD, None).violated().pop())
 }
 """
 
@@ -147,7 +168,7 @@ def write_sources(copy, functions, sample):
 
 def build(copy, target):
     """Builds the judge. Returns the mutants that do not compile."""
-    command = "cargo build --release -p chinwag-check -p chinwag-models --bin judge --message-format json"
+    command = "cargo build --release -p chinwag-models --example judge --message-format json"
     built = subprocess.run(command.split(), cwd=copy, env={**os.environ, "CARGO_TARGET_DIR": target},
                            capture_output=True, text=True)
     wrong, others = set(), []
@@ -185,6 +206,17 @@ def search(judge, mutant, models, seconds):
     return "missed", "", lines
 
 
+def list_mutants(since):
+    """Returns the mutants by name."""
+    command = "cargo mutants --list --json --package chinwag --file src/protocol/**".split()
+    with tempfile.NamedTemporaryFile() as diff:
+        if since:
+            subprocess.run(["git", "diff", since, "--", "src/protocol"], cwd=ROOT, stdout=diff, check=True)
+            command += ["--in-diff", diff.name]
+        listed = json.loads(subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout)
+    return {m["name"]: m for m in listed if m["function"] and not NO_DECISION.search(m["name"])}
+
+
 def part_of(mutant):
     place = f"{mutant['file']} {mutant['function']['function_name']}"
     return next(part for part, pattern in PARTS if re.search(pattern, place))
@@ -196,13 +228,13 @@ def main():
     parser.add_argument("--sample", type=int, default=30, help="mutants of each part, even if they do not compile")
     parser.add_argument("--states", type=int, default=20_000, help="bound for each model of the catalogue")
     parser.add_argument("--pair-states", type=int, default=2_000, help="bound for each pair of features")
+    parser.add_argument("--runs", type=int, default=120, help="random runs of each kind")
+    parser.add_argument("--since", help="sample only the lines that have changed since this commit")
     parser.add_argument("--seconds", type=int, default=300, help="processor time for each mutant")
     parser.add_argument("--only", default="", help="judge only the sampled mutants with this regex in their names")
     options = parser.parse_args()
 
-    listing = "cargo mutants --list --json --package chinwag --file src/protocol/**".split()
-    listed = json.loads(subprocess.run(listing, cwd=ROOT, capture_output=True, check=True).stdout)
-    listed = {m["name"]: m for m in listed if m["function"] and not NO_DECISION.search(m["name"])}
+    listed = list_mutants(options.since)
     functions = collections.defaultdict(dict)
     for mutant in listed.values():
         functions[mutant["file"]][str(mutant["function"])] = mutant["function"]
@@ -225,8 +257,9 @@ def main():
     copy = os.path.join(target, "mutation-check")
     shutil.rmtree(copy, ignore_errors=True)
     shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns("target", ".git"))
-    os.makedirs(os.path.join(copy, "models/src/bin"), exist_ok=True)
-    open(os.path.join(copy, "models/src/bin/judge.rs"), "w").write(JUDGE)
+    os.makedirs(os.path.join(copy, "models/examples"), exist_ok=True)
+    open(os.path.join(copy, "models/examples/judge.rs"), "w").write(JUDGE)
+    open(os.path.join(copy, "models/tests/changes.rs"), "a").write(WALKS)
     open(os.path.join(copy, "src/switch.rs"), "w").write(SWITCH)
     open(os.path.join(copy, "src/lib.rs"), "a").write("pub mod switch;\n")
     while True:
@@ -237,11 +270,11 @@ def main():
         sample = {number: mutant for number, mutant in sample.items() if number not in wrong}
     print(f"{len(sample)} compile", flush=True)
 
-    judge = os.path.join(target, "release", "judge")
+    judge = os.path.join(target, "release", "examples", "judge")
     listed = [line.split() for line in subprocess.check_output([judge], text=True).splitlines()]
     catalogue = [name for name, bound in listed if bound == "0"]
     pairs = [(name, min(int(bound), options.pair_states)) for name, bound in listed if bound != "0"]
-    complete = [(name, options.states) for name in catalogue] + pairs
+    complete = [(name, options.states) for name in catalogue] + pairs + [("random-runs", options.runs)]
     verdict, why, lines = search(judge, "none", complete, 100 * options.seconds)
     assert verdict == "missed", f"the protocol itself fails: {why}"
     reached = {name: set(json.loads(ids)) for name, ids in (line.split(" ", 1) for line in lines)}

@@ -17,6 +17,8 @@ pub enum GroupChange {
     Expel(u16),
     /// This founding member stops forever at any moment, and is removed as lost.
     Lose(u16),
+    /// These founding members remove all others without a majority. The others run until they hear of that.
+    Recover(&'static [u16]),
     /// The members get a group record with a newer cut.
     Renew,
     /// The members get a group record that begins the next period.
@@ -59,10 +61,10 @@ impl GroupChange {
         ChangeRequest { change: self, at: member, after: 0 }
     }
 
-    /// Returns the member that the change removes.
+    /// Returns the single member that the change removes.
     pub fn removed(self) -> Option<u16> {
         match self {
-            Self::Join | Self::Renew | Self::EndPeriod => None,
+            Self::Join | Self::Recover(_) | Self::Renew | Self::EndPeriod => None,
             Self::Leave(member) | Self::Expel(member) | Self::Lose(member) => Some(member),
         }
     }
@@ -142,6 +144,14 @@ impl Changes {
         self.requests.iter().any(|request| request.change == change)
     }
 
+    /// Returns whether a founding member is removed as lost, although it runs.
+    pub fn expels(&self, founder: u16) -> bool {
+        self.requests.iter().any(|request| match request.change {
+            GroupChange::Recover(survivors) => !survivors.contains(&founder),
+            change => change == GroupChange::Expel(founder),
+        })
+    }
+
     /// Returns the number of new replicas.
     pub fn joins(&self) -> u16 {
         self.requests.iter().map(|request| u16::from(request.change == GroupChange::Join)).sum()
@@ -167,6 +177,10 @@ impl fmt::Display for Changes {
                 GroupChange::Leave(member) => write!(f, "rm{member} leaves")?,
                 GroupChange::Expel(member) => write!(f, "rm{member} is removed although it runs")?,
                 GroupChange::Lose(member) => write!(f, "rm{member} is lost and removed")?,
+                GroupChange::Recover(survivors) => {
+                    let names: Vec<_> = survivors.iter().map(|id| format!("rm{id}")).collect();
+                    write!(f, "a recovery keeps only {}", names.join(" and "))?;
+                }
                 GroupChange::Renew => f.write_str("the group is renewed")?,
                 GroupChange::EndPeriod => f.write_str("a period ends")?,
             }

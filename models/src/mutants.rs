@@ -293,6 +293,8 @@ pub const BUGS: &[Bug] = bugs! {
         { has_forgotten: |made, kept| made.view > kept.view || made.ballot > kept.ballot || made.barrier > kept.barrier } => killed("leave", "a replica stops if a peer knows that it has lost state");
     "forgets the barrier of a member that left", "the leader asks all members",
         { inherits_barrier: |_, _| false } => killed("leave-immediate", "every change of the members is finished");
+    "recovers into the next epoch", "a recovery is one more group record",
+        { epochs_of_recovery: || 1 } => killed("recover-split", "each epoch has one group");
 
     // ---- long absences ----
     "trims beyond the cut", "a peer that lacks the records takes a copy",

@@ -67,6 +67,7 @@ pub const FEATURES: &[Feature] = &[
     setting("reader", &["uq"], |m| m.has_reader = true),
     setting("leave", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Leave(0).at(0)])),
     setting("remove", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Expel(0).at(1)])),
+    setting("recover", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Recover(&[1]).at(1)])),
     setting("copy", &["uq"], |m| m.changes = m.changes.and(&RENEWAL).with_trims(&[0]).with_repairs(&[(1, 0)])),
     setting("periods", &["uu"], |m| m.changes = m.changes.and(&TWO_PERIODS)),
     setting("outage", &["f"], |m| { m.writable = 3; m.outage = &[0]; m.late_gossip = true }),
@@ -108,7 +109,7 @@ const OF_GOSSIP: &[&str] = &[
 ];
 
 /// The features that need a group record.
-const OF_GROUPS: &[&str] = &["leave", "remove", "copy", "periods"];
+const OF_GROUPS: &[&str] = &["leave", "remove", "recover", "copy", "periods"];
 
 /// The features that exclude all of [`OF_GROUPS`], with the reason.
 const WITHOUT_GROUPS: &[(&str, &str)] = &[
@@ -123,11 +124,14 @@ const WITHOUT_GROUPS: &[(&str, &str)] = &[
 const EXCLUSIVE: &[(&[&str], &str)] = &[
     (&["one-replica", "three-replicas", "ring", "outage"], "both set the number of replicas"),
     (&["handshake", "old-copy"], "both set the questions after a start"),
-    (&["leave", "remove"], "both set the members"),
-    (&["leave", "remove", "subscribers"], "only the runtime follows a feed over a gap"),
+    (&["leave", "remove", "recover"], "both set the members"),
+    (&["leave", "remove", "recover", "subscribers"], "only the runtime follows a feed over a gap"),
     (&["copy", "one-replica"], "a copy needs a second member"),
-    (&["leave", "remove", "one-replica"], "a cluster needs one member at least"),
-    (&["leave", "remove", "held-replies"], "a single member cannot wait for a second one"),
+    (&["leave", "remove", "recover", "one-replica"], "a cluster needs one member at least"),
+    (
+        &["leave", "remove", "recover", "held-replies"],
+        "a single member cannot wait for a second one",
+    ),
     (&["old-copy", "outage"], "both stop the first replica"),
     (&["loss", "duplicates"], "both set the network"),
     (&["old-copy", "reader"], "only the runtime compares the digests of a reader"),

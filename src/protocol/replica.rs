@@ -349,7 +349,12 @@ impl<S: Service> Replica<S> {
         acknowledged: Serial,
         everywhere: bool,
     ) {
-        if !rules.collects_on_arrival(everywhere) {
+        let forgets = |candidate, waiting| {
+            let record = id.serial;
+            rules.forgets(Forgetting { candidate, record, acknowledged, everywhere, waiting })
+        };
+        // The search below reads the disk. The first update of a session needs none.
+        if !rules.collects_on_arrival(everywhere) || !forgets(Serial::default(), false) {
             return;
         }
         let Some(tables) = self.deduplication.existing(period) else { return };
@@ -357,13 +362,7 @@ impl<S: Service> Replica<S> {
         let last = RequestId { serial: id.serial.max(acknowledged), ..id };
         let end = RequestId { serial: Serial { incarnation: u128::MAX, number: u64::MAX }, ..id };
         let forgotten = tables.executed.extract_if(first..=last, Some(end), |candidate| {
-            rules.forgets(Forgetting {
-                candidate: candidate.serial,
-                record: id.serial,
-                acknowledged,
-                everywhere,
-                waiting: self.pending.has(*candidate),
-            })
+            forgets(candidate.serial, self.pending.has(*candidate))
         });
         for (id, _) in forgotten {
             tables.decided.remove(&id);

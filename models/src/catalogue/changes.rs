@@ -3,7 +3,7 @@
 use crate::{
     changes::{
         Changes,
-        GroupChange::{Expel, Join, Leave, Lose, Renew},
+        GroupChange::{Expel, Join, Leave, Lose, Recover, Renew},
     },
     model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},
 };
@@ -236,4 +236,33 @@ pub const REPLACE: Model = Model {
         .with_prompt_votes(),
     expected_size: (3_961, 29),
     ..DEFAULTS
+};
+
+/// The session can depend on a lost update, and the lost member records further ones.
+pub const RECOVER: Model = Model {
+    name: "recover",
+    purpose: "one of two members continues alone, while a session uses both",
+    changes: Changes::of(&[Recover(&[1]).at(1)]),
+    expected_size: (1, 1),
+    ..REMOVE
+};
+
+/// Only the survivor that does not lead has the record of a lost member.
+pub const RECOVER_FOUR: Model = Model {
+    name: "recover-four",
+    purpose: "two of four members continue, each after a command of its own",
+    writable: 4,
+    changes: Changes::of(&[Recover(&[2, 3]).at(2), Recover(&[2, 3]).at(3)])
+        .with_gossip(&[(0, 3), (3, 2)]),
+    expected_size: (1, 1),
+    ..REMOVE_THREE
+};
+
+/// The lost members are a majority, and choose a group record of their own.
+pub const RECOVER_SPLIT: Model = Model {
+    name: "recover-split",
+    purpose: "one of three members continues alone, while the others renew their group",
+    changes: Changes::of(&[Renew.at(0), Recover(&[2]).at(2)]).with_gossip(&[(0, 2)]),
+    expected_size: (1, 1),
+    ..REMOVE_THREE
 };

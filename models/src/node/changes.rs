@@ -84,8 +84,9 @@ impl ChangeRole {
         let has = |change: fn(u16) -> GroupChange| self.changes.contains(change(self.place));
         let goal = match () {
             () if has(GroupChange::Leave) => Goal::Left,
-            () if has(GroupChange::Expel) || has(GroupChange::Lose) => Goal::Lost,
             () if id == ReplicaId::READER && self.place < self.first_new() => Goal::Reader,
+            () if id == ReplicaId::READER => Goal::Member,
+            () if self.changes.expels(self.place) || has(GroupChange::Lose) => Goal::Lost,
             () => Goal::Member,
         };
         ChangeState {
@@ -134,6 +135,11 @@ impl ChangeRole {
             GroupChange::Renew | GroupChange::EndPeriod => {
                 let ends_period = request.change == GroupChange::EndPeriod;
                 Some(GroupAction::Renew { epoch: group.epoch, ends_period })
+            }
+            GroupChange::Recover(survivors) => {
+                let is_due = group.floor == 0 && survivors.contains(&self.place);
+                let survivors = survivors.iter().copied().map(ReplicaId).collect();
+                is_due.then_some(GroupAction::Recover { survivors, floor: 0 })
             }
             GroupChange::Expel(_) if !is_safe => None,
             GroupChange::Expel(member) | GroupChange::Lose(member) => {
@@ -190,7 +196,8 @@ impl ReplicaNode {
                 events.push(MembershipEvent::Submit(index));
             }
         }
-        let may_be_removed = is_leaving || role.changes.contains(GroupChange::Expel(role.place));
+        let may_be_removed =
+            is_leaving || state.goal == Goal::Lost && role.changes.expels(role.place);
         if may_be_removed && (is_fair || role.changes.early_end && !state.has_sent_heartbeats) {
             events.push(MembershipEvent::Heartbeat);
         }

@@ -69,6 +69,7 @@ impl<S: Service> Target for Sessions<S> {
             self.places.remove(&front_end.id);
             self.last_id = self.last_id.wrapping_add(ID_STEP);
             front_end.id = ClientId(self.last_id);
+            state.next = 0;
             self.places.insert(front_end.id, client);
         }
         let mut fx = Effects::default();
