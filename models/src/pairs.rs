@@ -120,6 +120,18 @@ const WITHOUT_GROUPS: &[(&str, &str)] = &[
     ("forged", "the properties cannot tell a lost update from an invented one"),
 ];
 
+/// The features in which the lost members can decide an ordered update that the survivors decide again.
+/// `tests/protocol/recovery.rs` has the weaker properties of such runs.
+const WITHOUT_RECOVERY: &[&str] = &[
+    "two-forced",
+    "immediate",
+    "two-immediate",
+    "takeover",
+    "limit-proposal",
+    "limit-bytes",
+    "limit-barrier",
+];
+
 /// Groups of features that exclude each other, with the reason.
 const EXCLUSIVE: &[(&[&str], &str)] = &[
     (&["one-replica", "three-replicas", "ring", "outage"], "both set the number of replicas"),
@@ -151,6 +163,9 @@ pub fn left_out() -> impl Iterator<Item = (String, &'static str)> {
 /// Returns the reason why two of these features exclude each other, if they do.
 pub fn conflict(features: &[&str]) -> Option<&'static str> {
     let count = |names: &[&str]| names.iter().filter(|name| features.contains(name)).count();
+    if features.contains(&"recover") && count(WITHOUT_RECOVERY) > 0 {
+        return Some("a recovery can lose ordered updates");
+    }
     let exclusive = EXCLUSIVE.iter().find(|(names, _)| count(names) > 1).map(|(_, reason)| *reason);
     let excluded = WITHOUT_GROUPS.iter().find(|(name, _)| features.contains(name));
     exclusive.or(excluded.filter(|_| count(OF_GROUPS) > 0).map(|(_, reason)| *reason))

@@ -243,7 +243,7 @@ pub const RECOVER: Model = Model {
     name: "recover",
     purpose: "one of two members continues alone, while a session uses both",
     changes: Changes::of(&[Recover(&[1]).at(1)]),
-    expected_size: (1, 1),
+    expected_size: (1_433, 18),
     ..REMOVE
 };
 
@@ -253,7 +253,8 @@ pub const RECOVER_FOUR: Model = Model {
     purpose: "two of four members continue, each after a command of its own",
     writable: 4,
     changes: Changes::of(&[Recover(&[2, 3]).at(2), Recover(&[2, 3]).at(3)])
-        .with_gossip(&[(0, 3), (3, 2)]),
+        .with_gossip(&[(0, 3), (3, 2)])
+        .with_prompt_votes(),
     expected_size: (1, 1),
     ..REMOVE_THREE
 };
@@ -263,6 +264,6 @@ pub const RECOVER_SPLIT: Model = Model {
     name: "recover-split",
     purpose: "one of three members continues alone, while the others renew their group",
     changes: Changes::of(&[Renew.at(0), Recover(&[2]).at(2)]).with_gossip(&[(0, 2)]),
-    expected_size: (1, 1),
+    expected_size: (23_791, 21),
     ..REMOVE_THREE
 };
