@@ -300,6 +300,7 @@ pub const CATALOGUE: &[Model] = &[
     changes::REMOVE_FRAGMENTS,
     changes::REMOVE_DUPLICATES,
     changes::REMOVE_IMMEDIATE,
+    changes::REMOVE_TWICE,
     changes::REPLACE,
     changes::RECOVER,
     changes::RECOVER_FOUR,

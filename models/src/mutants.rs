@@ -17,7 +17,7 @@ use chinwag::{
         MemberState, RecordKey, Rules, Serial,
         rules::{Repeat, STANDARD, first_beyond},
     },
-    testing::seeded::SeededBug,
+    wire::seeded::SeededBug,
 };
 use runtime::{
     ClientMutation, DiskMutation, HostMutation, Mutation, StorageMutation, WireMutation,
@@ -307,6 +307,8 @@ pub const BUGS: &[Bug] = bugs! {
         { needs_copy: |_, _| false } => killed("absence", "gossip terminates");
     "installs any copy", "the source is up to date",
         { may_install: |_, _| true } => killed("repair", "the log has no gaps");
+    "refuses every copy", "gossip brings the records later",
+        { may_install: |_, _| false } => killed("repair", "one of two members can give the other a copy");
     "drops its own log with a copy", "the copy has everything",
         { replays_log: || false } => killed("absence", "only a lost member loses records");
     "takes over the votes in a copy", "the copy replaces the whole state",

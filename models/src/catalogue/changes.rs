@@ -225,6 +225,20 @@ pub const REMOVE_IMMEDIATE: Model = Model {
     ..DEFAULTS
 };
 
+/// The reader can miss the first gap, which the second group record no longer names.
+pub const REMOVE_TWICE: Model = Model {
+    name: "remove-twice",
+    purpose: "two of three members are removed one after the other, while a reader is away",
+    writable: 3,
+    has_reader: true,
+    scripts: &[],
+    changes: Changes::of(&[Expel(0).at(2), Expel(1).at(2).after(1)])
+        .with_gossip(&[(1, 2)])
+        .with_prompt_votes(),
+    expected_size: (1, 1),
+    ..DEFAULTS
+};
+
 /// The new replica has followed the lost member, and can hold one of its lost records.
 pub const REPLACE: Model = Model {
     name: "replace",

@@ -192,6 +192,7 @@ pub(super) fn describe_violations(bits: u64) -> Vec<&'static str> {
         (violation::STARTING, "served too early or too late after its start"),
         (violation::STATE_LOST, "misjudged whether a replica has lost state"),
         (violation::PANIC, "panicked"),
+        (violation::COPY, "did not trim or install a copy as it should"),
     ];
     known.iter().filter(|(bit, _)| bits & bit != 0).map(|(_, words)| *words).collect()
 }

@@ -6,7 +6,7 @@
 
 use super::{
     MembershipEvent, Outgoing, ReplicaNode, ReplicaNodeState, changes::state_mut,
-    life_cycle::StateTransfer,
+    life_cycle::StateTransfer, violation,
 };
 use crate::application::Application;
 use chinwag::{
@@ -71,6 +71,9 @@ impl ReplicaNode {
         let everything = local.state.replica.replica_ts().clone();
         let (mut next, sends) = self.step(local, Input::Trim(everything));
         state_mut(&mut next).has_trimmed = true;
+        if self.step_properties && local.disk.discarded().covers(next.disk.discarded()) {
+            next.violations |= violation::COPY;
+        }
         (next, sends)
     }
 
@@ -115,8 +118,14 @@ impl ReplicaNode {
 
     fn install(&self, next: &mut ReplicaNodeState, mut copy: StateTransfer) {
         state_mut(next).wants_copy = false;
-        let Ok(replay) = self.node.continue_with_copy(&mut copy.replica, &next.state.replica)
-        else {
+        let own = &next.state.replica;
+        let is_newer = copy.replica.epoch() == own.epoch()
+            && copy.replica.replica_ts().covers(own.discarded())
+            && copy.replica.gaps() == own.gaps();
+        let Ok(replay) = self.node.continue_with_copy(&mut copy.replica, own) else {
+            if self.step_properties && is_newer && self.is_member(next) {
+                next.violations |= violation::COPY;
+            }
             return;
         };
         let mut before = next.clone();
@@ -126,6 +135,7 @@ impl ReplicaNode {
         before.forgotten.clone_from(&next.forgotten);
         next.observe(&before, [&replay]);
         self.check_promises(&before, next);
+        self.check_place(&before, next);
         let group = next.disk.group().filter(|group| group.epoch > before.disk.epoch());
         let group = group.map(Arc::clone);
         next.received.extend(before.received);
@@ -144,6 +154,19 @@ impl ReplicaNode {
         }
         next.reader = polls;
         next.gossiped_to = 0;
+    }
+
+    /// Checks that a replica with a copy is the same member as before, and votes in the epoch of the copy.
+    pub(super) fn check_place(&self, before: &ReplicaNodeState, next: &mut ReplicaNodeState) {
+        let [old, new] = [&before.disk, &next.disk];
+        let keeps_leave =
+            old.leave() == new.leave() || new.leave().is_none() && new.epoch() > old.epoch();
+        let is_kept = keeps_leave
+            && old.standing().generation == new.standing().generation
+            && new.votes().view.epoch() == new.epoch();
+        if self.step_properties && !is_kept {
+            next.violations |= violation::COPY;
+        }
     }
 
     fn ask_for_copy(&self, next: &mut ReplicaNodeState, source: ReplicaId) -> Outgoing {

@@ -14,6 +14,7 @@ use chinwag::{
     protocol::{
         Change, Destination, Effects, Event, Gossip, Group, GroupAction, GroupCommand, Input,
         MemberName, Message, PeerEvidence, Promises, Relation, Sender, Sequencing, Standing,
+        rules::STANDARD,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -347,6 +348,17 @@ impl ReplicaNode {
                 }
                 _ => {}
             }
+        }
+        let has_expired =
+            |period| before.disk.group().is_some_and(|group| !group.is_live(&STANDARD, period));
+        let orders_expired = fx.journal.iter().any(|change| match change {
+            Change::Accept { proposal } if proposal.ballot.view.epoch() == before.disk.epoch() => {
+                proposal.records.iter().any(|record| has_expired(record.update.period))
+            }
+            _ => false,
+        });
+        if self.step_properties && orders_expired {
+            next.violations |= violation::PROPOSAL;
         }
         let is_gossip = matches!(input, Input::Message(_, Message::Gossip(_)));
         let reports_loss = fx.events.iter().any(|event| matches!(event, Event::StateLost { .. }));

@@ -175,6 +175,8 @@ pub mod violation {
     pub const STATE_LOST: u64 = 1 << 40;
     /// A handler panicked.
     pub const PANIC: u64 = 1 << 41;
+    /// A replica did not trim or take a copy although it may, or the copy changed its place in the group.
+    pub const COPY: u64 = 1 << 42;
 }
 
 /// An effect of a handler, except the journal.

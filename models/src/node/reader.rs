@@ -129,8 +129,10 @@ impl ReplicaNode {
                 sends.push(self.reader_message(from, &copy));
             }
             ReaderMessage::Copy(copy) if state.wants_copy => {
+                let before = next.clone();
                 copy.replace(next);
                 self.node.adopt_copy(&mut next.disk);
+                self.check_place(&before, next);
                 let held = next.reader.take().map(|state| Box::new(state.without_own_polls()));
                 self.restart_from_disk(next);
                 next.reader = held;

@@ -1,12 +1,18 @@
 //! Properties of trimming, copies at members, and periods. The other properties hold with them too.
 
-use crate::{node::ReplicaNodeState, view::View};
+use crate::{
+    node::{ReplicaNodeState, violation},
+    view::View,
+};
 use chinwag::{RequestId, protocol::Period};
+use std::collections::BTreeSet;
 
-/// One of two members holds all records that have left the log of the other, so that its copy fits.
+/// One of two members holds all records that have left the log of the other, so that its copy fits. A member
+/// trims when it may, accepts such a copy, and stays the same member.
 /// See `docs/properties.md#one-of-two-members-can-give-the-other-a-copy`.
 pub fn copies_are_possible(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (_, b))| !lack_each_others_records(a, b))
+        && view.replicas.iter().all(|(_, m)| m.violations & violation::COPY == 0)
 }
 
 /// Returns whether each of two members lacks a record that the other one has discarded.
@@ -33,7 +39,10 @@ pub fn old_periods(local: &ReplicaNodeState) -> impl Iterator<Item = Period> {
         let mut records = local.records().filter(|r| r.update.period == period);
         replica.group().is_some_and(|group| records.all(|r| group.cut.covers(&r.ts)))
     };
-    replica.kept_periods().filter(move |old| old + 1 < replica.period() && is_in_cut(*old))
+    let remembered = local.records().filter(|r| replica.has_executed(r.update.id));
+    let kept: BTreeSet<_> =
+        replica.kept_periods().chain(remembered.map(|r| r.update.period)).collect();
+    kept.into_iter().filter(move |old| old + 1 < replica.period() && is_in_cut(*old))
 }
 
 /// Returns whether only the end of its period removes an acknowledged identifier from the table.

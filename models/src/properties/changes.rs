@@ -39,7 +39,7 @@ pub fn missing_records<'a>(
 }
 
 /// Each new replica is a member, each removed one has ended, and all others have the same group. No entry
-/// waits to be closed, no member is leaving, and no record is blocked.
+/// waits to be closed, no member is leaving or in an old period, and no record is blocked.
 /// See `docs/properties.md#every-change-of-the-members-is-finished`.
 pub fn changes_are_finished(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, m)| unfinished(view, m).is_none())
@@ -70,6 +70,10 @@ pub fn unfinished(view: &View<'_>, local: &ReplicaNodeState) -> Option<&'static 
         ),
         (group.members().count() != running, "has a member in its group that does not run"),
         (group.membership().lost != 0, "has an entry that is not closed"),
+        (
+            group.members().any(|(_, member)| member.period < group.period),
+            "has a member in an old period",
+        ),
         (replica.leave().is_some(), "still refuses updates"),
         (replica.pending_count() > 0, "has a blocked record"),
     ];

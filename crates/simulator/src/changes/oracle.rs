@@ -241,8 +241,8 @@ impl World {
         let healed_ms = self.converge(0)?;
         self.pass(stragglers_until.saturating_sub(self.now) / 1_000);
         self.converge(3)?;
-        // Acknowledgements can still be on their way.
-        self.pass(500);
+        // Acknowledgements can still be on their way, and a host delays one without news for a second.
+        self.pass(1_500);
         self.expects_silence = true;
         self.pass(1_500);
         self.expects_silence = false;

@@ -225,9 +225,10 @@ impl World {
 
     pub(super) fn send(&mut self, from: SocketAddr, to: SocketAddr, bytes: Vec<u8>) {
         if self.expects_silence
-            && let Ok((_, Packet::Message(Message::Gossip(_)))) = self.codec.decode::<Tally>(&bytes)
+            && let Ok((_, Packet::Message(Message::Gossip(gossip)))) =
+                self.codec.decode::<Tally>(&bytes)
         {
-            self.fail(format!("gossip ends: {from} sends some to {to}"));
+            self.fail(format!("gossip ends: {from} sends {gossip:?} to {to}"));
         }
         let is_isolated = |address| {
             self.listener(address).map(|index| self.now < self.processes[index].isolated_until)

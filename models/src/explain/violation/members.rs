@@ -42,7 +42,10 @@ pub(super) fn impossible_copies(view: &View<'_>) -> Vec<String> {
             b.state.replica.replica_ts()
         )
     });
-    each.collect()
+    let wrong =
+        view.replicas.iter().filter(|(_, m)| m.violations & crate::node::violation::COPY != 0);
+    each.chain(wrong.map(|(id, _)| format!("{id:?} did not trim or install a copy as it should.")))
+        .collect()
 }
 
 pub(super) fn old_periods(view: &View<'_>) -> Vec<String> {
