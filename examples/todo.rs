@@ -8,14 +8,14 @@ pub mod v1;
 
 use chinwag::{
     AppliedUpdate, MigrateFrom, Migrations, RequestId, Service,
-    data::{Data, Map, Register},
-    testing::{Model, Request, model},
+    data::{Map, Register},
+    testing::{Request, Samples, model},
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, process::ExitCode};
 
 /// The items of a list, by the identifiers of the updates that added them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Todo {
     items: BTreeMap<RequestId, Item>,
     /// The texts of renamed items. They always win over the first text, because version 1 has stored no
@@ -23,7 +23,7 @@ pub struct Todo {
     renamed: Map<RequestId, Register<String>>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Item {
     /// Empty until the update that adds the item arrives.
     first_text: String,
@@ -32,7 +32,7 @@ struct Item {
 }
 
 /// A change of the list.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Op {
     /// Adds an item.
     Add(String),
@@ -67,9 +67,7 @@ impl Service for Todo {
         }
     }
 
-    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Op>) {
-        self.renamed.merge_duplicate(update.id, update.ts);
-    }
+    chinwag::data_fields!(renamed);
 
     fn answer(&self, (): &()) -> Self::Answer {
         let shown =
@@ -90,24 +88,28 @@ impl Service for Todo {
         Migrations::from::<v1::Todo>()
     }
 
-    fn models() -> Vec<Model<Self>> {
+    fn samples() -> Samples<Self> {
+        let rename = |item, text: &str| Op::Rename { item, text: text.into() };
+        let operations = move |todo: &Self| {
+            let changes = |&item| {
+                [rename(item, "oat milk"), rename(item, "tea"), Op::Check(item), Op::Remove(item)]
+            };
+            todo.items.keys().flat_map(changes).chain([Op::Add("milk".into())]).collect()
+        };
         let update = Request::Update;
         let read = || Request::Query(());
         let milk = RequestId::in_model(0, 0);
-        let rename = |text: &str| update(Op::Rename { item: milk, text: text.into() });
-        let is_removed = |todo: &Self, id| todo.items.get(&id).is_some_and(|item| item.removed);
-        vec![
-            model("two-editors")
-                .client([update(Op::Add("milk".into())), rename("oat milk"), read()])
-                .client([rename("soy milk"), read()]),
-            model("removal")
-                .client([update(Op::Add("milk".into())), update(Op::Remove(milk)), read()])
-                .client([update(Op::Check(milk)), read()])
-                .always("a removed item stays removed", move |todo| {
-                    let shown = todo.answer(&()).into_iter().any(|(id, ..)| id == milk);
-                    !(shown && is_removed(todo, milk))
-                }),
-        ]
+        let two_editors = model("two-editors")
+            .client([update(Op::Add("milk".into())), update(rename(milk, "oat milk")), read()])
+            .client([update(rename(milk, "soy milk")), read()]);
+        Samples::new()
+            .operations(operations)
+            .queries([()])
+            .always("a removed item stays removed", |todo: &Self| {
+                todo.answer(&()).iter().all(|(id, ..)| !todo.items[id].removed)
+            })
+            .sometimes("an item is done", |todo| todo.answer(&()).iter().any(|(_, _, done)| *done))
+            .model(two_editors)
     }
 }
 

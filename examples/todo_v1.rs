@@ -1,21 +1,18 @@
 //! The first version of the to-do list in `todo.rs`.
 
-use chinwag::{
-    AppliedUpdate, RequestId, Service,
-    testing::{Model, Request, model},
-};
+use chinwag::{AppliedUpdate, RequestId, Service, testing::Samples};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, process::ExitCode};
 
 /// The items of a list, by the identifiers of the updates that added them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Todo {
     /// The items.
     pub items: BTreeMap<RequestId, Item>,
 }
 
 /// An item.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Item {
     /// The task. It is empty until the update that adds the item arrives.
     pub text: String,
@@ -24,7 +21,7 @@ pub struct Item {
 }
 
 /// A change of the list.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Op {
     /// Adds an item.
     Add(String),
@@ -51,14 +48,12 @@ impl Service for Todo {
         shown.map(|(id, item)| (*id, item.text.clone(), item.done)).collect()
     }
 
-    fn models() -> Vec<Model<Self>> {
-        let add = |text: &str| Request::Update(Op::Add(text.into()));
-        let milk = RequestId::in_model(0, 0);
-        vec![
-            model("two-editors")
-                .client([add("milk"), Request::Query(())])
-                .client([Request::Update(Op::Check(milk)), Request::Query(())]),
-        ]
+    fn samples() -> Samples<Self> {
+        let operations = |todo: &Self| {
+            let checks = todo.items.keys().map(|item| Op::Check(*item));
+            checks.chain([Op::Add("milk".into())]).collect()
+        };
+        Samples::new().operations(operations).queries([()])
     }
 }
 

@@ -44,7 +44,7 @@ fn update(front_end: u64, number: u64, prev: [u64; 2]) -> (Sender, Message<Count
     let front_end = ClientId(front_end);
     let id = RequestId { front_end, serial: Serial { incarnation: 0, number } };
     let prev = Timestamp::from_iter(prev);
-    let update = Update { id, period: 0, acknowledged: Serial::default(), prev, op: 1 };
+    let update = Update { id, period: 0, acknowledged: Serial::default(), prev, op: 1, time_ms: 0 };
     (Sender::FrontEnd(front_end), Message::Update(update))
 }
 

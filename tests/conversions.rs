@@ -4,7 +4,7 @@ use crate::data_types::a_history;
 use chinwag::{
     AppliedUpdate, MigrateFrom, Service,
     services::data::{Data, Map, Register},
-    testing::commutativity::{history::Move, history::World},
+    testing::world::{Move, World},
 };
 use proptest::prelude::*;
 use serde::{Deserialize, Serialize};
@@ -50,7 +50,7 @@ fn execute<S: Service, Op>(
     AppliedUpdate { id, prev, ts, .. }: AppliedUpdate<'_, Op>,
     op: &S::Op,
 ) {
-    let update = AppliedUpdate { op, id, prev, ts };
+    let update = AppliedUpdate { op, id, prev, ts, time_ms: 0 };
     if applied.insert(id) { value.apply(update) } else { value.merge_duplicate(update) }
 }
 

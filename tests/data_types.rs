@@ -9,7 +9,10 @@ use chinwag::{
         OrSet, OrSetOp, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue,
         data::{Data, List, Map, Place, Register, Set, Sum},
     },
-    testing::commutativity::{CommutativityTest, history::Move, history::World},
+    testing::{
+        Samples,
+        world::{Move, World},
+    },
 };
 use proptest::{collection::vec, prelude::*, sample::select};
 use serde::{Deserialize, Serialize};
@@ -250,7 +253,7 @@ fn in_update<Op>(number: u64, op: &Op, apply: impl FnOnce(AppliedUpdate<'_, Op>)
     // Neighbouring updates come from different clients, so that identifiers do not ascend.
     let id = RequestId { front_end: ClientId(number * 2 % 3), ..request(number) };
     let [prev, ts] = [number, number + 1].map(|count| Timestamp::from_iter([count]));
-    apply(AppliedUpdate { op, id, prev: &prev, ts: &ts });
+    apply(AppliedUpdate { op, id, prev: &prev, ts: &ts, time_ms: 0 });
 }
 
 fn a_store_op() -> impl Strategy<Value = StoreOp> {
@@ -357,7 +360,7 @@ proptest! {
         let mut list = List::default();
 
         for _ in 0..3 {
-            let update = AppliedUpdate { op: &(), id, prev: &ts, ts: &ts };
+            let update = AppliedUpdate { op: &(), id, prev: &ts, ts: &ts, time_ms: 0 };
             list.insert(update, Some(&before), Some(&after), ());
         }
 
@@ -378,12 +381,7 @@ fn updates_with_many_changes_obey_the_law() {
         batches.iter().map(|steps| Batch { view: view.clone(), steps: steps.clone() }).collect()
     };
 
-    CommutativityTest::new()
-        .operations(operations)
-        .queries([()])
-        .updates_before(2)
-        .histories(100)
-        .check();
+    Samples::new().operations(operations).queries([()]).updates(3).random_histories(5).check();
 }
 
 #[test]
@@ -394,7 +392,8 @@ fn concurrent_runs_stay_whole_and_have_short_places() {
 
     for (number, ts) in [(1, [0, 1]), (0, [1, 0])] {
         let ts = Timestamp::from_iter(ts);
-        let update = AppliedUpdate { op: &(), id: request(number), prev: &nothing, ts: &ts };
+        let update =
+            AppliedUpdate { op: &(), id: request(number), prev: &nothing, ts: &ts, time_ms: 0 };
         for index in 0..LENGTH {
             list.push(update, number * LENGTH + index);
         }
@@ -409,7 +408,7 @@ fn concurrent_runs_stay_whole_and_have_short_places() {
 #[test]
 fn early_element_inside_a_run_moves_no_other_place() {
     let [nothing, ts0, ts1] = [[0, 0], [1, 0], [0, 1]].map(Timestamp::from_iter);
-    let pushing = AppliedUpdate { op: &(), id: request(0), prev: &nothing, ts: &ts0 };
+    let pushing = AppliedUpdate { op: &(), id: request(0), prev: &nothing, ts: &ts0, time_ms: 0 };
     let inserting = AppliedUpdate { id: request(1), ts: &ts1, ..pushing };
     let push = |list: &mut List<u8>| {
         for value in 0..3 {

@@ -300,7 +300,7 @@ data! {
 fn ready_made<T: Datum>(value: T) -> ReadyMade<T> {
     let prev = Timestamp::from_iter([1, 0]);
     let ts = Timestamp::from_iter([2, 0]);
-    let update = AppliedUpdate { op: &(), id: hosts::request(1), prev: &prev, ts: &ts };
+    let update = AppliedUpdate { op: &(), id: hosts::request(1), prev: &prev, ts: &ts, time_ms: 0 };
     let (map, list, set, sum) = Default::default();
     let mut all = ReadyMade { map, list, set, sum };
     all.map.entry(update, Uuid::nil()).set(update, value.clone());
@@ -398,7 +398,7 @@ fn flattened_answers_count_towards_the_limit_of_a_step() {
 
     manager.on_update(
         &mut state,
-        Update { id, period: 0, acknowledged: Serial::default(), prev, op },
+        Update { id, period: 0, acknowledged: Serial::default(), prev, op, time_ms: 0 },
         &mut fx,
     );
 

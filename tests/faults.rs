@@ -89,7 +89,7 @@ fn renamed_test_and_missing_fault_are_reported() {
 }
 
 /// The system can set its clock back or forward, so the runtime uses the monotonic `SystemClock`. Only
-/// backups contain a date.
+/// backups and updates contain a time of day, which no decision of the protocol uses.
 #[test]
 fn the_runtime_reads_no_wall_clock() {
     fn walk(directory: &Path) -> Vec<String> {
@@ -101,11 +101,14 @@ fn the_runtime_reads_no_wall_clock() {
             } else {
                 let text = fs::read_to_string(&path).expect("sources are text");
                 let name = path.display().to_string();
-                // Backups have a date, and random tests a seed.
-                let may = ["storage/backup.rs", "commutativity/mod.rs"]
+                // The check of a service looks for the present time in its values.
+                let may = ["storage/backup.rs", "net/transport.rs", "search/surroundings.rs"]
                     .iter()
                     .any(|end| path.ends_with(end));
-                (!may && text.contains("SystemTime")).then_some(name).into_iter().collect()
+                (!may && (text.contains("SystemTime") || text.contains("UNIX_EPOCH")))
+                    .then_some(name)
+                    .into_iter()
+                    .collect()
             }
         });
         found.collect()

@@ -52,6 +52,10 @@ macro_rules! service {
                     matches!(op, Op::Check(0)).then(|| "there is no item 0".into())
                 }
 
+                fn is_decision(_: &Op) -> bool {
+                    false
+                }
+
                 fn migrations() -> Migrations<Self> {
                     $($migrations)*
                 }
@@ -119,8 +123,14 @@ fn send<S: Service>(host: &mut Host<S, FileStorage>, number: u64, op: S::Op) {
     let front_end = ClientId(5);
     let serial = Serial { incarnation: 0, number };
     let id = RequestId { front_end, serial };
-    let update =
-        Update::<S> { id, period: 0, acknowledged: serial, prev: Membership::of(1).zero(), op };
+    let update = Update::<S> {
+        id,
+        period: 0,
+        acknowledged: serial,
+        prev: Membership::of(1).zero(),
+        op,
+        time_ms: 0,
+    };
     let packet = Packet::Message(Message::Update(update));
     let bytes = config(Path::new("")).codec().encode(Sender::FrontEnd(front_end), &packet).unwrap();
     let from = SocketAddr::from(([127, 0, 0, 1], 9));
@@ -215,6 +225,7 @@ fn earlier_version_with_other_types_is_refused() {
     let op = variants_sorted::Op::Check(7);
     let update = Update::<variants_sorted::List> {
         period: 0,
+        time_ms: 0,
         id,
         acknowledged: id.serial,
         prev: Membership::of(1).zero(),
@@ -266,6 +277,7 @@ fn updates_of_other_versions_are_converted_or_rejected() {
     let prev = Membership::of(1).zero();
     let old = Update::<first::List> {
         period: 3,
+        time_ms: 1_000,
         id,
         acknowledged: serial,
         prev: prev.clone(),
@@ -282,6 +294,7 @@ fn updates_of_other_versions_are_converted_or_rejected() {
     let new = Update::<second::List> {
         id,
         period: 3,
+        time_ms: 1_000,
         acknowledged: serial,
         prev,
         op: second::Op::Check(300),

@@ -216,7 +216,7 @@ impl<const CORRECTED: bool> Network<Stock<CORRECTED>> {
 
 fn update(number: u64, prev: Timestamp, op: Op) -> Update<Faulty> {
     let id = hosts::request(number);
-    Update { id, period: 0, acknowledged: id.serial, prev, op }
+    Update { id, period: 0, acknowledged: id.serial, prev, op, time_ms: 0 }
 }
 
 /// A network that its clients share.

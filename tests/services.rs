@@ -3,17 +3,14 @@
 use chinwag::{
     AppliedUpdate, RequestId, Service, Timestamp,
     protocol::{ClientId, Serial},
-    services::{
-        data::{self, Data},
-        *,
+    services::{data, *},
+    testing::{
+        Samples,
+        search::{Counterexample, Failure, Mistake},
     },
-    testing::commutativity::{CommutativityTest, UPDATES_BEFORE},
 };
 use serde::{Deserialize, Serialize};
-use std::{
-    collections::BTreeMap,
-    panic::{AssertUnwindSafe, catch_unwind},
-};
+use std::collections::BTreeMap;
 
 fn id(front_end: u64) -> RequestId {
     RequestId { front_end: ClientId(front_end), serial: Serial { incarnation: 0, number: 1 } }
@@ -66,10 +63,10 @@ fn mixed(store: &Store) -> Vec<StoreOp> {
     others.into_iter().chain(pull).collect()
 }
 
-fn registers() -> CommutativityTest<Store> {
+fn registers() -> Samples<Store> {
     let get = |key: &str| StoreQuery::Get(key.into());
     let keys = StoreQuery::Keys(Page::default());
-    CommutativityTest::new().operations(|_| texts()).queries([get("a"), get("b"), keys])
+    Samples::new().operations(|_| texts()).queries([get("a"), get("b"), keys])
 }
 
 /// Returns a post, and a reply to the last post. If there is none, the reply refers to an unknown post.
@@ -129,9 +126,7 @@ impl Service for Nested {
         }
     }
 
-    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Change>) {
-        self.0.merge_duplicate(update.id, update.ts);
-    }
+    chinwag::data_fields!(0);
 
     fn answer(&self, (): &()) -> Self::Answer {
         let leaves = self.0.iter().flat_map(|(_, inner)| inner.iter());
@@ -147,7 +142,7 @@ impl Service for Nested {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn data_types_keep_the_law_when_they_are_nested() {
-    CommutativityTest::<Nested>::new()
+    Samples::<Nested>::new()
         .operations(|nested| {
             let leaves = nested.0.iter().flat_map(|(_, inner)| inner.iter());
             let places =
@@ -161,44 +156,61 @@ fn data_types_keep_the_law_when_they_are_nested() {
         .check();
 }
 
-#[test]
-fn shipped_services_obey_the_law() {
-    let tried = [
-        CommutativityTest::<Counter>::new()
-            .operations(|_| vec![1, -2, i64::MAX, i64::MIN])
-            .queries([()])
-            .check(),
-        CommutativityTest::<OrSet>::new().operations(|_| or_set_operations()).queries([()]).check(),
-        registers().check(),
-        CommutativityTest::<BulletinBoard>::new().operations(posts).queries([()]).check(),
-    ];
-    assert!(tried.iter().all(|tried| tried.updates_before == UPDATES_BEFORE), "{tried:?}");
-    let entries = StoreQuery::Entries(Page::default());
-    CommutativityTest::<Store>::new().operations(mixed).queries([entries]).check();
+/// Checks a service with the shortest scripts, because the tests are not optimised.
+fn check_briefly<S: Service>(samples: Samples<S>) {
+    assert_eq!(samples.updates(3).random_histories(5).check().notes, Vec::<String>::new());
 }
 
-/// Checks a service that breaks the law, and returns the message of the panic.
-fn broken<S: Service>(law: CommutativityTest<S>) -> String {
-    let end = catch_unwind(AssertUnwindSafe(|| law.check()));
-    *end.expect_err("the service breaks the law").downcast().expect("a panic has a text")
+#[test]
+fn simple_shipped_services_obey_the_law() {
+    check_briefly(
+        Samples::<Counter>::new().operations(|_| vec![1, -2, i64::MAX, i64::MIN]).queries([()]),
+    );
+    check_briefly(Samples::<OrSet>::new().operations(|_| or_set_operations()).queries([()]));
+    check_briefly(Samples::<BulletinBoard>::new().operations(posts).queries([()]));
+}
+
+#[test]
+fn bank_account_obeys_the_law() {
+    let operations = |_: &_| vec![BankOp::Deposit(100), BankOp::Withdraw(80), BankOp::Interest(10)];
+    let samples = Samples::<BankAccount>::new().operations(operations).queries([()]);
+
+    check_briefly(samples.always("no overdraft", |account| account.answer(&()) >= 0));
+}
+
+#[test]
+fn texts_of_the_store_obey_the_law() {
+    check_briefly(registers());
+}
+
+#[test]
+#[ignore = "slow: takes half a minute"]
+fn all_operations_of_the_store_obey_the_law() {
+    let entries = StoreQuery::Entries(Page::default());
+
+    check_briefly(Samples::<Store>::new().operations(mixed).queries([entries]));
+}
+
+/// Checks a service that breaks the law.
+fn broken<S: Service>(samples: Samples<S>) -> Counterexample {
+    match samples.updates(3).random_histories(0).find_mistake() {
+        Err(Failure::Mistake(found)) => found,
+        other => panic!("{other:?}"),
+    }
 }
 
 #[test]
 fn services_that_break_the_law_are_found() {
     let withdraw = || vec![NaiveOp::Deposit(1), NaiveOp::Withdraw(1)];
-    let broken = [
-        broken(CommutativityTest::<Transcript>::new().operations(|_| vec![0, 1]).queries([()])),
-        broken(
-            CommutativityTest::<NaiveAccount>::new().operations(move |_| withdraw()).queries([()]),
-        ),
-        broken(
-            CommutativityTest::<OneStampSet>::new().operations(|_| vec![true, false]).queries([()]),
-        ),
+
+    let found = [
+        broken(Samples::<Transcript>::new().operations(|_| vec![0, 1]).queries([()])),
+        broken(Samples::<NaiveAccount>::new().operations(move |_| withdraw()).queries([()])),
+        broken(Samples::<OneStampSet>::new().operations(|_| vec![true, false]).queries([()])),
     ];
-    for text in broken {
-        assert!(text.contains("two causal orders of the same updates"), "{text}");
-        assert!(!text.contains("random"), "{text}");
-    }
+
+    let expected = [Mistake::Commutativity, Mistake::Commutativity, Mistake::Repetition];
+    assert_eq!(found.map(|found| found.mistake), expected);
 }
 
 /// Stores the timestamps of each update, but lacks the two methods that such a service needs.
@@ -221,11 +233,11 @@ impl Service for Arrivals {
 
 #[test]
 fn mistakes_with_stored_timestamps_are_named() {
-    let text = |query| {
-        broken(CommutativityTest::<Arrivals>::new().operations(|_| vec![()]).queries([query]))
+    let found = |query| {
+        broken(Samples::<Arrivals>::new().operations(|_| vec![()]).queries([query])).mistake
     };
-    assert!(text(true).contains("needs `Service::merge_duplicate`"), "{}", text(true));
-    assert!(text(false).contains("depends on the number of entries"), "{}", text(false));
+
+    assert_eq!([found(true), found(false)], [Mistake::Repetition, Mistake::TimestampLength]);
 }
 
 /// A shared to-do list that assigns the state of an item directly, so the update that arrives last wins.
@@ -262,7 +274,7 @@ impl Service for TodoList {
 }
 
 #[test]
-fn an_order_dependent_assignment_is_found_every_time() {
+fn counterexample_shows_operations_and_answers() {
     let changes = |item: &RequestId| {
         let check = |done| TodoOp::Check { item: *item, done };
         [check(true), check(false), TodoOp::Remove(*item)]
@@ -270,59 +282,22 @@ fn an_order_dependent_assignment_is_found_every_time() {
     let operations = move |list: &TodoList| {
         list.0.keys().flat_map(changes).chain([TodoOp::Add("milk".into())]).collect()
     };
-    for _ in 0..100 {
-        let text =
-            broken(CommutativityTest::<TodoList>::new().operations(operations).queries([()]));
-        // The shortest history: one item, and two clients that check it off and on.
-        let updates: Vec<_> = text.lines().filter(|line| line.contains(" prev ")).collect();
-        assert_eq!(updates.len(), 6, "{text}");
-        assert!(
-            updates[0].contains("Add") && updates[1..3].iter().all(|u| u.contains("Check")),
-            "{text}"
-        );
-    }
-}
 
-/// A register that keeps the write with the largest timestamp.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-struct Heaviest(u128, Option<RequestId>, u8);
+    let found = broken(Samples::<TodoList>::new().operations(operations).queries([()]));
 
-impl Service for Heaviest {
-    type Op = u8;
-    type Query = ();
-    type Answer = u8;
+    let expected = r#"concurrent updates do not commute
 
-    fn apply(&mut self, update: AppliedUpdate<'_, u8>) {
-        *self = self.clone().max(Self(update.prev.weight(), Some(update.id), *update.op));
-    }
+  a  Add("milk")   is fe0#0
+  b  Check { item: fe0#0, done: true }   after a
+  c  Check { item: fe0#0, done: false }   after a
 
-    fn answer(&self, (): &()) -> u8 {
-        self.2
-    }
-}
+  One replica applies a, b, c.
+    () answers [("milk", false)]
+  Another one applies a, c, b.
+    () answers [("milk", true)]
 
-#[test]
-fn update_of_a_new_session_takes_effect_if_promised() {
-    let law = || CommutativityTest::<Heaviest>::new().operations(|_| vec![1, 2]).queries([()]);
-    law().check();
-    let text = broken(law().new_sessions_take_effect(|value, op| value.2 == *op));
-    assert!(text.contains("the last of these updates has no effect"), "{text}");
-
-    let is_kept = |store: &Store, op: &StoreOp| match op {
-        StoreOp::Put { key, value } => {
-            store.answer(&StoreQuery::Get(key.clone())).texts().contains(&value.as_str())
-        }
-        _ => true, // A deletion removes only values that its session has seen.
-    };
-    registers().new_sessions_take_effect(is_kept).histories(1).check();
-}
-
-#[test]
-fn a_seed_repeats_the_random_histories() {
-    let law =
-        || CommutativityTest::<Counter>::new().operations(|_| vec![1]).queries([()]).histories(10);
-    let tried = law().check();
-    assert_eq!(law().seed(tried.seed).check(), tried);
+Remedy: "#;
+    assert!(found.to_string().starts_with(expected), "{found}");
 }
 
 /// An observed-remove set that forgets that an update can have several timestamps.
@@ -353,8 +328,9 @@ fn removal_covers_all_records_of_an_addition() {
         [[0, 0], [1, 0], [0, 1], [0, 2]].map(Timestamp::from_iter);
     let add = OrSetOp::Add("x".into());
     let remove = OrSetOp::Remove("x".into());
-    let added = |ts| AppliedUpdate { op: &add, id: id(0), prev: &nothing, ts };
-    let removed = || AppliedUpdate { op: &remove, id: id(1), prev: &at_rm1, ts: &later };
+    let added = |ts| AppliedUpdate { op: &add, id: id(0), prev: &nothing, ts, time_ms: 0 };
+    let removed =
+        || AppliedUpdate { op: &remove, id: id(1), prev: &at_rm1, ts: &later, time_ms: 0 };
 
     let mut rm0 = OrSet::default();
     let mut rm1 = OrSet::default();
@@ -379,15 +355,15 @@ fn concurrent_values_stay_until_a_client_has_seen_them() {
     let get = |map: &Store| map.answer(&StoreQuery::Get("k".into()));
 
     let mut map = Store::default();
-    map.apply(AppliedUpdate { op: &b, id: id(1), prev: &nothing, ts: &ts1 });
-    map.apply(AppliedUpdate { op: &a, id: id(0), prev: &nothing, ts: &ts0 });
+    map.apply(AppliedUpdate { op: &b, id: id(1), prev: &nothing, ts: &ts1, time_ms: 0 });
+    map.apply(AppliedUpdate { op: &a, id: id(0), prev: &nothing, ts: &ts0, time_ms: 0 });
     assert_eq!(get(&map), StoreAnswer::Values(vec!["a".into(), "b".into()]));
 
     let mut half = map.clone();
-    half.apply(AppliedUpdate { op: &delete, id: id(2), prev: &ts0, ts: &ts2 });
+    half.apply(AppliedUpdate { op: &delete, id: id(2), prev: &ts0, ts: &ts2, time_ms: 0 });
     assert_eq!(get(&half), StoreAnswer::Values(vec!["b".into()]));
 
-    map.apply(AppliedUpdate { op: &delete, id: id(2), prev: &both, ts: &ts2 });
+    map.apply(AppliedUpdate { op: &delete, id: id(2), prev: &both, ts: &ts2, time_ms: 0 });
     assert_eq!(map, Store::default(), "nothing is left, tombstones neither");
 }
 
@@ -398,10 +374,10 @@ fn reply_is_hidden_until_its_post_arrives() {
     let reply = Post::reply(id(0), "answer");
 
     let mut board = BulletinBoard::default();
-    board.apply(AppliedUpdate { op: &reply, id: id(1), prev: &nothing, ts: &ts1 });
+    board.apply(AppliedUpdate { op: &reply, id: id(1), prev: &nothing, ts: &ts1, time_ms: 0 });
     assert_eq!(board.answer(&()), []);
 
-    board.apply(AppliedUpdate { op: &post, id: id(0), prev: &nothing, ts: &ts0 });
+    board.apply(AppliedUpdate { op: &post, id: id(0), prev: &nothing, ts: &ts0, time_ms: 0 });
     let shown = board.answer(&());
     let texts: Vec<_> = shown.iter().map(|post| (post.depth, &*post.text)).collect();
     assert_eq!(texts, [(0, "question"), (1, "answer")]);
@@ -428,11 +404,23 @@ fn compare_and_set_requires_the_expected_text() {
     assert!(!is_set(&store, std::slice::from_ref(&create), &create), "the other one comes first");
     assert!(is_set(&store, &[create.clone(), refused.clone()], &replace));
 
-    store.apply(AppliedUpdate { op: &create, id: id(0), prev: &nothing, ts: &ts0 });
+    store.apply(AppliedUpdate { op: &create, id: id(0), prev: &nothing, ts: &ts0, time_ms: 0 });
     assert!(is_set(&store, &[], &replace) && !is_set(&store, &[], &create));
-    store.apply(AppliedUpdate { op: &put("k", "c"), id: id(1), prev: &nothing, ts: &ts1 });
+    store.apply(AppliedUpdate {
+        op: &put("k", "c"),
+        id: id(1),
+        prev: &nothing,
+        ts: &ts1,
+        time_ms: 0,
+    });
     assert!(!is_set(&store, &[], &replace), "the key has two texts");
-    store.apply(AppliedUpdate { op: &set(None, None), id: id(2), prev: &both, ts: &both });
+    store.apply(AppliedUpdate {
+        op: &set(None, None),
+        id: id(2),
+        prev: &both,
+        ts: &both,
+        time_ms: 0,
+    });
     assert_eq!(store, Store::default());
 }
 

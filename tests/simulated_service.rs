@@ -5,7 +5,7 @@ use chinwag::{
     AppliedUpdate, Service,
     encoding::erased::ServiceTable,
     protocol::Request,
-    testing::{Model, model},
+    testing::{Samples, model},
 };
 use chinwag_simulator::{Plan, user_services};
 use serde::{Deserialize, Serialize};
@@ -27,9 +27,13 @@ impl Service for Largest {
         self.0
     }
 
-    fn models() -> Vec<Model<Self>> {
+    fn samples() -> Samples<Self> {
         let with = |name, op| model(name).client([Request::Update(op), Request::Query(())]);
-        vec![with("one", 1), with("two", 2), with("three", 3)]
+        Samples::new()
+            .operations(|_| vec![3, 4])
+            .queries([()])
+            .model(with("one", 1))
+            .model(with("two", 2))
     }
 }
 

@@ -43,8 +43,14 @@ type BlanksHost = Host<Blanks, MemoryStorage, Counters>;
 /// Sends the first update of the client with this number.
 fn send(host: &mut BlanksHost, client: u64, op: (u64, u32)) {
     let id = hosts::request(client);
-    let update =
-        Update::<Blanks> { id, period: 0, acknowledged: id.serial, prev: GROUP.zero(), op };
+    let update = Update::<Blanks> {
+        id,
+        period: 0,
+        acknowledged: id.serial,
+        prev: GROUP.zero(),
+        op,
+        time_ms: 0,
+    };
     let packet = Packet::Message(Message::Update(update));
     let bytes = hosts::codec(GROUP).encode(Sender::FrontEnd(id.front_end), &packet).unwrap();
     let input = Input::Message { from: hosts::address(9).into(), bytes: &bytes };

@@ -285,6 +285,7 @@ impl Bench {
             acknowledged: id.serial,
             prev: GROUP.zero(),
             op,
+            time_ms: 0,
         };
         self.send(&Packet::Message(chinwag::protocol::Message::Update(update)));
     }

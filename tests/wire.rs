@@ -113,7 +113,8 @@ fn record_of_lengths(lengths: &[usize]) -> Vec<Arc<LogRecord<Store>>> {
         let op = StoreOp::Put { key: "k".into(), value: "v".repeat(*length) };
         let serial = Serial { incarnation: 0, number: seq };
         let id = RequestId { front_end: ClientId(7), serial };
-        let update = Update { id, period: 0, acknowledged: serial, prev: GROUP.zero(), op };
+        let update =
+            Update { id, period: 0, acknowledged: serial, prev: GROUP.zero(), op, time_ms: 0 };
         let origin = ReplicaId(0);
         Arc::new(LogRecord::new(origin, update.prev.with(origin, seq), update))
     };
@@ -278,7 +279,7 @@ fn wire_format_is_unchanged() {
     let sender = Sender::FrontEnd(update.id.front_end);
     assert_eq!(
         hex(sender, &Packet::Message(Message::Update(update))),
-        "43573600de0aa6bab6df1870010700010001000000016b02767600000000"
+        "43573600de0aa6bab6df187001070001000100000000016b02767600000000"
     );
     let log = record_of_lengths(&[2, 0, 1]);
     let ts = Timestamp::from_iter([3, 0, 0]);
@@ -292,7 +293,7 @@ fn wire_format_is_unchanged() {
     };
     assert_eq!(
         hex(Sender::Replica(ReplicaId(1)), &Packet::Message(Message::Gossip(gossip))),
-        "43573605da0aa6bab6df187000010100010300034001070001000000016b027676f0000200016b00f000030001\
+        "43573605da0aa6bab6df18700001010001030003400107000100000000016b027676f0000200016b00f000030001\
          6b017600000000000000000000"
     );
 }
@@ -313,7 +314,7 @@ fn record_with_an_invalid_reference_is_rejected() {
     let sender = Sender::Replica(ReplicaId(1));
     let good = codec().encode(sender, &packet).unwrap();
     // The fingerprint of the types stands between them.
-    let first = good.len() - 12 - 4 - INSTANCE_ID_BYTES;
+    let first = good.len() - 13 - 4 - INSTANCE_ID_BYTES;
     assert_eq!(good[first], 0x40, "its origin, and that its client waits for replies");
     let read = |flag| {
         let mut bytes = good.clone();

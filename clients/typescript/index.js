@@ -235,7 +235,10 @@ export class Client {
       if (this.#seen.size && Date.now() > this.#answeredAt + TOKEN_TRUSTED) await this.#send("GET", "/v1/session");
       this.#number += 1;
       const series = Math.floor(this.#number / KEY_NUMBER_MAX);
-      const key = { "Idempotency-Key": `${this.#name}-${series};n=${this.#number % KEY_NUMBER_MAX}` };
+      const key = {
+        "Idempotency-Key": `${this.#name}-${series};n=${this.#number % KEY_NUMBER_MAX}`,
+        "Chinwag-Time": String(Date.now()),
+      };
       return (await this.#send(method, path, body, key)).id;
     };
     const done = this.#last.then(run);

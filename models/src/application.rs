@@ -285,10 +285,12 @@ impl Service for Application {
 
     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Op>) {
         match (&mut self.value, &update.op.payload) {
-            (Value::Set(set), Payload::Set(op)) => set.merge_duplicate(with(op, update)),
-            (Value::Registers(map), Payload::Register(op)) => map.merge_duplicate(with(op, update)),
+            (Value::Set(set), Payload::Set(op)) => set.merge_duplicate(update.with_op(op)),
+            (Value::Registers(map), Payload::Register(op)) => {
+                map.merge_duplicate(update.with_op(op))
+            }
             (Value::User(value), Payload::User(op)) => {
-                value.merge_duplicate(*op, with(&(), update))
+                value.merge_duplicate(*op, update.with_op(&()))
             }
             _ => {}
         }
@@ -390,13 +392,13 @@ impl Value {
             (Value::Order, Payload::Noop)
             | (Value::Settled(_), Payload::Settling)
             | (_, Payload::Ordered | Payload::Immediate) => {}
-            (Value::Count(value), Payload::Count(op)) => value.apply(with(op, update)),
-            (Value::Set(value), Payload::Set(op)) => value.apply(with(op, update)),
-            (Value::Registers(value), Payload::Register(op)) => value.apply(with(op, update)),
-            (Value::Board(value), Payload::Post(op)) => value.apply(with(op, update)),
-            (Value::Bank(value), Payload::Bank(op)) => value.apply(with(op, update)),
-            (Value::NaiveBank(value), Payload::NaiveBank(op)) => value.apply(with(op, update)),
-            (Value::User(value), Payload::User(op)) => value.apply(*op, with(&(), update)),
+            (Value::Count(value), Payload::Count(op)) => value.apply(update.with_op(op)),
+            (Value::Set(value), Payload::Set(op)) => value.apply(update.with_op(op)),
+            (Value::Registers(value), Payload::Register(op)) => value.apply(update.with_op(op)),
+            (Value::Board(value), Payload::Post(op)) => value.apply(update.with_op(op)),
+            (Value::Bank(value), Payload::Bank(op)) => value.apply(update.with_op(op)),
+            (Value::NaiveBank(value), Payload::NaiveBank(op)) => value.apply(update.with_op(op)),
+            (Value::User(value), Payload::User(op)) => value.apply(*op, update.with_op(&())),
             (value, act) => unreachable!("a model has one service, not {value:?} and {act:?}"),
         }
     }
@@ -432,13 +434,6 @@ impl Value {
 
 /// The register that the models are about.
 pub const REGISTER: &str = "x";
-
-fn with<'a, Op>(
-    op: &'a Op,
-    update: AppliedUpdate<'a, super::application::Op>,
-) -> AppliedUpdate<'a, Op> {
-    AppliedUpdate { op, id: update.id, prev: update.prev, ts: update.ts }
-}
 
 impl fmt::Debug for Op {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

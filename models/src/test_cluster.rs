@@ -793,7 +793,14 @@ impl<S: Numbered, H: Hook<S>> TestCluster<S, H> {
             Message::Query { id, prev, query: S::query(self.last_request) }
         } else {
             let op = S::op(self.last_request);
-            Message::Update(Update { id, period: 0, acknowledged: Serial::default(), prev, op })
+            Message::Update(Update {
+                id,
+                period: 0,
+                acknowledged: Serial::default(),
+                prev,
+                op,
+                time_ms: 0,
+            })
         };
         self.step_replica(at, Input::Message(Sender::FrontEnd(id.front_end), message));
     }

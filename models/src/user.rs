@@ -1,8 +1,8 @@
 //! Services that users write, for the models of this crate.
 //!
 //! The models work with one application type. A value of a user's service is in it as bytes, in the encoding
-//! that replicas store and send. So two values are equal exactly if their encodings are, and the checker can
-//! pack them like all other parts of a state.
+//! that replicas store and send, with sorted sets and maps. So two values are equal exactly if their
+//! encodings are, and the checker can pack them like all other parts of a state.
 
 pub use crate::user_service::{UserOp, UserValue};
 use crate::{
@@ -18,20 +18,24 @@ use chinwag::{
         erased::{ErasedService, ServiceTable},
     },
     protocol::Request,
+    testing::Samples,
+    types::Property,
 };
-use std::sync::{PoisonError, RwLock};
+use std::{
+    collections::HashMap,
+    sync::{Mutex, PoisonError, RwLock},
+};
 
-/// Maximum number of replicas in a user's model.
-pub const REPLICAS_MAX: u16 = 5;
-
-/// Maximum number of clients in a user's model.
-pub const CLIENTS_MAX: usize = 8;
+/// Maximum number of models that are made from the samples.
+const GENERATED_MODELS_MAX: usize = 8;
 
 struct Described<S: Service> {
     /// The operations of the clients, and then those that the service has decided.
     operations: RwLock<Vec<S::Op>>,
     places: &'static [UserOp],
     queries: Vec<S::Query>,
+    /// The first text of each answer by its encoding, because equal maps can print in different orders.
+    texts: Mutex<HashMap<Vec<u8>, String>>,
     model: chinwag::testing::Model<S>,
 }
 
@@ -47,13 +51,28 @@ impl<S: Service> Described<S> {
         all[usize::from(place)].clone()
     }
 
+    fn text_of(&self, answer: &S::Answer) -> String {
+        let text = format!("{answer:?}");
+        let Some(bytes) =
+            text.contains('{').then(|| encoding::encode_sorted::<S, _>(answer).ok()).flatten()
+        else {
+            return text;
+        };
+        self.texts
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .entry(bytes)
+            .or_insert(text)
+            .clone()
+    }
+
     fn read(&self, value: &[u8]) -> S {
         encoding::decode::<S, S>(value).expect("a stored value can be read back")
     }
 }
 
 fn encode<S: Service>(value: &S) -> Vec<u8> {
-    let mut bytes = encoding::encode::<S, S>(value).expect("a value can be stored");
+    let mut bytes = encoding::encode_sorted::<S, S>(value).expect("a value can be stored");
     bytes.shrink_to_fit();
     bytes
 }
@@ -62,7 +81,7 @@ fn encode<S: Service>(value: &S) -> Vec<u8> {
 fn with<Op>(op: &Op, update: AppliedUpdate<'_, ()>, function: impl FnOnce(AppliedUpdate<'_, Op>)) {
     let prev = &shortest(update.prev);
     let ts = &shortest(update.ts);
-    function(AppliedUpdate { op, id: update.id, prev, ts });
+    function(AppliedUpdate { prev, ts, ..update.with_op(op) });
 }
 
 /// Returns an equal timestamp without zeros at its end. Values are compared as bytes and answers as text, so
@@ -101,13 +120,17 @@ impl<S: Service> Subject for Described<S> {
 
     fn show(&self, value: &[u8]) -> String {
         let value = self.read(value);
-        let answers = self.queries.iter().map(|query| format!("{:?}", value.answer(query)));
+        let answers = self.queries.iter().map(|query| self.text_of(&value.answer(query)));
         answers.collect::<Vec<_>>().join("; ")
     }
 
     fn violated(&self, value: &[u8]) -> Option<&str> {
         let value = self.read(value);
-        let violated = self.model.properties.iter().find(|(_, holds)| !holds(&value));
+        let violated = self.model.properties.iter().find(|(_, property)| match property {
+            Property::Always(holds) => !holds(&value),
+            // The default search judges these.
+            Property::Sometimes(_) | Property::Finally(_) => false,
+        });
         violated.map(|(name, _)| name.as_str())
     }
 
@@ -141,12 +164,7 @@ pub(crate) fn register<S: Service>(
     model: chinwag::testing::Model<S>,
 ) -> Result<&'static [UserOp], String> {
     let name = model.name.clone();
-    let requests = || model.clients.iter().flatten();
-    let operations = requests().filter_map(|request| match request {
-        Request::Update(op) | Request::Independent(op) => Some(op.clone()),
-        _ => None,
-    });
-    let operations: Vec<_> = operations.collect();
+    let operations: Vec<_> = model.all_operations().cloned().collect();
     if operations.len() > TAGS_MAX {
         return Err(format!(
             "model {name:?} has {} updates; use at most {TAGS_MAX}, because each one multiplies the states",
@@ -161,17 +179,11 @@ pub(crate) fn register<S: Service>(
              unreachable replica would block all updates"
         ));
     }
-    let mut queries = Vec::new();
-    for request in requests() {
-        if let Request::Query(query) = request
-            && !queries.contains(query)
-        {
-            queries.push(query.clone());
-        }
-    }
+    let queries = model.all_queries();
     operations.iter().try_for_each(|op| comes_back::<S>("operation", op))?;
     for op in &operations {
-        S::validate(op).map_err(|why| format!("`validate` refuses the operation {op:?}: {why}"))?;
+        chinwag::types::validate::<S>(op)
+            .map_err(|why| format!("no client can send {op:?}: {why}"))?;
     }
     queries.iter().try_for_each(|query| comes_back::<S>("query", query))?;
     comes_back::<S>("value", &S::default())?;
@@ -180,7 +192,13 @@ pub(crate) fn register<S: Service>(
     let places = (0..operations.len() as u16).map(|place| UserOp { model: number, place });
     let operations = RwLock::new(operations);
     let places: &[UserOp] = places.collect::<Vec<_>>().leak();
-    all.push(Box::leak(Box::new(Described { operations, places, queries, model })));
+    all.push(Box::leak(Box::new(Described {
+        operations,
+        places,
+        queries,
+        texts: Mutex::default(),
+        model,
+    })));
     Ok(places)
 }
 
@@ -190,22 +208,69 @@ fn comes_back<S: Service>(what: &str, value: &impl Datum) -> Result<(), String> 
     stored.map_err(|why| format!("the {what} {value:?} cannot be stored and read again: {why}"))
 }
 
-/// Returns the models of a program's service, and installs the service for the threads that search them. Only
-/// the program `chinwag` has several services, and these have no models.
+/// Returns the models of a program's service: those of its samples, or else one for each two neighbours among
+/// the operations on the initial value.
 ///
 /// # Errors
 ///
 /// A message for the author of the service.
 pub fn models_of(services: &[&'static ServiceTable]) -> Result<Vec<Model>, String> {
-    let [service] = services else { return Ok(Vec::new()) };
-    service.install();
-    ErasedService::models().into_iter().map(model).collect()
+    let Some(mut samples) = samples_of(services) else { return Ok(Vec::new()) };
+    if samples.models.is_empty() {
+        let firsts = first_requests(&samples, 0).into_iter();
+        let seconds = first_requests(&samples, 1).into_iter().cycle().skip(1);
+        for (number, (first, second)) in (1..=GENERATED_MODELS_MAX).zip(firsts.zip(seconds)) {
+            let query = || samples.queries.first().cloned().map(Request::Query);
+            let pair = chinwag::testing::model(format!("samples-{number}"))
+                .client([first].into_iter().chain(query()))
+                .client([second].into_iter().chain(query()));
+            samples.models.push(pair);
+        }
+    }
+    samples.models.iter().map(|own| model(samples.complete(own.clone()))).collect()
 }
 
-/// Returns the error message for a command that needs models, if these services have none.
+/// Returns the lists of operations for the simulator: those of each model, and those on the initial value.
+///
+/// Operations on later values are left out, because they can name updates that a simulated run does not have.
+///
+/// # Errors
+///
+/// A message for the author of the service.
+pub fn simulated_operations(
+    services: &[&'static ServiceTable],
+) -> Result<Vec<ServiceKind>, String> {
+    let Some(mut samples) = samples_of(services) else { return Ok(Vec::new()) };
+    let requests = first_requests(&samples, 0);
+    if !requests.is_empty() {
+        samples
+            .models
+            .push(chinwag::testing::model("samples").client(requests.into_iter().take(TAGS_MAX)));
+    }
+    samples.models.iter().map(|own| Ok(model(samples.complete(own.clone()))?.service)).collect()
+}
+
+/// Returns the samples of a program's service, and installs the service for all threads. Only the program
+/// `chinwag` has several services, and these have no samples.
+fn samples_of(services: &[&'static ServiceTable]) -> Option<Samples<ErasedService>> {
+    let [service] = services else { return None };
+    service.install();
+    Some(ErasedService::samples())
+}
+
+/// Returns the updates of a client that sees the initial value.
+fn first_requests<S: Service>(samples: &Samples<S>, client: u64) -> Vec<Request<S>> {
+    let operations = samples.operations.iter().flat_map(|list| list(&S::default(), client));
+    operations.map(Request::Update).collect()
+}
+
+/// Returns the error message for a command that needs samples, if these services have none.
 pub fn no_models(services: &[&'static ServiceTable]) -> String {
     let names: Vec<_> = services.iter().map(|service| service.name()).collect();
-    format!("the service {} has no models: list some in `Service::models`", names.join(", "))
+    format!(
+        "the service {} has no samples. List a few operations and queries in `Service::samples`",
+        names.join(", ")
+    )
 }
 
 /// Returns a user's model as one of this crate.
@@ -215,32 +280,22 @@ pub fn no_models(services: &[&'static ServiceTable]) -> String {
 /// A message for the author of the service.
 pub fn model<S: Service>(described: chinwag::testing::Model<S>) -> Result<Model, String> {
     let chinwag::testing::Model { name, replicas, crashes, losses, .. } = &described;
-    let replicas = *replicas;
+    if let Some(problem) = described.problem() {
+        return Err(problem);
+    }
+    let replicas = replicas.unwrap_or(DEFAULTS.writable);
     let crashes = *crashes;
     let losses = *losses;
     let name: &'static str = name.clone().leak();
-    let wrong = |what: &str| Err(format!("model {name:?}: {what}"));
-    if !(1..=REPLICAS_MAX).contains(&replicas) {
-        return wrong(&format!("use 1 to {REPLICAS_MAX} replicas"));
-    }
-    if !(1..=CLIENTS_MAX).contains(&described.clients.len()) {
-        return wrong(&format!("use 1 to {CLIENTS_MAX} clients"));
-    }
     let letter = |request: &Request<S>| match request {
-        Request::Update(_) => Some('u'),
-        Request::Independent(_) => Some('i'),
-        Request::Query(_) => Some('q'),
-        Request::Tell { .. } => None,
+        Request::Update(_) => 'u',
+        Request::Independent(_) => 'i',
+        Request::Query(_) => 'q',
+        Request::Tell { .. } => unreachable!("a model with a message has a problem"),
     };
     let script =
-        |requests: &Vec<Request<S>>| requests.iter().map(letter).collect::<Option<String>>();
-    let Some(scripts) = described.clients.iter().map(script).collect::<Option<Vec<_>>>() else {
-        return wrong("clients can send updates and queries, and no messages to each other");
-    };
-    if !scripts.iter().any(|script| script.contains(['u', 'i'])) {
-        return wrong("at least one client must send an update");
-    }
-    let scripts: Vec<&'static str> = scripts.into_iter().map(|script| &*script.leak()).collect();
+        |requests: &Vec<Request<S>>| &*requests.iter().map(letter).collect::<String>().leak();
+    let scripts: Vec<&'static str> = described.clients.iter().map(script).collect();
     let service = ServiceKind::User(register(described)?);
     // Each crash of a leader starts a new view, so the search ends only if crashes are limited.
     let (each, views) = if service.has_order() && crashes { (1, 2) } else { (UNLIMITED, 1) };
@@ -251,6 +306,7 @@ pub fn model<S: Service>(described: chinwag::testing::Model<S>) -> Result<Model,
         scripts: scripts.leak(),
         crashes: if crashes { vec![each; replicas.into()].leak() } else { &[] },
         network: if losses { NetworkModel::Lossy } else { NetworkModel::Reorders },
+        retries: losses.into(),
         service,
         views,
         // The steps of the protocol are checked by the models of this crate.

@@ -3,7 +3,7 @@
 use super::support;
 use chinwag::{
     services::Transcript,
-    testing::commutativity::{history::Move, history::World},
+    testing::world::{Move, World},
 };
 use chinwag_models::consistency::{
     CausalConsistencyTester, Level, ServiceSpec,

@@ -1,8 +1,9 @@
 //! Models of services that users write.
 
 use chinwag::{
-    AppliedUpdate, RequestId, Service, Timestamp,
+    AppliedUpdate, Order, RequestId, Service, Timestamp,
     protocol::Request,
+    services::Stamps,
     testing::{Model, model},
 };
 use chinwag_models::{
@@ -14,7 +15,10 @@ use chinwag_models::{
     user,
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::{Arc, Mutex},
+};
 
 /// Texts by the updates that added them, and whether they are done. With `LAST`, the last change wins, so
 /// concurrent changes do not commute.
@@ -94,8 +98,11 @@ fn service_property_is_judged_at_every_replica() {
     // The second client marks the item without having seen it.
     let report = searched(model(), None);
     assert!(violated(&report).contains(&chinwag_models::properties::SERVICE_INVARIANTS));
-    let told =
-        |clients: [Vec<Request<Todo<false>>>; 1]| Model { clients: clients.into(), ..model() };
+    let told = |clients: [Vec<Request<Todo<false>>>; 1]| Model {
+        clients: clients.into(),
+        queries: vec![()],
+        ..model()
+    };
     let add = Request::Update(Op::Add("milk".into()));
     let check = || Request::Update(Op::Check(RequestId::in_model(0, 0), true));
     let alone = || told([vec![add.clone(), check(), check()]]);
@@ -128,7 +135,11 @@ fn unsearchable_model_is_refused_with_a_reason() {
     let why = |model: Model<Todo<false>>| user::model(model).unwrap_err();
     assert!(why(model("none")).contains("use 1 to 8 clients"));
     assert!(why(model("reads").client([Request::Query(())])).contains("must send an update"));
-    assert!(why(model("many").client(vec![add(); 33])).contains("use at most 32"));
+    assert!(
+        why(model("many").client(vec![add(); 33]).client([Request::Query(())]))
+            .contains("use at most 32")
+    );
+    assert!(why(model("blind").client([add()])).contains("has no query"));
     assert!(why(model("large").replicas(9).client([add()])).contains("use 1 to 5 replicas"));
 }
 
@@ -175,4 +186,111 @@ fn tombstone_that_is_dropped_too_early_is_found() {
 
     assert_eq!(found::<true>(), ["replicas with equal updates give equal answers"]);
     assert!(found::<false>().is_empty());
+}
+
+/// Shows everything that the protocol has told it: for each update, its decision, the updates that it had
+/// seen, and the number of its records. Letters from `f` on are forced, and from `m` on immediate.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Witness(HashMap<RequestId, Witnessed>);
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Witnessed {
+    text: String,
+    stamps: Stamps,
+    records: u8,
+    seen: BTreeSet<String>,
+}
+
+impl Service for Witness {
+    type Op = String;
+    type Query = ();
+    type Answer = BTreeSet<(String, u8, BTreeSet<String>)>;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, String>) {
+        let is_immediate = Self::order(update.op) == Order::Immediate;
+        let seen =
+            self.0.values().filter(|other| is_immediate || other.stamps.seen_by(update.prev));
+        let seen = seen.map(|other| other.text.clone()).collect();
+        let stamps = Stamps::of(update.ts);
+        self.0.insert(update.id, Witnessed { text: update.op.clone(), stamps, records: 1, seen });
+    }
+
+    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, String>) {
+        let known = self.0.get_mut(&update.id).unwrap();
+        known.stamps.add(update.ts);
+        known.records += 1;
+    }
+
+    fn order(op: &String) -> Order {
+        match op.chars().next() {
+            Some('f'..'m') => Order::Forced,
+            Some('m'..) => Order::Immediate,
+            _ => Order::Causal,
+        }
+    }
+
+    fn decide(&self, so_far: &[String], op: &String) -> String {
+        format!("{op} after {}", self.0.len() + so_far.len())
+    }
+
+    fn fence() -> Option<String> {
+        Some("fence".into())
+    }
+
+    fn answer(&self, (): &()) -> Self::Answer {
+        self.0.values().map(|own| (own.text.clone(), own.records, own.seen.clone())).collect()
+    }
+}
+
+/// Returns the answers that each search reaches. In a script, `q` is a query, and each other letter an
+/// update.
+fn answers_of_both_searches(scripts: &[&str], has_repetition: bool) -> [BTreeSet<String>; 2] {
+    let request = |letter| {
+        if letter == 'q' { Request::Query(()) } else { Request::Update(String::from(letter)) }
+    };
+    [true, false].map(|is_protocol| {
+        let reached = Arc::new(Mutex::new(BTreeSet::new()));
+        let noted = Arc::clone(&reached);
+        let mut described = model::<Witness>("both").replicas(2).always("is noted", move |value| {
+            let answer = value.answer(&());
+            let repetitions = answer.iter().filter(|(_, records, _)| *records > 1).count();
+            if !answer.is_empty() && repetitions <= has_repetition.into() {
+                noted.lock().unwrap().insert(format!("{answer:?}"));
+            }
+            true
+        });
+        described.queries.push(());
+        for script in scripts {
+            described = described.client(script.chars().map(request));
+        }
+        if is_protocol {
+            let report =
+                searched(if has_repetition { described.losses() } else { described }, None);
+            assert_eq!((report.end, violated(&report)), (End::Exhaustive, vec![]));
+        } else {
+            described.check();
+        }
+        reached.lock().unwrap().clone()
+    })
+}
+
+/// The value also has a `HashMap`, whose order must cause no violation.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn both_searches_reach_the_same_values() {
+    let cases: [(&[&str], bool); 7] = [
+        (&["ab", "c"], false),
+        (&["a", "qb", "qc"], false),
+        (&["a", "qb"], true),
+        (&["ab"], true),
+        (&["af", "b"], false),
+        (&["f", "g"], false),
+        (&["m", "a"], false),
+    ];
+
+    for (scripts, has_repetition) in cases {
+        let [of_protocol, of_guarantees] = answers_of_both_searches(scripts, has_repetition);
+
+        assert_eq!(of_protocol, of_guarantees, "{scripts:?}");
+    }
 }

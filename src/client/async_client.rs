@@ -82,7 +82,7 @@ impl<S: Service> AsyncClient<S> {
     ///
     /// After [`ClientError::OutcomeUnknown`], the update can still take effect. After any other error, it has
     /// no effect.
-    pub async fn update(&self, op: S::Op) -> Result<Acknowledged, ClientError> {
+    pub async fn update(&self, op: S::Op) -> Result<Acknowledged<S::Op>, ClientError> {
         self.noting_failure(self.connection.update(op).await)
     }
 

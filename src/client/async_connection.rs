@@ -94,6 +94,13 @@ impl<S: Service> AsyncConnection<S> {
         self.lock().token()
     }
 
+    /// Returns a token with the present time, which an update with an idempotency key can take over.
+    #[cfg(feature = "http")]
+    pub(crate) fn dated_token(&self) -> SessionToken {
+        let connection = self.lock();
+        connection.session.token_at(crate::net::Clock::time_ms(&connection.clock))
+    }
+
     pub(crate) fn merge_token(&self, token: &SessionToken) -> Result<(), SessionError> {
         self.lock().merge_token(token)
     }
@@ -122,7 +129,7 @@ impl<S: Service> AsyncConnection<S> {
 
     // ---- requests ----
 
-    pub(crate) async fn update(&self, op: S::Op) -> Result<Acknowledged, ClientError> {
+    pub(crate) async fn update(&self, op: S::Op) -> Result<Acknowledged<S::Op>, ClientError> {
         self.wait_for_posted(0).await.map_err(ClientError::for_later_request)?;
         self.execute(Operation::Update(op)).await.map(acknowledgement)
     }
@@ -137,7 +144,7 @@ impl<S: Service> AsyncConnection<S> {
         &self,
         key: &IdempotencyKey,
         op: S::Op,
-    ) -> Result<Acknowledged, ClientError> {
+    ) -> Result<Acknowledged<S::Op>, ClientError> {
         self.wait_for_posted(0).await.map_err(ClientError::for_later_request)?;
         let operation = Operation::Keyed { key: key.clone(), client: key.client_id(), op };
         self.execute(operation).await.map(acknowledgement)

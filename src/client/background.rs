@@ -68,6 +68,7 @@ struct State<S: Service> {
 struct Posted<S: Service> {
     id: RequestId,
     op: S::Op,
+    time_ms: u64,
     context: CausalContext,
 }
 
@@ -133,7 +134,12 @@ impl<S: Service> BackgroundSender<S> {
         self.timeout = session.timeout();
         let id = self.next;
         self.next.serial.number += 1;
-        state.queue.push_back(Posted { id, op, context });
+        state.queue.push_back(Posted {
+            id,
+            op,
+            time_ms: SystemClock::default().time_ms(),
+            context,
+        });
         drop(state);
         self.shared.changed.notify_all();
         Ok(id)
@@ -255,7 +261,7 @@ impl<S: Service> Shared<S> {
     ) -> Option<Result<(), ClientError>> {
         connection.session.adopt(&posted.context);
         connection.set_route(self.lock().route);
-        let id = match connection.submit(Operation::Persistent(posted.op)) {
+        let id = match connection.submit_made_at(posted.time_ms, Operation::Persistent(posted.op)) {
             Ok(id) => id,
             Err(error) => return Some(Err(error)),
         };

@@ -129,7 +129,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
     // ---- blocking requests ----
 
     /// Sends an update, and waits until a replica has stored it.
-    pub fn update(&mut self, op: S::Op) -> Result<Acknowledged, ClientError> {
+    pub fn update(&mut self, op: S::Op) -> Result<Acknowledged<S::Op>, ClientError> {
         self.wait_for_posted(0).map_err(ClientError::for_later_request)?;
         self.call(Operation::Update(op)).map(acknowledgement)
     }
@@ -243,6 +243,15 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
     // ---- steps that never wait, for both clients ----
 
     pub(super) fn submit(&mut self, operation: Operation<S>) -> Result<OperationId, ClientError> {
+        self.submit_made_at(self.clock.time_ms(), operation)
+    }
+
+    /// Submits an operation that the program has asked for at this time of day.
+    pub(super) fn submit_made_at(
+        &mut self,
+        time_ms: u64,
+        operation: Operation<S>,
+    ) -> Result<OperationId, ClientError> {
         self.check_process()?;
         // A status that has waited in the inbox can be from a cluster that was deleted since.
         let reads_statuses = matches!(
@@ -252,6 +261,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         if reads_statuses || self.session.expects_messages() {
             self.drain_inbox();
         }
+        self.session.set_time(time_ms);
         let id = self.session.submit(self.clock.now(), operation)?;
         self.take_output();
         Ok(id)
@@ -388,7 +398,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
     }
 }
 
-pub(super) fn acknowledgement<S: Service>(output: Output<S>) -> Acknowledged {
+pub(super) fn acknowledgement<S: Service>(output: Output<S>) -> Acknowledged<S::Op> {
     let Output::Acknowledged(acknowledged) = output else {
         unreachable!("an update ends with its acknowledgement")
     };

@@ -77,7 +77,7 @@ impl<S: Service> Client<S> {
     ///
     /// After [`ClientError::OutcomeUnknown`], the update can still take effect. After any other error, it has
     /// no effect.
-    pub fn update(&mut self, op: S::Op) -> Result<Acknowledged, ClientError> {
+    pub fn update(&mut self, op: S::Op) -> Result<Acknowledged<S::Op>, ClientError> {
         self.connection.update(op)
     }
 

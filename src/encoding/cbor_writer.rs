@@ -6,13 +6,13 @@
 //! - Types such as `Uuid` use their human-readable form, because serde always asks for this form inside
 //!   `flatten` and in tagged and untagged enums.
 
-use super::{DEPTH_MAX, DataError};
+use super::{DEPTH_MAX, DataError, sequence_order::SequenceOrder};
 use minicbor::{
     Decoder, Encoder,
     data::{Tag, Type},
 };
 use serde::{Serialize, Serializer, ser};
-use std::convert::Infallible;
+use std::{any::type_name, convert::Infallible};
 
 /// Marks a `Some` whose content is null or another such `Some`. No standard assigns this number.
 pub(super) const SOME: Tag = Tag::new(15);
@@ -20,13 +20,19 @@ pub(super) const SOME: Tag = Tag::new(15);
 type Written = Result<(), DataError>;
 
 pub(super) fn append<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Written {
-    value.serialize(&mut Writer { out: Encoder::new(out), depth: 0 })
+    value.serialize(&mut Writer { out: Encoder::new(out), depth: 0, sorts: false })
+}
+
+/// Writes equal sets and maps as equal bytes, whatever their order in memory.
+pub(super) fn append_sorted<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Written {
+    value.serialize(&mut Writer { out: Encoder::new(out), depth: 0, sorts: true })
 }
 
 /// Arrays and maps have an end mark instead of a length, because `flatten` knows no length in advance.
 struct Writer<'a> {
     out: Encoder<&'a mut Vec<u8>>,
     depth: usize,
+    sorts: bool,
 }
 
 fn written<T>(result: Result<T, minicbor::encode::Error<Infallible>>) -> Written {
@@ -62,6 +68,27 @@ impl Writer<'_> {
     fn field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Written {
         written(self.out.str(name))?;
         value.serialize(self).map_err(|error| error.inside(name))
+    }
+
+    /// Returns a list for the places at which the elements of a collection begin, if they must be sorted.
+    fn starts_for(&self, collection: &str) -> Option<Vec<usize>> {
+        (self.sorts && SequenceOrder::of(collection) == SequenceOrder::Arbitrary).then(Vec::new)
+    }
+
+    fn note_start(&self, starts: &mut Option<Vec<usize>>) {
+        if let Some(starts) = starts {
+            starts.push(self.out.writer().len());
+        }
+    }
+
+    fn close_collection(&mut self, starts: Option<Vec<usize>>) -> Written {
+        if let Some(starts) = starts {
+            let bytes = self.out.writer_mut();
+            let mut parts: Vec<_> = starts.iter().rev().map(|at| bytes.split_off(*at)).collect();
+            parts.sort_unstable();
+            bytes.extend(parts.concat());
+        }
+        self.close(1)
     }
 
     /// Ends a `Some` whose content begins at `start`.
@@ -159,6 +186,28 @@ impl Serializer for &mut Writer<'_> {
 
     fn serialize_seq(self, _: Option<usize>) -> Result<Self, DataError> {
         self.begin_array()
+    }
+
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Written {
+        let mut starts = self.begin_array()?.starts_for(type_name::<I>());
+        for element in elements {
+            self.note_start(&mut starts);
+            element.serialize(&mut *self)?;
+        }
+        self.close_collection(starts)
+    }
+
+    fn collect_map<K: Serialize, V: Serialize, I: IntoIterator<Item = (K, V)>>(
+        self,
+        entries: I,
+    ) -> Written {
+        let mut starts = self.begin_map()?.starts_for(type_name::<I>());
+        for (key, value) in entries {
+            self.note_start(&mut starts);
+            key.serialize(&mut *self)?;
+            value.serialize(&mut *self)?;
+        }
+        self.close_collection(starts)
     }
 
     fn serialize_tuple(self, _: usize) -> Result<Self, DataError> {

@@ -63,6 +63,21 @@ pub fn encode<S: Service, T: Datum>(value: &T) -> Result<Vec<u8>, DataError> {
     append::<S, T>(value, &mut bytes).map(|()| bytes)
 }
 
+/// Encodes data so that the order in a `HashMap` or a `HashSet` does not change the bytes. This does not hold
+/// for the compact encoding.
+pub fn encode_sorted<S: Service, T: Datum>(value: &T) -> Result<Vec<u8>, DataError> {
+    if const { S::IS_ERASED }
+        && let Some(object) = erased::object(value)
+    {
+        return object.encode_sorted();
+    }
+    if const { can_use::<S>(Encoding::SelfDescribing) } && !is_compact::<S>() {
+        let mut bytes = Vec::new();
+        return guard(|| cbor_writer::append_sorted(value, &mut bytes)).map(|()| bytes);
+    }
+    encode::<S, T>(value)
+}
+
 /// Decodes data of a service. The self-describing encoding also fails if the type would drop, add or convert
 /// any part of the data.
 pub fn decode<S: Service, T: Datum>(bytes: &[u8]) -> Result<T, DataError> {

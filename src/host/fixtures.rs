@@ -42,6 +42,7 @@ pub fn update(client: u64, of_peer: u64) -> Update<Counter> {
         acknowledged: id.serial,
         prev: MEMBERS.zero().with(PEER, of_peer),
         op: 1,
+        time_ms: 0,
     }
 }
 

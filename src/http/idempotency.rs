@@ -14,6 +14,9 @@ use sha2::{Digest, Sha256};
 /// The header that identifies an update, so that its repetition has no effect.
 pub const KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
+/// The header with the time at which the client made an update that has a key.
+const TIME: HeaderName = HeaderName::from_static("chinwag-time");
+
 /// Maximum number of characters in an idempotency key.
 pub const KEY_LENGTH_MAX: usize = 255;
 
@@ -24,9 +27,22 @@ pub fn key(
     op: &impl Serialize,
     source: Option<&[u8]>,
 ) -> Result<Option<IdempotencyKey>, Problem> {
-    let Some(value) = headers.get(KEY) else { return Ok(None) };
+    let time_ms = time_ms(headers)?;
+    let Some(value) = headers.get(KEY) else {
+        let why = "Chinwag-Time: only an update with `Idempotency-Key` can have its own time";
+        return if time_ms.is_none() { Ok(None) } else { Err(Problem::invalid(why)) };
+    };
     let key = parse_idempotency_key(value.to_str().unwrap_or_default(), owner, op, source);
-    key.map(Some).map_err(|why| Problem::invalid(format!("Idempotency-Key: {why}")))
+    let key = key.map_err(|why| Problem::invalid(format!("Idempotency-Key: {why}")))?;
+    Ok(Some(IdempotencyKey { time_ms, ..key }))
+}
+
+fn time_ms(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
+    let Some(value) = headers.get(TIME) else { return Ok(None) };
+    let time_ms = value.to_str().ok().and_then(|text| text.parse().ok());
+    let why =
+        || format!("Chinwag-Time: {value:?} is not a whole number of milliseconds since 1970");
+    time_ms.map(Some).ok_or_else(|| Problem::invalid(why()))
 }
 
 /// Returns the key in the text of the header, or the reason why the text is invalid. `owner` separates users
@@ -50,7 +66,7 @@ pub fn parse_idempotency_key(
     // A header has no line breaks, so no key can stand for the key of another owner.
     let name = format!("{owner}\n{client}");
     match digest(op, source) {
-        Ok(operation) => Ok(IdempotencyKey { name, number, operation }),
+        Ok(operation) => Ok(IdempotencyKey { name, number, operation, time_ms: None }),
         Err(error) => Err(format!("the operation cannot be written as JSON: {error}")),
     }
 }

@@ -160,7 +160,7 @@ impl<S: Service> ApiRequest<S> {
                 let is_repeatable = tokens == TokenSource::Header;
                 #[cfg(feature = "mutants")]
                 let is_repeatable = is_repeatable
-                    || crate::testing::seeded::SeededBug::KeyOmitsDependencies.is_active();
+                    || crate::wire::seeded::SeededBug::KeyOmitsDependencies.is_active();
                 is_repeatable.then(|| Operation::Keyed { client: key.client_id(), key, op })
             }
         }

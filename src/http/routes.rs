@@ -108,6 +108,8 @@ struct Recorded {
     id: RequestId,
     #[serde(skip_serializing_if = "Option::is_none")]
     position: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outcome: Option<serde_json::Value>,
 }
 
 /// Sends an update to the cluster. `source` is the JSON of the operation, if the client sent JSON.
@@ -127,8 +129,9 @@ async fn change<S: Service>(
     let request = ApiRequest::<S>::Update { op, key, tokens: seen.source() };
     api.prepare(&session, preparation(&request, headers)?).await?;
     let Some(operation) = request.into_operation() else {
-        let problem = idempotency::session_required(&session.token());
-        return Ok(seen.after(&session).mark(problem.into_response()));
+        let token = session.dated_token();
+        let problem = idempotency::session_required(&token);
+        return Ok(seen.with_token(token).mark(problem.into_response()));
     };
     let (session, result) = session.send_update(rights.client().clone(), operation).await?;
     let is_expired = matches!(result, Err(ClientError::Refused(Refusal::OutsideWindow { .. })));
@@ -143,7 +146,12 @@ async fn change<S: Service>(
     };
     api.note_served(&session);
     let position = is_ordered.then(|| done.ts.ordered().to_string());
-    Ok(seen.after(&session).respond(written(json::write(&Recorded { id: done.id, position }))?))
+    let decision = done.outcome.filter(S::is_decision);
+    let outcome = decision
+        .map(|op| json::write_data::<S>(&op).and_then(|text| serde_json::from_slice(&text)));
+    // The update has taken effect, so an outcome without a form in JSON must not cause an error.
+    let recorded = Recorded { id: done.id, position, outcome: outcome.and_then(|json| json.ok()) };
+    Ok(seen.after(&session).respond(written(json::write(&recorded))?))
 }
 
 /// Sends a query to the cluster.

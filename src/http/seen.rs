@@ -86,7 +86,12 @@ impl Seen {
 
     /// Adds the token of the session, which covers the updates that the client sees with this response.
     pub fn after<S: Service>(self, session: &Session<S>) -> Self {
-        Self { token: Some(session.token()), ..self }
+        self.with_token(session.dated_token())
+    }
+
+    /// Adds the token for this response.
+    pub fn with_token(self, token: SessionToken) -> Self {
+        Self { token: Some(token), ..self }
     }
 
     /// Makes a response with this JSON.

@@ -119,6 +119,11 @@ impl Link {
 pub trait Clock {
     /// Returns the time since the origin of the clock.
     fn now(&self) -> Duration;
+
+    /// Returns the time of day, in milliseconds since 1970. It can jump. A simulated clock begins at zero.
+    fn time_ms(&self) -> u64 {
+        self.now().as_millis().try_into().unwrap_or(u64::MAX)
+    }
 }
 
 /// A clock that measures the time since its creation.
@@ -134,5 +139,10 @@ impl Default for SystemClock {
 impl Clock for SystemClock {
     fn now(&self) -> Duration {
         self.0.elapsed()
+    }
+
+    fn time_ms(&self) -> u64 {
+        let since_1970 = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+        since_1970.as_millis().try_into().unwrap_or(u64::MAX)
     }
 }

@@ -68,6 +68,8 @@ pub struct FrontEndState<S: Service> {
     pub contact: ReplicaId,
     /// The period of the next update, as a replica has named it.
     pub period: Period,
+    /// The time of the next update, in milliseconds since 1970. The runtime sets it.
+    pub time_ms: u64,
 }
 
 /// A request that is sent and not yet answered. A repetition is equal in every respect.
@@ -82,6 +84,8 @@ pub struct InFlight<S: Service> {
     pub acknowledged: Serial,
     /// The period of the client when it made the request.
     pub period: Period,
+    /// The time of the client when it made the request.
+    pub time_ms: u64,
 }
 
 impl FrontEnd {
@@ -112,7 +116,7 @@ impl FrontEnd {
         };
         let outbox = VecDeque::new();
         let in_flight = BTreeMap::new();
-        FrontEndState { ts, next, outbox, in_flight, contact, period: 0 }
+        FrontEndState { ts, next, outbox, in_flight, contact, period: 0, time_ms: 0 }
     }
 
     /// Queues a request, and returns without waiting for a reply.
@@ -185,8 +189,8 @@ impl FrontEnd {
         let oldest = state.in_flight.keys().next().copied().unwrap_or(number);
         let oldest = self.serial(oldest).first_unfinished();
         let acknowledged = self.rules.acknowledge(oldest, self.serial(state.next));
-        let in_flight =
-            InFlight { request, prev: state.ts.clone(), acknowledged, period: state.period };
+        let FrontEndState { period, time_ms, .. } = *state;
+        let in_flight = InFlight { request, prev: state.ts.clone(), acknowledged, period, time_ms };
         state.in_flight.insert(number, in_flight);
         self.transmit(state, number, number, self.copies, fx);
     }
@@ -210,12 +214,13 @@ impl FrontEnd {
     }
 
     fn message<S: Service>(&self, state: &FrontEndState<S>, number: u64, under: u64) -> Message<S> {
-        let InFlight { request, prev, acknowledged, period } = state.in_flight[&number].clone();
+        let InFlight { request, prev, acknowledged, period, time_ms } =
+            state.in_flight[&number].clone();
         let id = RequestId { front_end: self.id, serial: self.serial(under) };
         match request {
             Request::Update(op) | Request::Independent(op) => {
                 let period = self.rules.repeat_in(period, state.period);
-                Message::Update(Update { id, period, acknowledged, prev, op })
+                Message::Update(Update { id, period, time_ms, acknowledged, prev, op })
             }
             Request::Query(query) => Message::Query { id, prev, query },
             Request::Tell { .. } => unreachable!("`Tell` has no reply"),

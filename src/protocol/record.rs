@@ -17,6 +17,10 @@ pub struct Update<S: Service> {
     /// and refuse the request afterwards. All copies of a request have the same period.
     #[serde(default)]
     pub period: Period,
+    /// When the client made the update, in milliseconds since 1970. All copies of a request have the same
+    /// time. Only the service uses it.
+    #[serde(default)]
+    pub time_ms: u64,
     /// The client will never again send a request before this one. At most `id.serial`.
     pub acknowledged: Serial,
     /// The dependencies: everything that the client had seen.
@@ -97,8 +101,8 @@ pub struct ProcessedRecord<S: Service> {
 }
 
 pub(super) fn update_cmp<S: Hashable>(a: &Update<S>, b: &Update<S>) -> Ordering {
-    (a.id, a.period, a.acknowledged, &a.op)
-        .cmp(&(b.id, b.period, b.acknowledged, &b.op))
+    (a.id, a.period, a.time_ms, a.acknowledged, &a.op)
+        .cmp(&(b.id, b.period, b.time_ms, b.acknowledged, &b.op))
         .then_with(|| a.prev.total_cmp(&b.prev))
 }
 

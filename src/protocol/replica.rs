@@ -254,7 +254,7 @@ impl<S: Service> Replica<S> {
 
     fn run(&mut self, rules: &Rules, record: Arc<LogRecord<S>>) -> ProcessedRecord<S> {
         let key = record.key();
-        let super::Update { id, period, op, prev, .. } = &record.update;
+        let super::Update { id, period, time_ms, op, prev, .. } = &record.update;
         let id = *id;
         let ts = &record.ts;
         self.pending.remove(key, id);
@@ -264,7 +264,8 @@ impl<S: Service> Replica<S> {
         let fresh = rules.is_fresh(earlier.is_some(), ts, &self.value_ts);
         let service_prev = self.retired.translate(prev);
         let service_ts = self.retired.translate(ts);
-        let update = AppliedUpdate { op, id, prev: &service_prev, ts: &service_ts };
+        let update =
+            AppliedUpdate { op, id, prev: &service_prev, ts: &service_ts, time_ms: *time_ms };
         let value = &mut self.value;
         let called = if record.is_void {
             Ok(())

@@ -141,8 +141,8 @@ impl<S: Service> Update<S> {
 
     /// Returns the update for another service, with this operation.
     pub fn with_op<T: Service>(&self, op: T::Op) -> Update<T> {
-        let Self { id, period, acknowledged, prev, op: _ } = self;
-        Update { id: *id, period: *period, acknowledged: *acknowledged, prev: prev.clone(), op }
+        let Self { id, period, time_ms, acknowledged, ref prev, op: _ } = *self;
+        Update { id, period, time_ms, acknowledged, prev: prev.clone(), op }
     }
 }
 

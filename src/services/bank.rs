@@ -111,7 +111,7 @@ impl Service for BankAccount {
 /// let run = |ops: [NaiveOp; 2]| {
 ///     let mut account = NaiveAccount::default();
 ///     for op in &ops {
-///         account.apply(AppliedUpdate { op, id: id(1), prev: &prev, ts: &ts });
+///         account.apply(AppliedUpdate { op, id: id(1), prev: &prev, ts: &ts, time_ms: 0 });
 ///     }
 ///     account.answer(&())
 /// };

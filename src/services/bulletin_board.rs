@@ -21,8 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// # let [nothing, ts1, ts2] = [[0], [1], [2]].map(Timestamp::from_iter);
 /// let mut board = BulletinBoard::default();
 /// let [lost, found] = [Post::new("Lost: my dog"), Post::reply(id(1), "It is here")];
-/// board.apply(AppliedUpdate { op: &lost, id: id(1), prev: &nothing, ts: &ts1 });
-/// board.apply(AppliedUpdate { op: &found, id: id(2), prev: &ts1, ts: &ts2 });
+/// board.apply(AppliedUpdate { op: &lost, id: id(1), prev: &nothing, ts: &ts1, time_ms: 0 });
+/// board.apply(AppliedUpdate { op: &found, id: id(2), prev: &ts1, ts: &ts2, time_ms: 0 });
 ///
 /// let shown = board.answer(&());
 /// assert_eq!((shown[0].depth, &*shown[0].text), (0, "Lost: my dog"));

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 /// # let id = |number| RequestId::in_model(0, number);
 /// # let (prev, ts) = (Timestamp::zero(1), Timestamp::zero(1));
 /// let mut visits = Counter::default();
-/// visits.apply(AppliedUpdate { op: &5, id: id(1), prev: &prev, ts: &ts });
-/// visits.apply(AppliedUpdate { op: &-2, id: id(2), prev: &prev, ts: &ts });
+/// visits.apply(AppliedUpdate { op: &5, id: id(1), prev: &prev, ts: &ts, time_ms: 0 });
+/// visits.apply(AppliedUpdate { op: &-2, id: id(2), prev: &prev, ts: &ts, time_ms: 0 });
 /// assert_eq!(visits.answer(&()), 3);
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

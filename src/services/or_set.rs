@@ -18,9 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// let (add, remove) = (OrSetOp::Add("milk".into()), OrSetOp::Remove("milk".into()));
 ///
 /// let mut cart = OrSet::default();
-/// cart.apply(AppliedUpdate { op: &add, id: id(1), prev: &nothing, ts: &ts1 });
-/// cart.apply(AppliedUpdate { op: &add, id: id(2), prev: &nothing, ts: &ts2 });
-/// cart.apply(AppliedUpdate { op: &remove, id: id(3), prev: &ts1, ts: &ts3 });
+/// cart.apply(AppliedUpdate { op: &add, id: id(1), prev: &nothing, ts: &ts1, time_ms: 0 });
+/// cart.apply(AppliedUpdate { op: &add, id: id(2), prev: &nothing, ts: &ts2, time_ms: 0 });
+/// cart.apply(AppliedUpdate { op: &remove, id: id(3), prev: &ts1, ts: &ts3, time_ms: 0 });
 /// assert!(cart.answer(&()).contains("milk"), "the removal had not seen the second addition");
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

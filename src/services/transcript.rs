@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 /// # let id = |number| RequestId::in_model(0, number);
 /// # let (prev, ts) = (Timestamp::zero(1), Timestamp::zero(1));
 /// let mut transcript = Transcript::default();
-/// transcript.apply(AppliedUpdate { op: &7, id: id(1), prev: &prev, ts: &ts });
-/// transcript.apply(AppliedUpdate { op: &3, id: id(2), prev: &prev, ts: &ts });
+/// transcript.apply(AppliedUpdate { op: &7, id: id(1), prev: &prev, ts: &ts, time_ms: 0 });
+/// transcript.apply(AppliedUpdate { op: &3, id: id(2), prev: &prev, ts: &ts, time_ms: 0 });
 /// assert_eq!(transcript.answer(&()), [7, 3]);
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -179,6 +179,12 @@ impl<S: Service> Session<S> {
 
     // ---- inputs and outputs ----
 
+    /// Tells the time of day for the next update, in milliseconds since 1970. Call it before each
+    /// [`Session::submit`].
+    pub fn set_time(&mut self, time_ms: u64) {
+        self.requests.dispatcher_mut().set_time(time_ms);
+    }
+
     /// Begins an operation, which ends with exactly one [`Completion`].
     ///
     /// After an error, nothing was sent and no completion follows. Errors: the request is invalid, too large
@@ -203,14 +209,7 @@ impl<S: Service> Session<S> {
             Operation::Query(query) => requests.submit_request(&cx, id, Request::Query(query))?,
             Operation::Persistent(op) => requests.submit_persistent(&cx, id, op)?,
             Operation::Keyed { key, client, op } => {
-                let of_key =
-                    key.identifier::<S>(&requests.dispatcher().state().ts, requests.token_period());
-                requests.submit_keyed(
-                    &mut cx,
-                    id,
-                    RequestId { front_end: client, ..of_key },
-                    op,
-                )?;
+                requests.submit_keyed(&mut cx, id, (key, client), op)?;
             }
             Operation::CatchUp(order) => {
                 requests.submit_catch_up(&cx, id, order, Scope::Cluster)?
@@ -327,7 +326,12 @@ impl<S: Service> Session<S> {
 
     /// Returns a token of all that the session has seen. Another session continues from it.
     pub fn token(&self) -> SessionToken {
-        self.trust.token(self.setup.codec.cluster, self.seen(), self.state().period)
+        self.token_at(0)
+    }
+
+    /// Returns a token that also has a time, for an update whose idempotency key has none.
+    pub fn token_at(&self, time_ms: u64) -> SessionToken {
+        self.trust.token(self.setup.codec.cluster, self.seen(), (self.state().period, time_ms))
     }
 
     /// Continues after another session: from now on, this session sees all that the other one has seen.

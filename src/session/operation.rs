@@ -71,7 +71,7 @@ pub enum Operation<S: Service> {
 #[derive(Debug)]
 pub enum Output<S: Service> {
     /// A replica has stored the update.
-    Acknowledged(Acknowledged),
+    Acknowledged(Acknowledged<S::Op>),
     /// A replica has answered the query.
     Answer {
         /// The identifier of the query.
@@ -109,12 +109,15 @@ impl<S: Service> Completion<S> {
 
 /// The confirmation that a replica has stored an update.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Acknowledged {
+pub struct Acknowledged<Op> {
     /// The identifier of the update, which the service gets as
     /// [`AppliedUpdate::id`](crate::AppliedUpdate::id).
     pub id: RequestId,
     /// The timestamp of the update.
     pub ts: Timestamp,
+    /// For an ordered update: the result of [`Service::decide`], for example the seat that was reserved.
+    /// `None` for a causal update, and if the replica has a later version of the service.
+    pub outcome: Option<Op>,
 }
 
 /// The updates that a session has seen, for another session in the same process. Unlike a token, it needs no
@@ -140,6 +143,9 @@ pub struct IdempotencyKey {
     /// A collision-resistant digest of the operation. Replicas can differ permanently if two different
     /// operations have the same one.
     pub operation: [u8; 32],
+    /// When the client made the update, in milliseconds since 1970. With `None`, the update has the latest
+    /// time in the tokens of its session.
+    pub time_ms: Option<u64>,
 }
 
 impl IdempotencyKey {
@@ -149,20 +155,26 @@ impl IdempotencyKey {
         ClientId(u64::from_be_bytes(*name.first_chunk().expect("a digest has 32 bytes")))
     }
 
-    /// Returns the identifier of the update with these dependencies, in this period.
+    /// Returns the identifier of the update with these dependencies, this period and this time.
     ///
     /// Each replica applies the first record of an identifier that it gets. So the identifier covers all that
     /// `Service::apply` can see, including the version that gives the operation its meaning.
-    pub fn identifier<S: Service>(&self, prev: &Timestamp, period: Period) -> RequestId {
+    pub fn identifier<S: Service>(
+        &self,
+        prev: &Timestamp,
+        period: Period,
+        time_ms: u64,
+    ) -> RequestId {
         let name = Sha256::digest(&self.name);
         let mut digest = Sha256::new().chain_update(name).chain_update(self.operation);
         digest.update(self.number.to_be_bytes());
         digest.update(S::version().to_be_bytes());
         #[cfg(feature = "mutants")]
-        if crate::testing::seeded::SeededBug::KeyOmitsDependencies.is_active() {
+        if crate::wire::seeded::SeededBug::KeyOmitsDependencies.is_active() {
             return RequestId::of_key(self.client_id(), self.number, digest.finalize().into());
         }
         digest.update(period.to_be_bytes());
+        digest.update(time_ms.to_be_bytes());
         // A new member adds a zero, which must not change the identifier.
         for (origin, count) in prev.entries().filter(|(_, count)| *count > 0) {
             digest.update(origin.0.to_be_bytes());
@@ -198,12 +210,13 @@ mod tests {
 
     #[test]
     fn identifier_of_a_key_tells_origins_apart() {
-        let key = IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32] };
+        let key =
+            IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32], time_ms: None };
         let ordered = Timestamp::zero(2).with(ReplicaId::SEQUENCER, 1);
         let all = [Timestamp::from_iter([1, 0]), Timestamp::from_iter([0, 1]), ordered];
 
         let ids: std::collections::BTreeSet<_> =
-            all.iter().map(|prev| key.identifier::<Counter>(prev, 0)).collect();
+            all.iter().map(|prev| key.identifier::<Counter>(prev, 0, 0)).collect();
 
         assert_eq!(ids.len(), 3);
     }

@@ -73,7 +73,7 @@ impl Trust {
     /// Admits the claims of a token to a session that has seen `seen`. After an error, nothing has changed.
     pub fn admit(&mut self, claims: &[Claim], seen: &Timestamp) -> Result<(), SessionError> {
         #[cfg(feature = "mutants")]
-        if crate::testing::seeded::SeededBug::TrustsTokens.is_active() {
+        if crate::wire::seeded::SeededBug::TrustsTokens.is_active() {
             return Ok(());
         }
         let Some(first) = claims.first() else { return Ok(()) };
@@ -250,11 +250,16 @@ impl Trust {
     }
 
     /// Returns the token of a session that has seen `seen`. Unverified claims keep their own signatures.
-    pub fn token(&self, cluster: ClusterId, seen: &Timestamp, period: Period) -> SessionToken {
+    pub fn token(
+        &self,
+        cluster: ClusterId,
+        seen: &Timestamp,
+        (period, time_ms): (Period, u64),
+    ) -> SessionToken {
         if self.is_verified() {
             let claim =
                 self.issuer.map_or_else(|| Claim::new(None, seen), |issuer| issuer.claim(seen));
-            return SessionToken::of(cluster, &[claim.in_period(period)]);
+            return SessionToken::of(cluster, &[claim.in_period(period).at(time_ms)]);
         }
         let mut claims = self.unverified.clone();
         if !Claim::merged(&claims, seen.len()).covers(seen) {

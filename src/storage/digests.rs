@@ -89,7 +89,7 @@ impl<'a, S: Service> Digests<'a, S> {
         arriving: &[Arc<LogRecord<S>>],
     ) -> Vec<RecordKey> {
         #[cfg(feature = "mutants")]
-        if crate::testing::seeded::SeededBug::ComparesOnlyCounts.is_active() {
+        if crate::wire::seeded::SeededBug::ComparesOnlyCounts.is_active() {
             return Vec::new();
         }
         let differs = |&(key, theirs): &(RecordKey, u64)| {

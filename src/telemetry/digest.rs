@@ -2,6 +2,8 @@
 //!
 //! The digest has an encoding of its own, because equal timestamps can differ in their length. For example,
 //! a replica stores `[2,1,0]` after a join, and recovers the same record from its journal as `[2,1]`.
+//!
+//! The order in collections does not count, because serde presents a `HashSet` exactly like a `Vec`.
 
 use crate::protocol::{Replica, Service, Timestamp};
 use serde::{Deserialize, Serialize, Serializer, ser};
@@ -62,6 +64,9 @@ impl TryFrom<String> for Digest {
 #[derive(Default)]
 struct Encoder {
     bytes: Vec<u8>,
+    /// For each open collection, the places in `bytes` at which its elements or entries begin.
+    open: Vec<Vec<usize>>,
+    is_in_timestamp: bool,
 }
 
 /// The size of an entry of a timestamp, with the byte before it.
@@ -80,10 +85,32 @@ impl Encoder {
         value.serialize(self)
     }
 
+    /// Writes an element of a collection, or the key of an entry.
+    fn sorted_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Encoded {
+        if let Some(starts) = self.open.last_mut().filter(|_| !self.is_in_timestamp) {
+            starts.push(self.bytes.len());
+        }
+        self.element(value)
+    }
+
+    fn end_collection(&mut self) -> Encoded {
+        let starts = self.open.pop().unwrap_or_default();
+        let mut parts: Vec<_> = starts.iter().rev().map(|at| self.bytes.split_off(*at)).collect();
+        parts.sort_unstable();
+        self.bytes.extend(parts.concat());
+        self.end_fields()
+    }
+
+    fn end_fields(&mut self) -> Encoded {
+        self.put(&[0])
+    }
+
     /// Leaves out the zeros between the last positive entry and the number of ordered updates.
     fn timestamp<T: Serialize + ?Sized>(&mut self, entries: &T) -> Encoded {
         let start = self.bytes.len();
+        self.is_in_timestamp = true;
         entries.serialize(&mut *self)?;
+        self.is_in_timestamp = false;
         let ordered = self.bytes.len().saturating_sub(ENTRY_BYTES + 1).max(start);
         let mut end = ordered;
         while end >= start + ENTRY_BYTES && self.bytes[end - 8..end] == [0; 8] {
@@ -124,12 +151,20 @@ impl Serializer for &mut Encoder {
     numbers!(serialize_i8 i8, serialize_i16 i16, serialize_i32 i32, serialize_i64 i64, serialize_i128 i128);
     numbers!(serialize_u8 u8, serialize_u16 u16, serialize_u32 u32, serialize_u64 u64, serialize_u128 u128);
     numbers!(serialize_f32 f32, serialize_f64 f64);
-    collections!(serialize_seq(Option<usize>), serialize_map(Option<usize>));
     collections!(serialize_tuple(usize), serialize_tuple_struct(&str, usize));
     collections!(serialize_struct(&str, usize));
 
     fn is_human_readable(&self) -> bool {
         false
+    }
+
+    fn serialize_seq(self, _: Option<usize>) -> Result<Self, fmt::Error> {
+        self.open.push(Vec::new());
+        Ok(self)
+    }
+
+    fn serialize_map(self, length: Option<usize>) -> Result<Self, fmt::Error> {
+        self.serialize_seq(length)
     }
 
     fn serialize_bool(self, truth: bool) -> Encoded {
@@ -208,36 +243,44 @@ impl Serializer for &mut Encoder {
 }
 
 macro_rules! elements {
-    ($($collection:ident { $($method:ident($($name:ty)?)),* })*) => {
+    ($($collection:ident { $($method:ident($($name:ty)?) $write:ident),*; $end:ident })*) => {
         $(impl ser::$collection for &mut Encoder {
             type Ok = ();
             type Error = fmt::Error;
 
             $(fn $method<T: Serialize + ?Sized>(&mut self, $(_: $name,)? value: &T) -> Encoded {
-                self.element(value)
+                self.$write(value)
             })*
 
             fn end(self) -> Encoded {
-                self.put(&[0])
+                self.$end()
             }
         })*
     };
 }
 
 elements! {
-    SerializeSeq { serialize_element() }
-    SerializeTuple { serialize_element() }
-    SerializeTupleStruct { serialize_field() }
-    SerializeTupleVariant { serialize_field() }
-    SerializeMap { serialize_key(), serialize_value() }
-    SerializeStruct { serialize_field(&str) }
-    SerializeStructVariant { serialize_field(&str) }
+    SerializeSeq { serialize_element() sorted_element; end_collection }
+    SerializeTuple { serialize_element() element; end_fields }
+    SerializeTupleStruct { serialize_field() element; end_fields }
+    SerializeTupleVariant { serialize_field() element; end_fields }
+    SerializeMap { serialize_key() sorted_element, serialize_value() element; end_collection }
+    SerializeStruct { serialize_field(&str) element; end_fields }
+    SerializeStructVariant { serialize_field(&str) element; end_fields }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::protocol::ReplicaId;
+
+    #[test]
+    fn digest_ignores_the_order_of_a_hash_map() {
+        let map = |last: u8| std::collections::HashMap::<_, _>::from_iter((0..20).zip(last..));
+
+        assert_eq!(Digest::of(&map(0)), Digest::of(&map(0)));
+        assert_ne!(Digest::of(&map(0)), Digest::of(&map(1)));
+    }
 
     #[test]
     fn exactly_the_equal_timestamps_have_equal_digests() {

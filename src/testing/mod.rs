@@ -1,20 +1,27 @@
 //! Tests for a service.
 //!
-//! `CommutativityTest` (feature `testing`) checks that concurrent updates commute. [`model`] describes a
-//! small cluster for the model checker: see [`Service::models`](crate::Service::models). `actor` (feature
-//! `checker`) has the protocol as stateright actors.
+//! | Task | Start at | Feature |
+//! |---|---|---|
+//! | list operations, queries and properties | [`Samples`], in `Service::samples` | |
+//! | find the mistakes of a service in `cargo test` | `Samples::check`, `Model::check` | `testing` |
+//! | test an application with partitions and crashes | `Cluster` | `testing` |
+//! | run the protocol as stateright actors | `actor` | `checker` |
 
 #[cfg(feature = "checker")]
 pub mod actor;
+#[cfg(feature = "testing")]
+mod cluster;
 #[cfg(all(feature = "testing", feature = "internals"))]
 #[doc(hidden)]
-pub mod commutativity;
+pub mod search;
 #[cfg(all(feature = "testing", not(feature = "internals")))]
-mod commutativity;
-#[cfg(feature = "mutants")]
+mod search;
+#[cfg(all(feature = "testing", feature = "internals"))]
 #[doc(hidden)]
-pub mod seeded;
+pub mod world;
 
-pub use crate::types::{Model, Request, model};
+pub use crate::types::{Completed, Model, Request, Samples, model};
 #[cfg(feature = "testing")]
-pub use commutativity::{CommutativityTest, Coverage};
+pub use cluster::{Cluster, ClusterClient};
+#[cfg(feature = "testing")]
+pub use search::{Coverage, Searched};

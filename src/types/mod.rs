@@ -2,23 +2,22 @@
 //! decisions with them.
 
 mod migration;
-mod model;
 mod panics;
 mod request_id;
+mod samples;
 mod service;
 mod table;
 mod timestamp;
 
 pub use migration::MigrateFrom;
-pub use model::model;
 pub(crate) use panics::panic_message;
 pub use panics::validate;
 pub use panics::{Interruption, PANIC_TEXT_MAX, ServicePanic};
 pub use request_id::{ClientId, RecordKey, RequestId, Serial};
+pub use samples::{Completed, Model, Property, Samples, model};
 pub(crate) use service::reason_to_decline;
 pub use service::{
-    AppliedUpdate, Datum, Encoding, Hashable, Migrations, Model, Order, Request, Service,
-    ServiceTypes,
+    AppliedUpdate, Datum, Encoding, Hashable, Migrations, Order, Request, Service, ServiceTypes,
 };
 pub(crate) use table::{
     AnyTable, DetachedTable, EncodedChanges, FrozenLayer, Merge, Stored, keys_with,

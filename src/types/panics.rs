@@ -67,11 +67,17 @@ pub(crate) fn panic_message(cause: &(dyn Any + Send)) -> String {
     cut(literal.or(cause.downcast_ref::<String>().map(String::as_str)).unwrap_or_default())
 }
 
-/// Calls [`Service::validate`]. A panic counts as a refusal, and so does one in [`Service::order`], because
-/// every replica would call that method again.
+/// Checks that a client may send an operation: [`Service::validate`] accepts it, and it is no decision.
+///
+/// A panic counts as a refusal, also one in [`Service::order`], because every replica would call that method
+/// again.
 pub fn validate<S: Service>(op: &S::Op) -> Result<(), String> {
     let reason = |panic: ServicePanic| format!("the service panicked in `{}`", panic.method);
     ServicePanic::catch("validate", op, || S::validate(op)).map_err(reason)??;
+    let is_forged = || S::is_decision(op) && S::fence().as_ref() != Some(op);
+    if ServicePanic::catch("is_decision", op, is_forged).map_err(reason)? {
+        return Err("the operation is a decision of the service, which no client can send".into());
+    }
     ServicePanic::catch("order", op, || S::order(op)).map(drop).map_err(reason)
 }
 

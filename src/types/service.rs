@@ -1,6 +1,6 @@
 //! The application: the trait that a program implements to replicate its data, and the types in its methods.
 
-use super::{ClientId, RequestId, Tables, Timestamp};
+use super::{ClientId, RequestId, Samples, Tables, Timestamp};
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
@@ -8,7 +8,6 @@ use std::{
     fmt::{self, Debug},
     hash::Hash,
     marker::PhantomData,
-    sync::Arc,
 };
 
 /// Requirements for every value that the protocol stores or sends.
@@ -59,6 +58,19 @@ pub struct AppliedUpdate<'a, Op> {
     /// An update that two replicas recorded has two timestamps, and replicas differ in the one that they see
     /// first. A value that stores timestamps must therefore store all of them.
     pub ts: &'a Timestamp,
+    /// When the client made the update, by its own clock, in milliseconds since 1970.
+    ///
+    /// All replicas get the same time, so `apply` may use it in the place of a clock. Clocks can be wrong:
+    /// two updates can have the same time, and an update can have an earlier one than its dependencies.
+    pub time_ms: u64,
+}
+
+impl<'a, Op> AppliedUpdate<'a, Op> {
+    /// Returns this update with another operation, for a service that contains another service.
+    pub fn with_op<Other>(self, op: &'a Other) -> AppliedUpdate<'a, Other> {
+        let Self { id, prev, ts, time_ms, .. } = self;
+        AppliedUpdate { op, id, prev, ts, time_ms }
+    }
 }
 
 // Derived implementations would require `Op: Copy`.
@@ -124,8 +136,8 @@ impl fmt::Display for ServiceTypes {
 /// # Law
 ///
 /// `apply` never fails, is deterministic, and concurrent updates commute. Two replicas that apply the same
-/// updates in different orders, both respecting causality, must then give the same answers. The commutativity
-/// test checks this.
+/// updates in different orders, both respecting causality, must then give the same answers. The command
+/// `check` tests this with the [samples](Service::samples).
 ///
 /// Services that break the law diverge. An example is an account that refuses withdrawals by itself:
 /// [`NaiveAccount`](crate::services::NaiveAccount). Operations that cannot commute need another
@@ -189,9 +201,9 @@ pub trait Service: Datum + Default {
     /// Receives a further timestamp of an update that was applied before. The operation must not be applied
     /// again.
     ///
-    /// Only services that compare timestamps need to implement this method. The replica calls it before it
-    /// applies any update whose `prev` covers this timestamp. [`Stamps`](crate::services::Stamps) explains
-    /// the reason.
+    /// Only services that compare timestamps need this method, and [`data_fields!`](crate::data_fields)
+    /// writes it for the ready-made types. The replica calls it before it applies any update whose `prev`
+    /// covers this timestamp. [`Stamps`](crate::services::Stamps) explains the reason.
     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Self::Op>) {
         let _ = update;
     }
@@ -204,8 +216,8 @@ pub trait Service: Datum + Default {
     /// with missing dependencies can be overtaken by later updates of the same replica.
     ///
     /// Replicas call this method at different times, so it must change no answer, now or later. A client
-    /// that has not seen a settled update can still send a concurrent one. The model checker and the
-    /// simulator find a tombstone that is dropped although such an update needs it. When a member returns
+    /// that has not seen a settled update can still send a concurrent one. The command `check`
+    /// finds a tombstone that is dropped although such an update needs it. When a member returns
     /// from a long absence, [`Service::merge_duplicate`] can follow for a settled update.
     fn settled(&mut self, everywhere: &Timestamp) {
         let _ = everywhere;
@@ -261,6 +273,14 @@ pub trait Service: Datum + Default {
         None
     }
 
+    /// Returns whether an operation is a result of [`Service::decide`] that no client may send, for example
+    /// `Reserved { seat }`. By default, this holds for the refusals.
+    ///
+    /// The client gets the decision as the [outcome](crate::Acknowledged::outcome) of its update.
+    fn is_decision(op: &Self::Op) -> bool {
+        Self::refusal(op).is_some()
+    }
+
     /// Returns a forced operation that changes nothing, if the service has one.
     ///
     /// Clients that need the newest value send it before a query: see
@@ -308,8 +328,8 @@ pub trait Service: Datum + Default {
     /// Returns the key that an update changes, or an empty text if it can change anything.
     ///
     /// An update with a key must change only the answers of queries whose [prefix](Service::prefix_of_query)
-    /// starts this key, because the replica skips the subscribers of all other queries. The commutativity
-    /// test checks this. Clients of the HTTP API can have rights for keys with a certain prefix.
+    /// starts this key, because the replica skips the subscribers of all other queries. The command
+    /// `check` tests this. Clients of the HTTP API can have rights for keys with a certain prefix.
     fn key_of_update(op: &Self::Op) -> &str {
         let _ = op;
         ""
@@ -339,10 +359,10 @@ pub trait Service: Datum + Default {
         Migrations::none()
     }
 
-    /// Describes small clusters for the model checker, which the command `check` of the service's program
-    /// runs.
-    fn models() -> Vec<Model<Self>> {
-        Vec::new()
+    /// Lists a few operations and queries, from which the commands `check` and `simulate` of the service's
+    /// program generate their runs. In a test, `Self::samples().check()` does the same as `check`.
+    fn samples() -> Samples<Self> {
+        Samples::new()
     }
 
     /// Returns [`Service::VERSION`]. The runtime calls this function, because an erased service has no
@@ -383,44 +403,6 @@ pub enum Request<S: Service> {
         /// The content.
         body: Vec<u8>,
     },
-}
-
-/// A property of the value of a service.
-type Property<S> = Arc<dyn Fn(&S) -> bool + Send + Sync>;
-
-/// A small cluster and the requests of its clients, for the model checker.
-///
-/// The checker delivers messages in every order and with any delay, so few requests are enough: each further
-/// one multiplies the number of states. A client waits for the answer to each of its requests before the next
-/// one, and can use any replica for each.
-///
-/// ```
-/// use chinwag::{services::{OrSet, OrSetOp}, testing::{Model, Request}};
-///
-/// let add = || Request::Update(OrSetOp::Add("milk".into()));
-/// let remove = || Request::Update(OrSetOp::Remove("milk".into()));
-/// let model: Model<OrSet> = chinwag::testing::model("two editors")
-///     .client([add(), Request::Query(())])
-///     .client([remove(), Request::Query(())]);
-/// ```
-pub struct Model<S: Service> {
-    /// The name on the command line and in reports.
-    pub name: String,
-    /// Replicas, which all take updates. The default is 2.
-    #[doc(hidden)]
-    pub replicas: u16,
-    /// The requests of each client, in order.
-    #[doc(hidden)]
-    pub clients: Vec<Vec<Request<S>>>,
-    /// Invariants of the value of every replica.
-    #[doc(hidden)]
-    pub properties: Vec<(String, Property<S>)>,
-    /// Whether any replica can crash at any point, any number of times.
-    #[doc(hidden)]
-    pub crashes: bool,
-    /// Whether any message can be lost. Clients then repeat their requests.
-    #[doc(hidden)]
-    pub losses: bool,
 }
 
 /// How a service reads data of earlier versions.

@@ -3,7 +3,9 @@
 //! A record begins with one byte. Its low half is the origin, and its high half lists the omitted fields.
 
 use crate::{
-    protocol::{ClientId, LogRecord, RecordKey, ReplicaId, RequestId, Service, Update},
+    protocol::{
+        ClientId, LogRecord, Period, RecordKey, ReplicaId, RequestId, Service, Timestamp, Update,
+    },
     wire::{COUNT_MAX, DecodeError, Reader, WRITABLE_MAX, Writer},
 };
 use std::sync::Arc;
@@ -14,7 +16,7 @@ const NEXT: u8 = 0x10;
 const SAME_FRONT_END: u8 = 0x20;
 /// The record acknowledges all earlier requests of its client, because the client waited for each reply.
 const WAITED: u8 = 0x40;
-/// The record has the same period and dependencies as the previous one.
+/// The record has the same period, time and dependencies as the previous one.
 const SAME_PAST: u8 = 0x80;
 
 const ORIGIN: u8 = 0x0f;
@@ -50,13 +52,13 @@ fn write_record<S: Service>(
     record: &LogRecord<S>,
 ) {
     let RecordKey { origin, seq } = record.key();
-    let Update { id, period, acknowledged, prev, op } = &record.update;
+    let Update { id, period, time_ms, acknowledged, prev, op } = &record.update;
     let is_next = |b: &LogRecord<S>| b.key().origin == origin && b.key().seq + 1 == seq;
     let left_out = [
         (NEXT, before.is_some_and(is_next)),
         (SAME_FRONT_END, before.is_some_and(|b| b.update.id.front_end == id.front_end)),
         (WAITED, *acknowledged == id.serial),
-        (SAME_PAST, before.is_some_and(|b| b.update.prev == *prev && b.update.period == *period)),
+        (SAME_PAST, before.is_some_and(|b| past(&b.update) == past(&record.update))),
     ];
     let flags = left_out.iter().filter(|(_, is)| *is).fold(0, |all, (flag, _)| all | flag);
     out.raw(&[origin.0.to_le_bytes()[0] & ORIGIN | flags]);
@@ -71,9 +73,14 @@ fn write_record<S: Service>(
         out.serial(*acknowledged);
     }
     if flags & SAME_PAST == 0 {
-        out.put(period).timestamp(prev);
+        out.put(period).put(time_ms).timestamp(prev);
     }
     out.data::<S>(op).barrier(record);
+}
+
+/// Returns the fields that [`SAME_PAST`] stands for.
+fn past<S: Service>(update: &Update<S>) -> (Period, u64, &Timestamp) {
+    (update.period, update.time_ms, &update.prev)
 }
 
 /// Reads the records. A first record that refers to a previous one is invalid.
@@ -112,11 +119,14 @@ fn read_record<S: Service>(
     if acknowledged > serial {
         return Err(DecodeError::Acknowledged);
     }
-    let (period, prev) = match first & SAME_PAST {
-        0 => (reader.take()?, reader.timestamp()?),
-        _ => before_it.map(|before| (before.update.period, before.update.prev.clone()))?,
+    let (period, time_ms, prev) = match first & SAME_PAST {
+        0 => (reader.take()?, reader.take()?, reader.timestamp()?),
+        _ => {
+            let (period, time_ms, prev) = past(&before_it?.update);
+            (period, time_ms, prev.clone())
+        }
     };
     let id = RequestId { front_end, serial };
-    let update = Update { id, period, acknowledged, prev, op: reader.op::<S>()? };
+    let update = Update { id, period, time_ms, acknowledged, prev, op: reader.op::<S>()? };
     reader.made(origin, seq, update)
 }

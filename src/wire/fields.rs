@@ -57,13 +57,14 @@ fn written_entries(ts: &Timestamp) -> usize {
 
 /// Returns the size of an encoded update, in bytes.
 pub(crate) fn update_bytes<S: Service>(update: &Update<S>) -> Result<usize, EncodeError> {
-    let Update { id, period, acknowledged, prev, op } = update;
+    let Update { id, period, time_ms, acknowledged, prev, op } = update;
     let serial = |of: &Serial| number_bytes(of.incarnation) + number_bytes(of.number);
     let ordered = Some(prev.ordered()).filter(|count| *count > 0);
     let counts = prev.counts().take(written_entries(prev)).chain(ordered);
     let counts = 1 + counts.map(number_bytes).sum::<usize>();
     let op = encoding::size::<S, _>(op).map_err(EncodeError::Service)?;
-    Ok(serial(&id.serial) + serial(acknowledged) + number_bytes(*period) + counts + op)
+    let numbers = number_bytes(*period) + number_bytes(*time_ms);
+    Ok(serial(&id.serial) + serial(acknowledged) + numbers + counts + op)
 }
 
 /// Returns the size of an encoded record, in bytes. `has_order`: the message also has the number of ordered
@@ -151,8 +152,13 @@ impl Writer {
 
     /// Writes an update without its client, which the reader knows.
     pub fn update<S: Service>(&mut self, update: &Update<S>) -> &mut Self {
-        let Update { id, period, acknowledged, prev, op } = update;
-        self.serial(id.serial).serial(*acknowledged).put(period).timestamp(prev).data::<S>(op)
+        let Update { id, period, time_ms, acknowledged, prev, op } = update;
+        self.serial(id.serial)
+            .serial(*acknowledged)
+            .put(period)
+            .put(time_ms)
+            .timestamp(prev)
+            .data::<S>(op)
     }
 
     pub fn record<S: Service>(&mut self, record: &LogRecord<S>) -> &mut Self {
@@ -362,7 +368,15 @@ impl<'a> Reader<'a> {
             return Err(DecodeError::Acknowledged);
         }
         let period = self.take()?;
-        Ok(Update { id, period, acknowledged, prev: self.timestamp()?, op: self.op::<S>()? })
+        let time_ms = self.take()?;
+        Ok(Update {
+            id,
+            period,
+            time_ms,
+            acknowledged,
+            prev: self.timestamp()?,
+            op: self.op::<S>()?,
+        })
     }
 
     pub fn record<S: Service>(&mut self) -> Result<LogRecord<S>, DecodeError> {

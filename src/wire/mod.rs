@@ -26,6 +26,8 @@ mod poll;
 pub(crate) mod position;
 mod readers;
 mod schema;
+#[cfg(feature = "mutants")]
+pub mod seeded;
 pub(crate) mod sequencing;
 pub(crate) mod signature;
 mod status;

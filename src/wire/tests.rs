@@ -18,7 +18,8 @@ fn computed_sizes_equal_the_encoded_sizes() {
         let id = RequestId { front_end: ClientId(n), serial };
         let op = StoreOp::Put { key: key.into(), value: key.repeat(20) };
         let prev: Timestamp = [n, 3, n / 2].into_iter().collect();
-        let update: Update<Store> = Update { id, period: 0, acknowledged: serial, prev, op };
+        let update: Update<Store> =
+            Update { id, period: 0, acknowledged: serial, prev, op, time_ms: 0 };
         let mut out = Writer::default();
         out.update(&update);
         assert_eq!(update_bytes(&update), out.finish().map(|bytes| bytes.len()));

@@ -25,6 +25,9 @@ const HAS_TIMELINE: u8 = 0x10;
 
 /// A flag in the first byte of a claim: a period follows the timeline.
 const HAS_PERIOD: u8 = 0x20;
+
+/// A flag in the first byte of a claim: a time follows the period.
+const HAS_TIME: u8 = 0x40;
 const TOKEN_PREFIX: &str = "cw";
 
 /// A signed timestamp in a token. A token has several only if its session could not verify them yet.
@@ -38,6 +41,8 @@ pub(crate) struct Claim {
     /// The period of an update that has an idempotency key and this token. It needs no signature, because the
     /// identifier of that update covers it.
     period: Period,
+    /// The time of that update, unless its client names one. It needs no signature for the same reason.
+    time_ms: u64,
     ts: Timestamp,
 }
 
@@ -45,7 +50,14 @@ impl Claim {
     /// Signs a timestamp. Without a secret, the claim is valid only if it contains no updates.
     pub fn new(secret: Option<ClusterSecret>, ts: &Timestamp) -> Self {
         let identity = secret.unwrap_or_default().identity;
-        Self { identity, signature: sign(secret, ts, None), timeline: 0, period: 0, ts: ts.clone() }
+        Self {
+            identity,
+            signature: sign(secret, ts, None),
+            timeline: 0,
+            period: 0,
+            time_ms: 0,
+            ts: ts.clone(),
+        }
     }
 
     /// Returns this claim for a cluster whose latest restore has this start.
@@ -58,11 +70,15 @@ impl Claim {
         Self { period, ..self }
     }
 
+    /// Returns this claim with a time of day.
+    pub fn at(self, time_ms: u64) -> Self {
+        Self { time_ms, ..self }
+    }
+
     /// Checks that the cluster with this secret has issued the claim.
     pub fn verify(&self, secret: ClusterSecret) -> Result<(), SessionError> {
-        if *self
-            == Self::new(Some(secret), &self.ts).in_timeline(self.timeline).in_period(self.period)
-        {
+        let issued = Self::new(Some(secret), &self.ts).in_timeline(self.timeline);
+        if *self == issued.in_period(self.period).at(self.time_ms) {
             Ok(())
         } else {
             Err(SessionError::NotIssued)
@@ -98,6 +114,10 @@ impl Claim {
         self.period
     }
 
+    pub fn time_ms(&self) -> u64 {
+        self.time_ms
+    }
+
     pub fn ts(&self) -> &Timestamp {
         &self.ts
     }
@@ -106,10 +126,11 @@ impl Claim {
 impl SessionToken {
     pub(crate) fn of(cluster: ClusterId, claims: &[Claim]) -> Self {
         let mut out = Writer::default();
-        for Claim { identity, signature, timeline, period, ts } in claims {
+        for Claim { identity, signature, timeline, period, time_ms, ts } in claims {
             out.with_order(|out, ordered| {
                 let flag = if *timeline == 0 { 0 } else { HAS_TIMELINE };
                 let flag = if *period == 0 { flag } else { flag | HAS_PERIOD };
+                let flag = if *time_ms == 0 { flag } else { flag | HAS_TIME };
                 out.raw(&[TOKEN_KINDS[usize::from(ordered)] | flag]).raw(&cluster.0.to_le_bytes());
                 out.raw(identity).raw(&signature.to_le_bytes());
                 if *timeline != 0 {
@@ -117,6 +138,9 @@ impl SessionToken {
                 }
                 if *period != 0 {
                     out.put(period);
+                }
+                if *time_ms != 0 {
+                    out.put(time_ms);
                 }
                 out.timestamp(ts);
             });
@@ -131,7 +155,7 @@ impl SessionToken {
         let mut reader = Reader::new(&self.0, codec.membership);
         while !reader.is_empty() {
             let [first, cluster @ ..] = reader.array::<9>().map_err(SessionError::Malformed)?;
-            let kind = first & !(HAS_TIMELINE | HAS_PERIOD);
+            let kind = first & !(HAS_TIMELINE | HAS_PERIOD | HAS_TIME);
             if codec.cluster.0.to_le_bytes() != cluster || !TOKEN_KINDS.contains(&kind) {
                 return Err(SessionError::Foreign);
             }
@@ -142,8 +166,10 @@ impl SessionToken {
             let timeline = timeline.map_err(SessionError::Malformed)?;
             let period = if first & HAS_PERIOD == 0 { Ok(0) } else { reader.take() };
             let period = period.map_err(SessionError::Malformed)?;
+            let time_ms = if first & HAS_TIME == 0 { Ok(0) } else { reader.take() };
+            let time_ms = time_ms.map_err(SessionError::Malformed)?;
             let ts = reader.timestamp().map_err(SessionError::Malformed)?;
-            claims.push(Claim { identity, signature, timeline, period, ts });
+            claims.push(Claim { identity, signature, timeline, period, time_ms, ts });
         }
         claims.retain(|claim| claim.is_signed() || claim.ts.weight() > 0);
         Ok(claims)

@@ -66,7 +66,7 @@ pub fn request(number: u64) -> RequestId {
 
 /// The datagram of an update that adds `op`.
 pub fn update(membership: Membership, id: RequestId, prev: Timestamp, op: i64) -> Vec<u8> {
-    let update = Update::<Counter> { id, period: 0, acknowledged: id.serial, prev, op };
+    let update = Update::<Counter> { id, period: 0, acknowledged: id.serial, prev, op, time_ms: 0 };
     let packet = Packet::Message(Message::Update(update));
     codec(membership).encode(Sender::FrontEnd(id.front_end), &packet).unwrap()
 }

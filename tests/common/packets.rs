@@ -63,6 +63,7 @@ pub fn update() -> impl Strategy<Value = Update<Store>> {
         acknowledged: acknowledged.min(id.serial),
         prev,
         op,
+        time_ms: 0,
     })
 }
 

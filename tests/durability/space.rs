@@ -79,7 +79,8 @@ fn gossip_is_taken_although_the_disk_is_full() {
 
     let id = request(9_999);
     let prev = GROUP.zero();
-    let update = Update { id, period: 0, acknowledged: id.serial, prev: prev.clone(), op: 1 };
+    let update =
+        Update { id, period: 0, acknowledged: id.serial, prev: prev.clone(), op: 1, time_ms: 0 };
     let record = LogRecord::new(ReplicaId(1), prev.with(ReplicaId(1), 1), update);
     gossip(&mut host, 1, [0, 1], vec![Arc::new(record)]);
 

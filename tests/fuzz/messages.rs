@@ -122,7 +122,14 @@ fn update(number: u64) -> Update<Store> {
     let serial = Serial { incarnation: 1, number };
     let id = RequestId { front_end: ClientId(77), serial };
     let op = StoreOp::Put { key: "door".into(), value: "open".repeat(number as usize % 9) };
-    Update { id, period: 0, acknowledged: serial, prev: Timestamp::from_iter([0, 600, 1]), op }
+    Update {
+        id,
+        period: 0,
+        acknowledged: serial,
+        prev: Timestamp::from_iter([0, 600, 1]),
+        op,
+        time_ms: 0,
+    }
 }
 
 pub fn gossip(records: u64, with_table: bool) -> Gossip<Store> {

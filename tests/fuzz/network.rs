@@ -66,7 +66,14 @@ fn decodes<S: Service>(bytes: &[u8]) -> bool {
 fn long_update() -> Vec<u8> {
     let id = RequestId { front_end: ClientId(7), serial: Serial::default() };
     let op = StoreOp::Put { key: "door".into(), value: "open".repeat(400) };
-    let update = Update::<Store> { id, period: 0, acknowledged: id.serial, prev: GROUP.zero(), op };
+    let update = Update::<Store> {
+        id,
+        period: 0,
+        acknowledged: id.serial,
+        prev: GROUP.zero(),
+        op,
+        time_ms: 0,
+    };
     let packet = Packet::Message(Message::Update(update));
     codec().encode(Sender::FrontEnd(id.front_end), &packet).unwrap()
 }

@@ -130,7 +130,7 @@ fn update(g: &mut Gen, entries: usize) -> Update<Ran> {
     if bool::arbitrary(g) {
         prev.meet(&vector(g, entries));
     }
-    Update { id, period: 0, acknowledged, prev, op: () }
+    Update { id, period: 0, acknowledged, prev, op: (), time_ms: 0 }
 }
 
 fn record(g: &mut Gen, entries: usize, origin: ReplicaId, seq: u64) -> Arc<LogRecord<Ran>> {

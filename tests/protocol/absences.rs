@@ -132,7 +132,14 @@ fn from_client(update: Update<BankAccount>) -> Input<BankAccount> {
 /// Returns a deposit of 1, the only update of a client that exists in this period only.
 fn deposit(period: Period) -> Update<BankAccount> {
     let id = RequestId { front_end: ClientId(period.into()), serial: Serial::default() };
-    Update { id, period, acknowledged: id.serial, prev: ts([0, 0, 0]), op: BankOp::Deposit(1) }
+    Update {
+        id,
+        period,
+        acknowledged: id.serial,
+        prev: ts([0, 0, 0]),
+        op: BankOp::Deposit(1),
+        time_ms: 0,
+    }
 }
 
 /// Asserts that the protocol applies a deposit once, and that the seeded bug applies it twice.

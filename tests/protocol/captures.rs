@@ -186,7 +186,7 @@ fn record() -> LogRecord<Counter> {
     LogRecord::new(
         rm(0),
         ts([1, 0]),
-        Update { id, period: 0, acknowledged: id.serial, prev: ts([0, 0]), op: 1 },
+        Update { id, period: 0, acknowledged: id.serial, prev: ts([0, 0]), op: 1, time_ms: 0 },
     )
 }
 
@@ -250,7 +250,8 @@ fn capture_gives_the_service_its_retired_entries() {
     let prev = replica.value_ts().clone();
     let target = prev.with(rm(0), 101);
     let id = record().update.id;
-    let update = Update { id, period: 0, acknowledged: id.serial, prev, op: Mixed::op(0) };
+    let update =
+        Update { id, period: 0, acknowledged: id.serial, prev, op: Mixed::op(0), time_ms: 0 };
     let records = vec![Arc::new(LogRecord::new(rm(0), target.clone(), update))];
 
     let mut processed = Vec::new();

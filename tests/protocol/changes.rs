@@ -36,7 +36,8 @@ impl Played {
 
     fn update(&mut self, client: u64, op: BankOp) {
         let id = RequestId { front_end: ClientId(client), serial: Serial::default() };
-        let update = Update { id, period: 0, acknowledged: id.serial, prev: ts([0]), op };
+        let update =
+            Update { id, period: 0, acknowledged: id.serial, prev: ts([0]), op, time_ms: 0 };
         self.handle(Sender::FrontEnd(id.front_end), Message::Update(update));
     }
 
@@ -113,7 +114,8 @@ fn gap_does_not_use_up_the_limit_of_a_discard() {
     let mut saved = Replica::empty(2);
     let id = RequestId { front_end: ClientId(1), serial: Serial::default() };
     let op = BankOp::Deposit(5);
-    let update = Update { id, period: 0, acknowledged: id.serial, prev: ts([0, 0]), op };
+    let update =
+        Update { id, period: 0, acknowledged: id.serial, prev: ts([0, 0]), op, time_ms: 0 };
     let records = vec![LogRecord::new(rm(0), ts([1, 0]), update).into()];
     saved.commit(&STANDARD, &Change::Log { replica_ts: ts([1, 0]), records });
     let mut survivor = Played::start(rm(1), 2, &STANDARD, saved);

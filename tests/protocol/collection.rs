@@ -210,8 +210,14 @@ fn identifier_stays_while_a_record_of_it_is_blocked() {
         let serial = |number| Serial { incarnation: 0, number };
         let id = RequestId { front_end: ClientId(0), serial: serial(number) };
         let acknowledged = serial(acknowledged);
-        let update =
-            Update { id, period: 0, acknowledged, prev: prev.clone(), op: format!("{number}") };
+        let update = Update {
+            id,
+            period: 0,
+            acknowledged,
+            prev: prev.clone(),
+            op: format!("{number}"),
+            time_ms: 0,
+        };
         Arc::new(LogRecord::new(rm(origin), prev.with(rm(origin), seq), update))
     };
     let mut replica = Replica::<Transcript>::empty(2);
@@ -261,7 +267,14 @@ fn add(replica: &mut Replica<Settling>, origin: u16, prev: Timestamp, client: u6
     let seq = replica.count_of(rm(origin)) + 1;
     let id = RequestId { front_end: ClientId(client), serial: Serial { incarnation: 0, number } };
     let ts = prev.with(rm(origin), seq);
-    let update = Update { id, period: 0, acknowledged: id.serial, prev, op: 10 * client + number };
+    let update = Update {
+        id,
+        period: 0,
+        acknowledged: id.serial,
+        prev,
+        op: 10 * client + number,
+        time_ms: 0,
+    };
     let records = vec![Arc::new(LogRecord::new(rm(origin), ts, update))];
     let replica_ts = replica.replica_ts().with(rm(origin), seq);
     replica.commit(&STANDARD, &Change::Log { replica_ts, records });

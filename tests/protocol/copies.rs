@@ -15,7 +15,14 @@ fn key(front_end: u64) -> RequestId {
 /// Returns the only update of this client.
 fn update(front_end: u64, prev: Timestamp) -> Update<Transcript> {
     let id = key(front_end);
-    Update { id, period: 0, acknowledged: id.serial, prev, op: format!("of {front_end}") }
+    Update {
+        id,
+        period: 0,
+        acknowledged: id.serial,
+        prev,
+        op: format!("of {front_end}"),
+        time_ms: 0,
+    }
 }
 
 fn record(

@@ -54,7 +54,8 @@ fn reply_to_a_copy_covers_all_records() {
     let last = cluster.events.len();
     cluster.gossip(rm(0), rm(1));
     let acknowledged = Serial::default();
-    let update = Update { id, period: 0, acknowledged, prev: ts([0, 0, 0]), op: "a".into() };
+    let update =
+        Update { id, period: 0, acknowledged, prev: ts([0, 0, 0]), op: "a".into(), time_ms: 0 };
     let input = chinwag::protocol::Input::Message(
         chinwag::protocol::Sender::FrontEnd(ClientId(0)),
         Message::Update(update),
@@ -79,7 +80,7 @@ fn amnesiac() -> (ReplicaManager, ManagerState<Transcript>, Effects<Transcript>)
 fn request(number: u64, prev: Timestamp) -> Update<Transcript> {
     let serial = Serial { incarnation: 0, number };
     let id = RequestId { front_end: ClientId(0), serial };
-    Update { id, period: 0, acknowledged: serial, prev, op: format!("a{number}") }
+    Update { id, period: 0, acknowledged: serial, prev, op: format!("a{number}"), time_ms: 0 }
 }
 
 /// A client knows five updates of a replica that has none. The replica must not assign the number of the

@@ -110,8 +110,14 @@ fn one_of_two_has(count: usize) -> ([ReplicaManager; 2], [ManagerState<Transcrip
         .map(|manager| manager.start(Replica::empty(2), &mut Effects::default()));
     for n in 0..count as u64 {
         let id = RequestId { front_end: ClientId(n), serial: Serial::default() };
-        let update =
-            Update { id, period: 0, acknowledged: id.serial, prev: ts([0, 0]), op: String::new() };
+        let update = Update {
+            id,
+            period: 0,
+            acknowledged: id.serial,
+            prev: ts([0, 0]),
+            op: String::new(),
+            time_ms: 0,
+        };
         managers[0].on_update(&mut states[0], update, &mut Effects::default());
     }
     (managers, states)
@@ -126,7 +132,8 @@ fn long_log_is_sent_in_turns_and_after_the_dependencies() {
     let record = |origin: u16, seq, prev: Timestamp| {
         let id = RequestId::in_model(origin.into(), seq);
         let ts = prev.with(rm(origin), seq);
-        let update = Update { id, period: 0, acknowledged: id.serial, prev, op: String::new() };
+        let update =
+            Update { id, period: 0, acknowledged: id.serial, prev, op: String::new(), time_ms: 0 };
         LogRecord::new(rm(origin), ts, update).into()
     };
     let own = (1..=3).map(|seq| record(0, seq, ts([0, 2, 0])));

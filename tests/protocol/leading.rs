@@ -30,7 +30,8 @@ impl Leader {
     }
 
     fn update(&mut self, id: RequestId, op: BankOp) {
-        let update = Update { id, period: 0, acknowledged: id.serial, prev: GROUP.zero(), op };
+        let update =
+            Update { id, period: 0, acknowledged: id.serial, prev: GROUP.zero(), op, time_ms: 0 };
         self.step(Input::Message(Sender::FrontEnd(id.front_end), Message::Update(update)));
     }
 
@@ -94,6 +95,7 @@ fn candidate_stops_waiting_for_a_failed_voter() {
         acknowledged: id.serial,
         prev,
         op: BankOp::Withdraw(0),
+        time_ms: 0,
     };
     let update = withdrawal(request(1), membership.zero().with(old.leader, 1));
     let ts = update.prev.with(ReplicaId::SEQUENCER, 1);

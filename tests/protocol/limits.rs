@@ -30,8 +30,14 @@ fn alone() -> Parts {
 /// Sends an update. Returns whether the replica rejects it because too many are blocked.
 fn update((party, state, fx): &mut Parts, number: u64, prev: [u64; 2]) -> bool {
     let op = number.to_string();
-    let request =
-        Update { id: id(number), period: 0, acknowledged: Serial::default(), prev: ts(prev), op };
+    let request = Update {
+        id: id(number),
+        period: 0,
+        acknowledged: Serial::default(),
+        prev: ts(prev),
+        op,
+        time_ms: 0,
+    };
     fx.sends.clear();
     party.on_update(state, request, fx);
     overloaded(fx)
@@ -60,7 +66,14 @@ fn one_update_releases_limited_bytes_of_answers() {
     let op = "v".repeat(1 << 20);
     party.on_update(
         state,
-        Update { id: id(0), period: 0, acknowledged: Serial::default(), prev: ts([0, 0]), op },
+        Update {
+            id: id(0),
+            period: 0,
+            acknowledged: Serial::default(),
+            prev: ts([0, 0]),
+            op,
+            time_ms: 0,
+        },
         fx,
     );
 
@@ -150,7 +163,8 @@ fn acknowledged_identifiers_are_always_removed() {
     let record = |seq, number: u64, acknowledged| {
         let acknowledged = id(acknowledged).serial;
         let op = number.to_string();
-        let update = Update { id: id(number), period: 0, acknowledged, prev: ts([0]), op };
+        let update =
+            Update { id: id(number), period: 0, acknowledged, prev: ts([0]), op, time_ms: 0 };
         Arc::new(LogRecord::new(rm(0), ts([seq]), update))
     };
     let mut replica = Replica::<Transcript>::empty(1);

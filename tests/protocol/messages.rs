@@ -22,6 +22,7 @@ fn update(number: u64, acknowledged: u64, prev: [u64; 2], op: &str) -> Update<Tr
         acknowledged,
         prev: prev.into_iter().collect(),
         op: op.into(),
+        time_ms: 0,
     }
 }
 

@@ -121,6 +121,7 @@ impl Run {
                     acknowledged: serial,
                     prev: MEMBERS.zero(),
                     op,
+                    time_ms: 0,
                 };
                 self.handle(
                     id,

@@ -36,7 +36,14 @@ fn restored<S: Service>(
 fn update<S: Service>(of: u64, prev: Timestamp, op: S::Op) -> Update<S> {
     let front_end = ClientId(of);
     let serial = Serial { incarnation: 0, number: 0 };
-    Update { id: RequestId { front_end, serial }, period: 0, acknowledged: serial, prev, op }
+    Update {
+        id: RequestId { front_end, serial },
+        period: 0,
+        acknowledged: serial,
+        prev,
+        op,
+        time_ms: 0,
+    }
 }
 
 /// Sends an update to rm0, and returns the timestamp of the reply.

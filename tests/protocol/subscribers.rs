@@ -19,7 +19,8 @@ fn feed_returns_operations_of_different_sizes() {
 
     for seq in 1..500_u64 {
         let (id, op) = request(seq);
-        let update = Update { id, period: 0, acknowledged: id.serial, prev: zero.clone(), op };
+        let update =
+            Update { id, period: 0, acknowledged: id.serial, prev: zero.clone(), op, time_ms: 0 };
         let record = chinwag::protocol::LogRecord::new(origin, ts(seq), update).into();
         feed.note(&[chinwag::protocol::ProcessedRecord { record, is_first: true }]);
         feed.forget_while(&STANDARD, |feed| feed.len() > 7);

@@ -51,7 +51,10 @@ fn update_carries_operation_dependencies_and_identifier() {
 
     let Message::Update(update) = &cluster.network[0].message else { panic!("an update") };
     let acknowledged = id.serial; // All earlier requests are finished.
-    assert_eq!(*update, Update { id, period: 0, acknowledged, prev: ts([1, 0]), op: "b".into() });
+    assert_eq!(
+        *update,
+        Update { id, period: 0, acknowledged, prev: ts([1, 0]), op: "b".into(), time_ms: 0 }
+    );
 }
 
 /// Statement 25 of `docs/protocol.md`.
@@ -158,7 +161,8 @@ fn timestamp_of_a_record_adds_one_to_its_dependencies() {
     let record = cluster.replica(rm(2)).record(RecordKey { origin: rm(2), seq: 1 });
 
     let acknowledged = id.serial;
-    let update = Update { id, period: 0, acknowledged, prev: ts([1, 0, 0]), op: "b".into() };
+    let update =
+        Update { id, period: 0, acknowledged, prev: ts([1, 0, 0]), op: "b".into(), time_ms: 0 };
     let expected = LogRecord::new(rm(2), ts([1, 0, 1]), update);
     assert_eq!(record, Some(Arc::new(expected)));
 }

@@ -266,6 +266,7 @@ class Client:
                 self._repeat("GET", "/v1/session", b"", headers)
             if is_update:
                 headers["Idempotency-Key"] = local.next_key()
+                headers["Chinwag-Time"] = str(time.time_ns() // 1_000_000)
             return self._repeat(method, path, body.encode(), headers)
 
     def _repeat(self, method: str, path: str, body: bytes, headers: Mapping[str, str]) -> Any:

@@ -13,7 +13,7 @@ pub const NAME: &str = "custom";
 /// Returns the model that the options define.
 pub fn model(options: &Custom) -> Result<&'static Model, CliError> {
     if subject().is_user_service {
-        return Err(CliError("the models of a service are defined by `Service::models`".into()));
+        return Err(CliError("the models of a service are defined in `Service::samples`".into()));
     }
     let mut model = Model { name: NAME, purpose: "the model of the command line", ..DEFAULTS };
     let names: Vec<_> = options.with.iter().map(String::as_str).collect();

@@ -21,6 +21,7 @@ mod progress;
 mod report;
 mod runner;
 mod scenario;
+mod service;
 mod show;
 mod subject;
 mod summary;
@@ -63,7 +64,14 @@ pub type CommandResult = Result<Exit, CliError>;
 
 /// Runs the program `check`, and returns the exit code of the process.
 pub fn main() -> ExitCode {
-    execute(&Cli::read("check", env::args_os().skip(1)))
+    execute(&Cli::read("check", env::args_os().skip(1)), |cli, console| {
+        if cli.updates.is_some() {
+            return Err(CliError(
+                "--updates belongs to the program of a service: see --requests".into(),
+            ));
+        }
+        command(cli, console)
+    })
 }
 
 /// Runs the commands of `check` for the services of another program: `words` are those that follow its word
@@ -74,21 +82,20 @@ pub fn check(
     words: impl IntoIterator<Item = OsString>,
 ) -> ExitCode {
     let cli = Cli::read(&format!("{program} check"), words);
-    match Subject::of(program, services, cli.command.as_ref()) {
-        Ok(subject) => subject.install(),
-        Err(CliError(why)) => {
-            Console::of(&cli.common).error(&why);
-            return ExitCode::from(Exit::Usage as u8);
+    execute(&cli, |cli, console| {
+        if service::is_wanted(cli) {
+            return service::check(cli, services, console);
         }
-    }
-    execute(&cli)
+        Subject::of(program, services, cli.command.as_ref())?.install();
+        command(cli, console)
+    })
 }
 
-fn execute(cli: &Cli) -> ExitCode {
+fn execute(cli: &Cli, command: impl Fn(&Cli, &Console) -> CommandResult) -> ExitCode {
     let console = Console::of(&cli.common);
     progress::handle_interrupts();
     runner::capture_panics();
-    let ended = panic::catch_unwind(|| run(cli, &console));
+    let ended = panic::catch_unwind(panic::AssertUnwindSafe(|| run(cli, &console, &command)));
     let exit = match ended {
         Ok(Ok(exit)) => exit,
         Ok(Err(CliError(text))) => {
@@ -109,7 +116,11 @@ fn execute(cli: &Cli) -> ExitCode {
     }
 }
 
-fn run(cli: &Cli, console: &Console) -> CommandResult {
+fn run(
+    cli: &Cli,
+    console: &Console,
+    command: &dyn Fn(&Cli, &Console) -> CommandResult,
+) -> CommandResult {
     let common = &cli.common;
     if let Some(mistake) = cli.usage_error() {
         return Err(CliError(mistake));

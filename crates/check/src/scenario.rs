@@ -140,14 +140,20 @@ fn print_difference(mismatch: &Mismatch, console: &Console) {
     console.print_line(&console.style(Style::Dim, "    (- expected, + printed)"));
 }
 
-/// Writes the diagrams of a failed scenario.
+/// Writes the diagrams of a scenario that has failed, or that expects its violation.
 fn write(
     file: &Path,
     played: &ScenarioResult,
     common: &Common,
     console: &Console,
 ) -> Result<(), CliError> {
-    let Some(dir) = common.trace_dir.as_ref().filter(|_| !is_good(played)) else { return Ok(()) };
+    let Some(dir) = &common.trace_dir else { return Ok(()) };
+    if is_good(played) && played.violated.is_empty() {
+        console.print_line(
+            &console.style(Style::Dim, "wrote no file, because the scenario violates nothing"),
+        );
+        return Ok(());
+    }
     let in_dir = |error| CliError(format!("--trace-dir {}: {error}", dir.display()));
     let stem = show::slug(&stem(file));
     let written = render::write_all(dir, &stem, &played.recording.run).map_err(in_dir)?;

@@ -36,6 +36,12 @@ impl Subject {
         services: &[&'static ServiceTable],
         command: Option<&Command>,
     ) -> Result<Self, CliError> {
+        if matches!(command, Some(Command::Mutants { .. })) {
+            return Err(CliError(format!(
+                "the seeded bugs belong to the models of chinwag itself. To see one in a model of the \
+                 service, run `{program} check --mutant NAME`; `{program} check --list` has the names"
+            )));
+        }
         let models = user::models_of(services).map_err(CliError)?;
         // A recording is compared with the protocol itself, so it needs no model.
         if models.is_empty() && !matches!(command, Some(Command::Conformance { .. })) {

@@ -126,7 +126,9 @@ fn work(models: &[&Model], mutant: Option<&Mutant>) -> String {
     let bug = mutant.map_or_else(String::new, |mutant| format!(" with \"{}\"", mutant.name));
     let version = env!("CARGO_PKG_VERSION");
     let models = plural(models.len(), "model");
-    format!("check {version}: {models} ({:08x}){bug}", fingerprint(&names))
+    let service = subject().services.first().filter(|_| subject().is_user_service);
+    let service = service.map_or_else(String::new, |service| format!(" of {}", service.name()));
+    format!("check {version}: {models}{service} ({:08x}){bug}", fingerprint(&names))
 }
 
 fn fingerprint(text: &str) -> u32 {

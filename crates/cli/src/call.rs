@@ -1,9 +1,14 @@
 //! `chinwag update` and `chinwag query`.
 
 use crate::services::ErasedSyntax;
-use crate::{CliError, config_with, output::program_name, services, stop_flag};
+use crate::{
+    CliError, config_with,
+    output::program_name,
+    services, stop_flag,
+    syntax::{JSON_USAGE, render_json},
+};
 use chinwag::{
-    Acknowledged, ClientError, Config, Order, ReplicaId, Route, SessionToken,
+    Acknowledged, ClientError, Config, Order, ReplicaId, Route, Schema, SessionToken,
     client::{QuicConnection, SessionFile, SessionFileError},
     protocol::Refusal,
     subscription::{NotificationKind, Since},
@@ -126,25 +131,50 @@ pub fn watch(args: &WatchArgs) -> Result<(), CliError> {
     read(&args.query, Some(args.since.clone().map_or(Since::Now, Since::Position)))
 }
 
+/// Maximum number of samples in the help.
+const EXAMPLES_MAX: usize = 8;
+
 /// Returns the help on the updates of each service.
 pub fn updates_help() -> String {
-    requests_help("Updates", "update ", "query ")
+    requests_help("Updates", ("update ", "query "), "operation")
 }
 
 /// Returns the help on the queries of each service.
 pub fn queries_help() -> String {
-    requests_help("Queries", "query ", "update ")
+    requests_help("Queries", ("query ", "update "), "query")
 }
 
-/// Leaves out the lines that concern only the other kind of request.
-fn requests_help(heading: &str, own: &str, other: &str) -> String {
+/// Leaves out the lines that concern only the other kind of request. `part` names its type in the schema.
+fn requests_help(heading: &str, (own, other): (&str, &str), part: &str) -> String {
     let of_service = |service: &ErasedSyntax| {
         let lines = service.usage.lines();
-        let lines: Vec<_> =
-            lines.filter(|line| !line.starts_with(other) || line.contains(own)).collect();
+        let lines = lines.filter(|line| !line.starts_with(other) || line.contains(own));
+        let mut lines: Vec<_> = lines.map(str::to_owned).collect();
+        // Every command builds this text, and only the help should run the code of the samples.
+        let is_shown =
+            std::env::args_os().any(|word| word == "--help" || word == "-h" || word == "help");
+        if service.usage == JSON_USAGE && is_shown {
+            lines.extend(service.table.scope(|| json_forms(part)));
+        }
         format!("{heading} of the service {}:\n  {}", service.table.name(), lines.join("\n  "))
     };
     services::all().iter().map(of_service).collect::<Vec<_>>().join("\n\n")
+}
+
+/// Returns the structure of the operations or the queries of the selected service, and its samples.
+fn json_forms(part: &str) -> Vec<String> {
+    let schema = Schema::of::<ErasedService>().to_string();
+    let mut lines: Vec<_> =
+        schema.lines().filter(|line| line.starts_with(part)).map(str::to_owned).collect();
+    let samples = ErasedService::samples();
+    let examples: Vec<_> = if part == "query" {
+        samples.queries.iter().map(render_json).collect()
+    } else {
+        let ops = samples.operations.iter().flat_map(|list| list(&ErasedService::default(), 0));
+        ops.map(|op| render_json(&op)).collect()
+    };
+    lines.extend(examples.iter().take(EXAMPLES_MAX).map(|json| format!("for example '{json}'")));
+    lines
 }
 
 /// Prints the answer to a query, and with `since` also its changes.
@@ -216,22 +246,27 @@ fn send_update(
     op: ErasedOp,
     as_json: bool,
 ) -> Result<(), CliError> {
-    let Acknowledged { id, ts } =
+    let Acknowledged { id, ts, outcome } =
         client.update(op.clone()).map_err(|error| to_cli_error(&error))?;
     // The update is recorded, so an error of this query does not matter.
     let answer = (service.follow_up_query)(&op).and_then(|query| client.query(query).ok());
     let remark = answer.and_then(|answer| (service.warning)(&op, &answer));
     let position = (ErasedService::order(&op) != Order::Causal).then(|| ts.ordered());
+    let outcome = outcome.filter(ErasedService::is_decision);
     match (as_json, position) {
         (true, _) => {
             let token = client.token();
             let done = json!({
-                "id": id, "ts": ts, "position": position, "remark": remark, "token": token
+                "id": id, "ts": ts, "position": position, "remark": remark, "token": token,
+                "outcome": outcome.as_ref().and_then(|op| serde_json::to_value(op).ok()),
             });
             println!("{done}");
         }
         (false, Some(position)) => println!("recorded at {ts:?}, position {position}"),
         (false, None) => println!("recorded at {ts:?}"),
+    }
+    if let Some(outcome) = outcome.filter(|_| !as_json) {
+        println!("outcome: {}", render_json(&outcome));
     }
     if let Some(remark) = remark.filter(|_| !as_json) {
         eprintln!("{}: {remark}", program_name());

@@ -80,7 +80,7 @@ commands! {
     Repair(repair::RepairArgs) => repair::repair;
     /// Find the problems of a cluster, and print their remedies.
     Doctor(health::DoctorArgs) => health::doctor;
-    /// Verify the models of the service, and more: see `check --help`.
+    /// Find the mistakes of the service, and more: see `check --help`.
     #[command(disable_help_flag = true)]
     Check(crate::check::RawArgs) => crate::check::check, if "check";
     /// Click through the states of a model in a browser.

@@ -5,6 +5,7 @@ mod common;
 mod absences;
 mod bench;
 mod changes;
+mod checking;
 mod cli;
 mod comparison;
 mod connections;

@@ -47,8 +47,14 @@ fn add(host: &mut DiskHost, now: Duration, number: u64) -> Message<Counter> {
     let front_end = ClientId(5);
     let serial = Serial { incarnation: 0, number };
     let id = RequestId { front_end, serial };
-    let update =
-        Update::<Counter> { id, period: 0, acknowledged: serial, prev: GROUP.zero(), op: 7 };
+    let update = Update::<Counter> {
+        id,
+        period: 0,
+        acknowledged: serial,
+        prev: GROUP.zero(),
+        op: 7,
+        time_ms: 0,
+    };
     let packet = Packet::Message(Message::Update(update));
     let bytes = codec().encode(Sender::FrontEnd(front_end), &packet).unwrap();
     let from: SocketAddr = ([127, 0, 0, 1], 9).into();

@@ -132,7 +132,8 @@ fn id(number: u64) -> RequestId {
 fn update(number: u64) -> Vec<u8> {
     let id = id(number);
     let acknowledged = id.serial;
-    let update = Update::<Counter> { id, period: 0, acknowledged, prev: GROUP.zero(), op: 1 };
+    let update =
+        Update::<Counter> { id, period: 0, acknowledged, prev: GROUP.zero(), op: 1, time_ms: 0 };
     let packet = Packet::Message(Message::Update(update));
     codec().encode(Sender::FrontEnd(id.front_end), &packet).unwrap()
 }

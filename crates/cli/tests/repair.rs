@@ -39,8 +39,14 @@ fn diverged(amounts: [i64; 3]) -> (Cluster, SocketAddr) {
         let alone = HostConfig { grace: Duration::ZERO, ..HostConfig::new(&config, 1, [0; 24]) };
         let mut host = Host::<Counter, _>::open(alone, storage, (), Duration::ZERO).unwrap();
         let id = RequestId { front_end: ClientId(1), serial: Serial::default() };
-        let update =
-            Update { id, period: 0, acknowledged: id.serial, prev: Timestamp::zero(3), op };
+        let update = Update {
+            id,
+            period: 0,
+            acknowledged: id.serial,
+            prev: Timestamp::zero(3),
+            op,
+            time_ms: 0,
+        };
         let packet = Packet::<Counter>::Message(Message::Update(update));
         let bytes = &config.codec().encode(Sender::FrontEnd(id.front_end), &packet).unwrap();
         let from = net::lookup("127.0.0.1:9").unwrap().into();

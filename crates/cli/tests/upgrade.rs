@@ -16,7 +16,7 @@ use std::{
 const REPLICAS: usize = 3;
 
 /// Returns an example program. `cargo test` builds the examples in a directory beside its tests.
-fn program(name: &str) -> Command {
+pub fn program(name: &str) -> Command {
     let test = std::env::current_exe().unwrap();
     let path = test.ancestors().nth(2).unwrap().join("examples").join(name);
     assert!(path.exists(), "{}: `cargo build --examples` makes it", path.display());

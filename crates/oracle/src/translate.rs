@@ -371,7 +371,7 @@ pub(crate) fn replay<S: Hashable>(
         let op = names.op(done.op).ok_or_else(unknown)?;
         let prev = timestamp(membership, &done.prev)?;
         let ts = timestamp(membership, &done.ts)?;
-        let update = AppliedUpdate { op, id, prev: &prev, ts: &ts };
+        let update = AppliedUpdate { op, id, prev: &prev, ts: &ts, time_ms: 0 };
         match done.origin {
             APPLY => value.apply(update),
             _ => value.merge_duplicate(update),

@@ -50,7 +50,8 @@ fn query(of: ClientId, number: u64) -> Input<Counter> {
 
 fn update(of: ClientId, number: u64) -> Input<Counter> {
     let acknowledged = Serial::default();
-    let update = Update { id: id(of, number), period: 0, acknowledged, prev: past(), op: 1 };
+    let update =
+        Update { id: id(of, number), period: 0, acknowledged, prev: past(), op: 1, time_ms: 0 };
     Input::Message(Sender::FrontEnd(of), Message::Update(update))
 }
 
@@ -101,7 +102,8 @@ fn gossip_with_120_records_equals_the_proved_one() {
         for number in 0..records {
             let acknowledged = Serial::default();
             let prev = Timestamp::zero(2);
-            let update = Update { id: id(MANY, number), period: 0, acknowledged, prev, op: 1 };
+            let update =
+                Update { id: id(MANY, number), period: 0, acknowledged, prev, op: 1, time_ms: 0 };
             let input = Input::Message(Sender::FrontEnd(MANY), Message::Update(update));
             sender.handle(&mut state, input, &mut Effects::default());
         }

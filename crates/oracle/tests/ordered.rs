@@ -201,8 +201,14 @@ fn start<'a>(oracle: &'a Oracle, replicas: u16, rules: &'static Rules) -> Cluste
     let membership = Membership::of(replicas);
     let client = |number: usize| {
         let id = RequestId { front_end: ClientId(number as u64), serial: Serial::default() };
-        let update =
-            Update { id, period: 0, acknowledged: id.serial, prev: membership.zero(), op: 0 };
+        let update = Update {
+            id,
+            period: 0,
+            acknowledged: id.serial,
+            prev: membership.zero(),
+            op: 0,
+            time_ms: 0,
+        };
         Client { update, seen: membership.zero() }
     };
     let clients = (0..CLIENTS).map(client).collect();
@@ -349,7 +355,7 @@ fn candidate_drops_the_same_answers_as_the_proved_one() {
     let view = View { round: 2, leader: manager.id };
     let forced = |client, prev| {
         let id = RequestId { front_end: ClientId(client), serial: Serial::default() };
-        Update::<Applied> { id, period: 0, acknowledged: id.serial, prev, op: 1 }
+        Update::<Applied> { id, period: 0, acknowledged: id.serial, prev, op: 1, time_ms: 0 }
     };
     let update = forced(0, membership.zero().with(old.leader, 1));
     let ts = update.prev.with(ReplicaId::SEQUENCER, 1);

@@ -4,7 +4,7 @@
 use chinwag::{
     AppliedUpdate, RequestId, Service, Timestamp,
     services::{OrSet, OrSetOp, Store, StoreOp},
-    testing::commutativity::{history::Move, history::World},
+    testing::world::{Move, World},
 };
 use chinwag_oracle::{Oracle, Registers, Sibling};
 use proptest::{
@@ -149,7 +149,7 @@ fn same<S: Mapped>(oracle: &Oracle, moves: &[Move], picks: &[u8]) -> Executed {
     let mut proved = Registers::new(oracle, MANAGERS);
     for place in &order {
         let record = &world.records[*place];
-        let AppliedUpdate { id, prev, ts, op } = record.applied();
+        let AppliedUpdate { id, prev, ts, op, .. } = record.applied();
         let first = executed.insert(id);
         if first {
             rust.apply(record.applied());
@@ -157,7 +157,9 @@ fn same<S: Mapped>(oracle: &Oracle, moves: &[Move], picks: &[u8]) -> Executed {
             rust.merge_duplicate(record.applied());
         }
         let op = S::as_mapped(op);
-        proved.execute(first, AppliedUpdate { op: &op, id, prev, ts }).expect("the oracle can say");
+        proved
+            .execute(first, AppliedUpdate { op: &op, id, prev, ts, time_ms: 0 })
+            .expect("the oracle can say");
         assert_eq!(listed(&rust), proved.siblings().expect("a list"), "after {record:?}");
     }
     Executed { records: order.len(), further: order.len() - executed.len() }
@@ -203,13 +205,13 @@ fn set_that_ignores_further_records_is_found() {
     let op = OrSet::as_mapped(&add);
     let mut rust = OrSet::default();
     let mut proved = Registers::new(&oracle, 2);
-    rust.apply(AppliedUpdate { op: &add, id, prev: &nothing, ts: &at_rm0 });
+    rust.apply(AppliedUpdate { op: &add, id, prev: &nothing, ts: &at_rm0, time_ms: 0 });
     for (first, ts) in [(true, &at_rm0), (false, &at_rm1)] {
         proved
-            .execute(first, AppliedUpdate { op: &op, id, prev: &nothing, ts })
+            .execute(first, AppliedUpdate { op: &op, id, prev: &nothing, ts, time_ms: 0 })
             .expect("it can say");
     }
     assert_ne!(listed(&rust), proved.siblings().expect("a list"));
-    rust.merge_duplicate(AppliedUpdate { op: &add, id, prev: &nothing, ts: &at_rm1 });
+    rust.merge_duplicate(AppliedUpdate { op: &add, id, prev: &nothing, ts: &at_rm1, time_ms: 0 });
     assert_eq!(listed(&rust), proved.siblings().expect("a list"));
 }

@@ -170,7 +170,7 @@ impl Service for Ledger {
     }
 
     fn apply(&mut self, update: AppliedUpdate<'_, Entry>) {
-        let AppliedUpdate { op: Entry { tag, op, version }, id, prev, ts } = update;
+        let AppliedUpdate { op: Entry { tag, op, version }, id, prev, ts, time_ms } = update;
         let running = version::current();
         assert_eq!(
             [*version, self.version],
@@ -178,13 +178,13 @@ impl Service for Ledger {
             "a program applies only data of its version"
         );
         self.ran.extend(Some(*tag).filter(|tag| *tag != FENCE));
-        self.value.apply(AppliedUpdate { op, id, prev, ts });
+        self.value.apply(AppliedUpdate { op, id, prev, ts, time_ms });
         self.value.order.clear();
     }
 
     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Entry>) {
-        let AppliedUpdate { op: Entry { op, .. }, id, prev, ts } = update;
-        self.value.merge_duplicate(AppliedUpdate { op, id, prev, ts });
+        let AppliedUpdate { op: Entry { op, .. }, id, prev, ts, time_ms } = update;
+        self.value.merge_duplicate(AppliedUpdate { op, id, prev, ts, time_ms });
     }
 
     fn settled(&mut self, everywhere: &Timestamp) {

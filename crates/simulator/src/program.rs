@@ -193,7 +193,12 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
     }
     if let Some((seed, _)) = summary.failures.first() {
         println!("\nthe first failing seed, {seed}:");
-        one(&cli.generate(*seed), mutation, cli)?;
+        if one(&cli.generate(*seed), mutation, cli)? == 0 {
+            println!(
+                "This seed has failed before, so the service is not deterministic. It must not use a clock, \
+                 random numbers or the order in a `HashMap`. `check` shows the place."
+            );
+        }
         return Ok(1);
     }
     Ok(if summary.not_run > 0 { 3 } else { 0 })
@@ -311,9 +316,10 @@ fn write_json(path: &Path, summary: &Summary, first: u64, cli: &Cli) -> Result<(
     let broken =
         summary.failures.iter().take(100).map(|(seed, what)| json!({ "seed": seed, "what": what }));
     let version = env!("CARGO_PKG_VERSION");
+    let service = user_services::name().map_or_else(String::new, |name| format!(" of {name}"));
     let told = json!({
         "format": "chinwag-simulate/1",
-        "work": format!("simulate {version}: {} seeds from {first}{size}{leaders}{bug}", cli.seeds),
+        "work": format!("simulate {version}: {} seeds{service} from {first}{size}{leaders}{bug}", cli.seeds),
         "shard": cli.shard.unwrap_or(Shard::ALL).to_string(),
         "exit": exit,
         "runs": summary.runs,

@@ -1,6 +1,9 @@
-//! Services of other programs: the simulated clients send the operations of their models.
+//! Services of other programs: the simulated clients send the operations of their samples.
 
-use chinwag::encoding::erased::ServiceTable;
+use chinwag::{
+    Service,
+    encoding::erased::{ErasedService, ServiceTable},
+};
 use chinwag_models::{model::ServiceKind, user};
 use std::sync::OnceLock;
 
@@ -8,12 +11,17 @@ static OPERATIONS: OnceLock<Vec<ServiceKind>> = OnceLock::new();
 
 /// From now on, simulates the services of a program. Each run uses the operations of one model.
 pub fn install(services: &[&'static ServiceTable]) -> Result<(), String> {
-    let all: Vec<_> = user::models_of(services)?.iter().map(|model| model.service).collect();
+    let all = user::simulated_operations(services)?;
     if all.is_empty() {
         return Err(user::no_models(services));
     }
     let _ = OPERATIONS.set(all);
     Ok(())
+}
+
+/// Returns the name of the user's service, if one is simulated.
+pub fn name() -> Option<&'static str> {
+    OPERATIONS.get().map(|_| ErasedService::name())
 }
 
 /// Returns the operations of a model of the user's service. Numbers above the last model begin again with the

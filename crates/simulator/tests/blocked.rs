@@ -31,6 +31,7 @@ fn after_rm0(client: u64, count: u64) -> Update<Counter> {
         acknowledged: id.serial,
         prev: Timestamp::from_iter([count, 0, 0, 0]),
         op: 1_000,
+        time_ms: 0,
     }
 }
 

@@ -278,6 +278,7 @@ fn missing_dependencies_delay_nothing_else() {
             acknowledged: id.serial,
             prev: prev.clone(),
             op: Ticket::Buy(1),
+            time_ms: 0,
         };
         Input::Message(Sender::FrontEnd(id.front_end), Message::Update(update))
     };
@@ -308,7 +309,8 @@ fn missing_dependencies_delay_nothing_else() {
     let ballot = Ballot { view: View { round: 9, leader: leader.id }, count: 1 };
     let prev = lost.with(ReplicaId::SEQUENCER, 1);
     let id = RequestId { front_end: ClientId(3), serial: Default::default() };
-    let update = Update { id, period: 0, acknowledged: id.serial, prev, op: Ticket::Buy(2) };
+    let update =
+        Update { id, period: 0, acknowledged: id.serial, prev, op: Ticket::Buy(2), time_ms: 0 };
     let ts = update.prev.with(ReplicaId::SEQUENCER, 2);
     let record = Arc::new(LogRecord::new(ReplicaId::SEQUENCER, ts, update));
     let proposal = Arc::new(Proposal { group: None, ballot, records: vec![record] });
@@ -326,7 +328,8 @@ fn a_single_replica_orders_alone() {
     let mut state = node.start(Replica::<Cinema>::empty(1), &mut fx);
     let id = RequestId { front_end: ClientId(7), serial: Default::default() };
     let prev = Membership::of(1).zero();
-    let update = Update { id, period: 0, acknowledged: id.serial, prev, op: Ticket::Buy(1) };
+    let update =
+        Update { id, period: 0, acknowledged: id.serial, prev, op: Ticket::Buy(1), time_ms: 0 };
     let input = Input::Message(Sender::FrontEnd(id.front_end), Message::Update(update));
 
     node.handle(&mut state, input, &mut fx);

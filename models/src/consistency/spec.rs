@@ -44,7 +44,7 @@ impl<S: Service> SequentialSpec for ServiceSpec<S> {
                 let prev = Timestamp::from_iter([self.executed]);
                 self.executed += 1;
                 let ts = Timestamp::from_iter([self.executed]);
-                self.value.apply(AppliedUpdate { op, id: *id, prev: &prev, ts: &ts });
+                self.value.apply(AppliedUpdate { op, id: *id, prev: &prev, ts: &ts, time_ms: 0 });
                 ServiceRet::Accepted
             }
             ServiceOp::Query(query) => ServiceRet::Answer(self.value.answer(query)),

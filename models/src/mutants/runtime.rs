@@ -99,5 +99,5 @@ pub enum Mutation {
     /// A bug of a client.
     Client(ClientMutation),
     /// A repaired bug of the runtime, which has a switch in its code.
-    Runtime(chinwag::testing::seeded::SeededBug),
+    Runtime(chinwag::wire::seeded::SeededBug),
 }

@@ -302,7 +302,13 @@ impl ReplicaStep<'_> {
                 return false;
             };
             let Update { id, prev, op, .. } = &record.update;
-            value.apply(AppliedUpdate { op, id: *id, prev, ts: &record.ts });
+            value.apply(AppliedUpdate {
+                op,
+                id: *id,
+                prev,
+                ts: &record.ts,
+                time_ms: record.update.time_ms,
+            });
         }
         // `Service::settled` changes this value too, and has properties of its own.
         value == *is || matches!(is.value, Value::Settled(_))

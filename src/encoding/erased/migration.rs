@@ -17,7 +17,7 @@ impl<S: Service> Migrations<S> {
     where
         S: MigrateFrom<Old>,
     {
-        Self::new(Some(&const { Step::new::<Old, S>() }))
+        Self::new(Some(&const { Migration::new::<Old, S>() }))
     }
 }
 
@@ -25,18 +25,27 @@ impl<S: Service> Migrations<S> {
 type MigrationFunctions = (fn(ErasedService) -> ErasedService, fn(ErasedOp) -> ErasedOp);
 
 /// The migration from one version to the next one.
-struct Step {
-    old: ServiceTable,
-    value: fn(ErasedService) -> ErasedService,
-    op: fn(ErasedOp) -> ErasedOp,
+pub(crate) struct Migration {
+    pub old: ServiceTable,
+    pub value: fn(ErasedService) -> ErasedService,
+    pub op: fn(ErasedOp) -> ErasedOp,
     /// Checks that the new version can store a migrated operation.
     check_op: fn(&ErasedOp) -> Result<(), DataError>,
-    query: fn(ErasedQuery) -> Option<ErasedQuery>,
+    pub query: fn(ErasedQuery) -> Option<ErasedQuery>,
     /// Goes in the other direction.
-    answer: fn(ErasedAnswer) -> Option<ErasedAnswer>,
+    pub answer: fn(ErasedAnswer) -> Option<ErasedAnswer>,
 }
 
-impl Step {
+impl Migration {
+    /// Returns the migration from the version before, if the service has one.
+    pub fn last<S: Service>() -> Option<&'static Self> {
+        S::migrations().last.map(Self::of)
+    }
+
+    fn of(any: &'static (dyn Any + Send + Sync)) -> &'static Self {
+        any.downcast_ref().expect("only `Migrations::from` adds a migration")
+    }
+
     const fn new<Old: Service, New: MigrateFrom<Old>>() -> Self {
         Self {
             old: ServiceTable::of_earlier_version::<Old>(),
@@ -54,7 +63,7 @@ impl Step {
 /// An earlier version of a service, with the migrations from there to the present version.
 pub(crate) struct Earlier {
     /// The oldest one first. There is at least one.
-    steps: Vec<&'static Step>,
+    steps: Vec<&'static Migration>,
 }
 
 impl Earlier {
@@ -63,8 +72,7 @@ impl Earlier {
         let mut steps = Vec::new();
         let mut last = S::migrations().last;
         loop {
-            let any: &dyn Any = last?;
-            let step: &Step = any.downcast_ref().expect("only `Migrations::from` adds a step");
+            let step = Migration::of(last?);
             steps.insert(0, step);
             if step.old.version == version {
                 return Some(Self { steps });

@@ -19,16 +19,18 @@
 //! output. It cannot replace the table, because fingerprints and digests depend on the names of Rust types.
 
 mod migration;
+mod samples;
 mod table;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use migration::Earlier;
+pub(crate) use migration::{Earlier, Migration};
+pub(crate) use samples::erase_samples;
 pub use table::ServiceTable;
 
 use super::{DataError, Origin};
 use crate::types::{
-    AppliedUpdate, Datum, Encoding, Migrations, Model, Order, Service, Tables, Timestamp,
+    AppliedUpdate, Datum, Encoding, Migrations, Order, Samples, Service, Tables, Timestamp,
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 use std::{any::Any, fmt, marker::PhantomData, sync::Arc};
@@ -218,6 +220,10 @@ impl Service for ErasedService {
         (ServiceTable::current().refusal)(decided)
     }
 
+    fn is_decision(op: &ErasedOp) -> bool {
+        (ServiceTable::current().is_decision)(op)
+    }
+
     fn fence() -> Option<ErasedOp> {
         (ServiceTable::current().fence)()
     }
@@ -254,8 +260,8 @@ impl Service for ErasedService {
         Migrations::new((ServiceTable::current().migration)())
     }
 
-    fn models() -> Vec<Model<Self>> {
-        (ServiceTable::current().models)()
+    fn samples() -> Samples<Self> {
+        (ServiceTable::current().samples)()
     }
 }
 
@@ -275,6 +281,7 @@ pub(super) trait Object: Any + Send + Sync {
     fn equals(&self, other: &dyn Object) -> bool;
     fn type_name(&self) -> &'static str;
     fn append(&self, out: &mut Vec<u8>) -> Result<(), DataError>;
+    fn encode_sorted(&self) -> Result<Vec<u8>, DataError>;
     fn size(&self) -> Result<usize, DataError>;
 }
 
@@ -307,6 +314,10 @@ impl<S: Service, T: Datum> Object for Typed<S, T> {
 
     fn append(&self, out: &mut Vec<u8>) -> Result<(), DataError> {
         super::append::<S, T>(&self.0, out)
+    }
+
+    fn encode_sorted(&self) -> Result<Vec<u8>, DataError> {
+        super::encode_sorted::<S, T>(&self.0)
     }
 
     fn size(&self) -> Result<usize, DataError> {

@@ -1,10 +1,12 @@
 //! The functions of one service, for erased data. Only this code is compiled again when the service changes,
 //! so it should call no large generic functions.
 
-use super::{Erased, ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, Object, Taken, Typed};
+use super::{
+    Erased, ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, Object, Taken, Typed, erase_samples,
+};
 use crate::{
     encoding::{self, DataError, Origin, ValueDigest, tracer},
-    types::{AppliedUpdate, Datum, Encoding, Model, Order, Request, Service, Tables, Timestamp},
+    types::{AppliedUpdate, Datum, Encoding, Order, Samples, Service, Tables, Timestamp},
 };
 use serde::de::Error;
 use std::{
@@ -40,6 +42,7 @@ pub struct ServiceTable {
     pub(super) order: fn(&ErasedOp) -> Order,
     pub(super) decide: fn(&ErasedService, &[ErasedOp], &ErasedOp) -> ErasedOp,
     pub(super) refusal: fn(&ErasedOp) -> Option<String>,
+    pub(super) is_decision: fn(&ErasedOp) -> bool,
     pub(super) fence: fn() -> Option<ErasedOp>,
     pub(super) declined: fn(&ErasedOp) -> Option<ErasedOp>,
     pub(super) answer: fn(&ErasedService, &ErasedQuery) -> ErasedAnswer,
@@ -49,7 +52,7 @@ pub struct ServiceTable {
     pub(super) prefix_of_condition: fn(&ErasedOp) -> Option<&str>,
     pub(super) prefix_of_query: fn(&ErasedQuery) -> &str,
     pub(super) migration: fn() -> Option<&'static (dyn Any + Send + Sync)>,
-    pub(super) models: fn() -> Vec<Model<ErasedService>>,
+    pub(super) samples: fn() -> Samples<ErasedService>,
 }
 
 impl ServiceTable {
@@ -58,7 +61,6 @@ impl ServiceTable {
         &const {
             Self {
                 digest: |value, value_ts| ValueDigest::of(value.get::<S>(), value_ts),
-                models: || S::models().into_iter().map(erase_model).collect(),
                 ..Self::of_earlier_version::<S>()
             }
         }
@@ -111,7 +113,7 @@ impl ServiceTable {
         table.expect("erased data are used only after `ServiceTable::install`, or in a scope")
     }
 
-    /// Leaves out the digest and the models, because a migration does not need them.
+    /// Leaves out the digest, because a migration does not need it.
     pub(super) const fn of_earlier_version<S: Service>() -> Self {
         Self {
             type_id: TypeId::of::<S>(),
@@ -142,6 +144,7 @@ impl ServiceTable {
                 Erased::new::<S>(value.get::<S>().decide(&so_far, op.get::<S>()))
             },
             refusal: |decided| S::refusal(decided.get::<S>()),
+            is_decision: |op| S::is_decision(op.get::<S>()),
             fence: || S::fence().map(ErasedOp::new::<S>),
             declined: |op| S::declined(op.get::<S>()).map(ErasedOp::new::<S>),
             answer: |value, query| Erased::new::<S>(value.get::<S>().answer(query.get::<S>())),
@@ -151,7 +154,7 @@ impl ServiceTable {
             prefix_of_condition: |op| S::prefix_of_condition(op.get::<S>()),
             prefix_of_query: |query| S::prefix_of_query(query.get::<S>()),
             migration: || S::migrations().last,
-            models: Vec::new,
+            samples: || erase_samples(S::samples()),
         }
     }
 }
@@ -187,24 +190,5 @@ fn take<S: Service, T: Datum>(bytes: &[u8], origin: Origin) -> Taken<'_, Arc<dyn
 }
 
 fn typed<S: Service>(update: AppliedUpdate<'_, ErasedOp>) -> AppliedUpdate<'_, S::Op> {
-    AppliedUpdate { op: update.op.get::<S>(), id: update.id, prev: update.prev, ts: update.ts }
-}
-
-fn erase_model<S: Service>(model: Model<S>) -> Model<ErasedService> {
-    let Model { name, replicas, clients, properties, crashes, losses } = model;
-    let erase = |request| match request {
-        Request::<S>::Update(op) => Request::Update(ErasedOp::new::<S>(op)),
-        Request::Independent(op) => Request::Independent(ErasedOp::new::<S>(op)),
-        Request::Query(query) => Request::Query(ErasedQuery::new::<S>(query)),
-        Request::Tell { to, body } => Request::Tell { to, body },
-    };
-    let mut erased =
-        Model { name, replicas, clients: Vec::new(), properties: Vec::new(), crashes, losses };
-    for requests in clients {
-        erased = erased.client(requests.into_iter().map(erase));
-    }
-    for (name, holds) in properties {
-        erased = erased.always(name, move |value: &ErasedService| holds(value.get::<S>()));
-    }
-    erased
+    update.with_op(update.op.get::<S>())
 }

@@ -116,10 +116,11 @@ impl Service for Notes {
         Migrations::from::<Titles>()
     }
 
-    fn models() -> Vec<crate::types::Model<Self>> {
+    fn samples() -> crate::types::Samples<Self> {
         let update = crate::protocol::Request::Update(write("a", json!(1)));
         let model = model("one note").replicas(3).losses().client([update]);
-        vec![model.always("is empty", |value: &Self| value.notes.is_empty())]
+        let samples = crate::types::Samples::new().operations(|_| vec![write("b", json!(2))]);
+        samples.model(model.always("is empty", |value: &Self| value.notes.is_empty()))
     }
 }
 
@@ -146,7 +147,8 @@ fn record<S: Service>(number: u64, op: &S::Op) -> Change<S> {
     let id = RequestId::in_model(0, number);
     let prev = Timestamp::from_iter([number - 1, 0]);
     let ts = Timestamp::from_iter([number, 0]);
-    let update = Update { id, period: 0, acknowledged: id.serial, prev, op: op.clone() };
+    let update =
+        Update { id, period: 0, acknowledged: id.serial, prev, op: op.clone(), time_ms: 0 };
     let records = vec![Arc::new(LogRecord::new(ReplicaId(0), ts.clone(), update))];
     Change::Log { replica_ts: ts, records }
 }
@@ -177,7 +179,8 @@ fn observe<S: Service>(ops: &[S::Op], queries: &[S::Query]) -> Vec<String> {
         note!(*op == ops[0], validate::<S>(op), S::order(op), S::refusal(op), S::declined(op));
         note!(S::key_of_update(op), S::prefix_of_condition(op));
         note!(replica.value().decide(&[], op), replica.value().decide(ops, op));
-        let update = AppliedUpdate { op, id: RequestId::in_model(1, 0), prev: &ts, ts: &ts };
+        let update =
+            AppliedUpdate { op, id: RequestId::in_model(1, 0), prev: &ts, ts: &ts, time_ms: 0 };
         let mut copy = replica.value().clone();
         let result = ServicePanic::catch("apply", op, || copy.apply(update));
         copy.merge_duplicate(update);
@@ -203,9 +206,11 @@ fn observe<S: Service>(ops: &[S::Op], queries: &[S::Query]) -> Vec<String> {
     assert_eq!(snapshot::decode::<S>(&bytes).unwrap(), replica);
     note!(bytes, ValueDigest::of(replica.value(), replica.value_ts()));
     note!(serde_json::to_string(replica.value()).ok());
-    for model in S::models() {
+    note!(S::samples().operations.map(|list| list(replica.value(), 0)));
+    for model in S::samples().models {
         note!(model, model.crashes, model.losses);
-        for (name, holds) in &model.properties {
+        for (name, property) in &model.properties {
+            let crate::types::Property::Always(holds) = property else { continue };
             note!(name, holds(&S::default()), holds(replica.value()));
         }
     }

@@ -241,7 +241,14 @@ mod tests {
             let front_end = ClientId(number);
             let serial = Serial { incarnation: 0, number };
             let id = RequestId { front_end, serial };
-            let update = Update { id, period: 0, acknowledged: serial, prev: GROUP.zero(), op: 1 };
+            let update = Update {
+                id,
+                period: 0,
+                acknowledged: serial,
+                prev: GROUP.zero(),
+                op: 1,
+                time_ms: 0,
+            };
             let input = Input::Message(Sender::FrontEnd(front_end), Message::Update(update));
             node.handle(&mut state, input, &mut Default::default());
         }

@@ -473,6 +473,7 @@ mod tests {
                 acknowledged: serial,
                 prev: self.codec.membership.zero(),
                 op,
+                time_ms: 0,
             };
             let record =
                 Arc::new(LogRecord::new(ReplicaId(0), Timestamp::from_iter([number]), update));

@@ -132,6 +132,31 @@ fn update_with_the_same_key_is_applied_once() {
 }
 
 #[test]
+fn update_with_a_key_has_the_time_of_its_client() {
+    let cluster = Cluster::start::<crate::services::Store>(1, &open_to_all());
+    let old_token = cluster.ask(0, "GET session", &[], "").session;
+    let send = |value: &str, time: &[(&str, &str)]| {
+        let op = json!({ "set_field": { "key": "flags", "field": "beta", "value": value } });
+        let headers =
+            [&[("Idempotency-Key", value), ("Chinwag-Session", &old_token)], time].concat();
+        let status = cluster.ask(0, "POST update", &headers, &op.to_string()).status;
+        (status, cluster.ask(0, "GET kv/flags", &[], "").body["values"][0]["map"]["beta"].clone())
+    };
+
+    let found = [
+        send("second", &[("Chinwag-Time", "2000")]),
+        send("first", &[("Chinwag-Time", "1000")]),
+        send("first", &[("Chinwag-Time", "3000")]),
+        send("first", &[("Chinwag-Time", "soon")]),
+        send("now", &[]),
+    ];
+
+    let expected =
+        [(200, "second"), (200, "second"), (422, "second"), (400, "second"), (200, "now")];
+    assert_eq!(found, expected.map(|(status, value)| (status, json!(value))));
+}
+
+#[test]
 fn key_needs_the_same_token_in_a_header() {
     let cluster = cluster(1);
     let send =

@@ -96,7 +96,8 @@ impl<S: Service> Capture<S> {
             }
             let prev = retired.translate(&record.update.prev);
             let ts = retired.translate(&record.ts);
-            let update = AppliedUpdate { op: &record.update.op, id, prev: &prev, ts: &ts };
+            let time_ms = record.update.time_ms;
+            let update = AppliedUpdate { op: &record.update.op, id, prev: &prev, ts: &ts, time_ms };
             if is_fresh {
                 value.apply(update);
             } else {

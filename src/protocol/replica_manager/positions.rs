@@ -65,6 +65,7 @@ impl ReplicaManager {
                         acknowledged: serial,
                         prev,
                         op: fence,
+                        time_ms: 0,
                     };
                     self.propose_updates(state, vec![update], |fence| Some(fence.clone()), fx);
                 }

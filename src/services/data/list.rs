@@ -264,7 +264,7 @@ mod tests {
     fn appended_element_follows_all_that_its_client_had_seen() {
         let prev = |count| Timestamp::from_iter([count, 0]);
         let append = |number, prev: &Timestamp| {
-            Place::end(AppliedUpdate { op: &(), id: id(number), prev, ts: prev })
+            Place::end(AppliedUpdate { op: &(), id: id(number), prev, ts: prev, time_ms: 0 })
         };
         let first = append(9, &prev(0));
         let second = Place::between(Some(&first), None, id(8));

@@ -1,17 +1,17 @@
 //! Data types to build services from. They can be nested, and merge concurrent changes by themselves.
 //!
-//! A service calls them from [`Service::apply`](crate::protocol::Service::apply), and passes on
-//! [`merge_duplicate`](crate::protocol::Service::merge_duplicate):
+//! A service calls them from [`Service::apply`](crate::protocol::Service::apply), and names their
+//! fields with [`data_fields!`](crate::data_fields):
 //!
 //! ```
 //! use chinwag::{AppliedUpdate, Service, data::{Map, Register}};
 //! use serde::{Deserialize, Serialize};
 //!
 //! /// The people in a lobby, each with their latest words.
-//! #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+//! #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 //! struct Lobby(Map<String, Register<String>>);
 //!
-//! #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+//! #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 //! enum Op {
 //!     Say { who: String, words: String },
 //!     Leave(String),
@@ -29,10 +29,7 @@
 //!         }
 //!     }
 //!
-//!     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Op>) {
-//!         let (Op::Say { who, .. } | Op::Leave(who)) = update.op;
-//!         self.0.merge_duplicate_at(update, who);
-//!     }
+//!     chinwag::data_fields!(0);
 //!
 //!     fn answer(&self, (): &()) -> Self::Answer {
 //!         self.0.iter().map(|(who, words)| (who.clone(), words.latest().cloned())).collect()
@@ -133,7 +130,9 @@ pub trait Data: Datum + Default {
 /// One change, which later changes may replace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct Change<T> {
-    /// The weight of the dependencies: a later change weighs more than those that its client had seen.
+    /// The time of the update, which ranks concurrent changes.
+    time_ms: u64,
+    /// The weight of the dependencies, which ranks the changes of one millisecond.
     #[serde(with = "weight")]
     weight: u128,
     id: RequestId,
@@ -182,8 +181,8 @@ impl<T> Changes<T> {
     fn add<Op>(&mut self, update: AppliedUpdate<'_, Op>, value: T) {
         let weight = update.prev.weight();
         let stamps = Stamps::of(update.ts);
-        let change = Change { weight, id: update.id, stamps, value };
-        let rank = |change: &Change<T>| (change.weight, change.id);
+        let change = Change { time_ms: update.time_ms, weight, id: update.id, stamps, value };
+        let rank = |change: &Change<T>| (change.time_ms, change.weight, change.id);
         let place = self.0.partition_point(|other| rank(other) <= rank(&change));
         // Most values have one change, and `insert` alone would reserve room for four.
         self.0.reserve_exact(1);
@@ -232,7 +231,10 @@ impl<T: Datum> Register<T> {
         self.0.add(update, value);
     }
 
-    /// Returns the value of the write that had seen the most updates. `None` if there was no write.
+    /// Returns the value of the last write. `None` if there was no write.
+    ///
+    /// A write wins over those that its client had seen, whatever the clocks say. Of concurrent writes, the
+    /// one with the latest [time](AppliedUpdate::time_ms) wins.
     pub fn latest(&self) -> Option<&T> {
         self.0.0.last().map(|change| &change.value)
     }
@@ -245,8 +247,8 @@ impl<T: Datum> Register<T> {
     /// Converts all values and keeps their timestamps, for a [migration](crate::protocol::MigrateFrom).
     pub fn map<U>(self, convert: impl Fn(T) -> U) -> Register<U> {
         let changes = self.0.0.into_iter().map(|change| {
-            let Change { weight, id, stamps, value } = change;
-            Change { weight, id, stamps, value: convert(value) }
+            let Change { time_ms, weight, id, stamps, value } = change;
+            Change { time_ms, weight, id, stamps, value: convert(value) }
         });
         Register(Changes(changes.collect()))
     }
@@ -407,7 +409,7 @@ pub type Set<T> = Map<T, ()>;
 /// use chinwag::services::data::{Register, Sum};
 /// use serde::{Deserialize, Serialize};
 ///
-/// #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+/// #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 /// struct Product {
 ///     name: Register<String>,
 ///     stock: Sum,
@@ -434,6 +436,20 @@ macro_rules! impl_data {
     };
 }
 
+/// Writes the methods of [`Service`](crate::Service) that the types of this module need. List the fields of
+/// the value that have such a type, inside `impl Service`: `chinwag::data_fields!(items, owner);`.
+///
+/// After a repeated update, the replica visits all entries of these fields. For a large [`Map`], implement
+/// [`Service::merge_duplicate`](crate::Service::merge_duplicate) with [`Map::merge_duplicate_at`] instead.
+#[macro_export]
+macro_rules! data_fields {
+    ($($field:tt),+ $(,)?) => {
+        fn merge_duplicate(&mut self, update: $crate::AppliedUpdate<'_, Self::Op>) {
+            $($crate::data::Data::merge_duplicate(&mut self.$field, update.id, update.ts);)+
+        }
+    };
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -442,7 +458,8 @@ mod tests {
     fn duplicate_by_key_equals_duplicate_for_all_entries() {
         let [nothing, ts, duplicate] = [[0, 0], [1, 0], [0, 1]].map(Timestamp::from_iter);
         let id = |key| RequestId::in_model(0, key);
-        let update = |key, ts| AppliedUpdate { op: &(), id: id(key), prev: &nothing, ts };
+        let update =
+            |key, ts| AppliedUpdate { op: &(), id: id(key), prev: &nothing, ts, time_ms: 0 };
         let mut by_key = Map::<u64, Register<()>>::default();
         for key in 1..=3 {
             by_key.entry(update(key, &ts), key).set(update(key, &ts), ());

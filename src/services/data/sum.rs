@@ -86,7 +86,8 @@ mod tests {
         let [nothing, first, second, duplicate] =
             [[0, 0], [1, 0], [2, 0], [0, 1]].map(Timestamp::from_iter);
         let id = |number| RequestId::in_model(0, number);
-        let update = |number, ts| AppliedUpdate { op: &(), id: id(number), prev: &nothing, ts };
+        let update =
+            |number, ts| AppliedUpdate { op: &(), id: id(number), prev: &nothing, ts, time_ms: 0 };
         let mut sum = Sum::default();
         sum.add(update(1, &first), 1);
         sum.add(update(2, &second), 10);

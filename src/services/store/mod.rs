@@ -57,10 +57,10 @@ const WHOLE_BYTES_MAX: i128 = (32 << 20) + (16 << 10);
 ///     [[0, 0], [1, 0], [0, 1], [1, 1], [2, 1]].map(Timestamp::from_iter);
 ///
 /// let mut store = Store::default();
-/// store.apply(AppliedUpdate { op: &put("open"), id: id(1), prev: &nothing, ts: &ts1 });
-/// store.apply(AppliedUpdate { op: &put("shut"), id: id(2), prev: &nothing, ts: &ts2 });
+/// store.apply(AppliedUpdate { op: &put("open"), id: id(1), prev: &nothing, ts: &ts1, time_ms: 0 });
+/// store.apply(AppliedUpdate { op: &put("shut"), id: id(2), prev: &nothing, ts: &ts2, time_ms: 0 });
 /// assert_eq!(store.answer(&get), values(&["open", "shut"]));
-/// store.apply(AppliedUpdate { op: &put("ajar"), id: id(3), prev: &both, ts: &ts3 });
+/// store.apply(AppliedUpdate { op: &put("ajar"), id: id(3), prev: &both, ts: &ts3, time_ms: 0 });
 /// assert_eq!(store.answer(&get), values(&["ajar"]));
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -24,7 +24,7 @@ fn long_list_of_keys_comes_in_pages() {
         let id = RequestId { front_end: ClientId(0), serial };
         let op = StoreOp::Put { key: key(number), value: String::new() };
         let ts = Timestamp::from_iter([number + 1]);
-        store.apply(AppliedUpdate { op: &op, id, prev: &nothing, ts: &ts });
+        store.apply(AppliedUpdate { op: &op, id, prev: &nothing, ts: &ts, time_ms: 0 });
     }
 
     let pages = |query: fn(Page) -> StoreQuery, limit| {
@@ -231,7 +231,7 @@ fn with_update<T>(
     run: impl FnOnce(AppliedUpdate<'_, StoreOp>) -> T,
 ) -> T {
     let [prev, ts] = [[seen, 0], [number, 0]].map(Timestamp::from_iter);
-    run(AppliedUpdate { op, id: RequestId::in_model(0, number), prev: &prev, ts: &ts })
+    run(AppliedUpdate { op, id: RequestId::in_model(0, number), prev: &prev, ts: &ts, time_ms: 0 })
 }
 
 fn filled(count: u64, fill: fn(u64) -> StoreOp) -> Store {

@@ -134,6 +134,11 @@ impl<S: Service> Dispatcher<S> {
         self.front_end.on_period(&mut self.state, period);
     }
 
+    /// Sets the time of the updates that are not sent yet.
+    pub fn set_time(&mut self, time_ms: u64) {
+        self.state.time_ms = time_ms;
+    }
+
     /// Forgets all requests, and continues with this identifier and these dependencies.
     pub fn restart(&mut self, next: RequestId, seen: Timestamp) {
         assert!(!self.is_awaited(), "an operation would never end");
@@ -180,17 +185,18 @@ impl<S: Service> Dispatcher<S> {
         self.step(cx, Input::Request(request));
     }
 
-    /// Sends an update with an idempotency key, whose identifier covers its dependencies and this period.
+    /// Sends an update with an idempotency key, whose identifier covers its dependencies, period and time.
     pub(super) fn submit_keyed(
         &mut self,
         cx: &mut Context<'_>,
         id: OperationId,
         op: S::Op,
-        period: Period,
+        (period, time_ms): (Period, u64),
     ) {
         let own = self.state.period;
         self.state = self.front_end.resume(self.state.ts.clone(), self.state.next);
         self.front_end.on_period(&mut self.state, period);
+        self.set_time(time_ms);
         self.submit(cx, id, Request::Update(op));
         self.state.period = own;
     }
@@ -589,9 +595,11 @@ impl<S: Service> Dispatcher<S> {
     fn complete(&mut self, event: Event<S>) {
         let (request, result) = match event {
             Event::Acknowledged { id, ts, decided } => {
-                match decided.and_then(|op| reason_to_decline::<S>(&op)) {
+                match decided.as_ref().and_then(reason_to_decline::<S>) {
                     Some(reason) => (id, Err(ClientError::Declined(reason))),
-                    None => (id, Ok(Output::Acknowledged(Acknowledged { id, ts }))),
+                    None => {
+                        (id, Ok(Output::Acknowledged(Acknowledged { id, ts, outcome: decided })))
+                    }
                 }
             }
             Event::Answered { id, answer, ts } => (id, Ok(Output::Answer { id, answer, ts })),

@@ -21,8 +21,8 @@ use crate::{
         Service, Timestamp, Update, validate,
     },
     session::{
-        CausalContext, ClientError, ClientSetup, Completion, Context, OperationId, Output,
-        Replicas, TIMEOUT_ROUND_TRIPS, Trust,
+        CausalContext, ClientError, ClientSetup, Completion, Context, IdempotencyKey, OperationId,
+        Output, Replicas, TIMEOUT_ROUND_TRIPS, Trust,
     },
     wire::{COUNT_MAX, Claim, Codec, Packet, SessionError, SessionToken, limits::check_length},
 };
@@ -49,6 +49,8 @@ pub(super) struct Requests<S: Service> {
     own_id: Option<RequestId>,
     /// The latest period in the tokens that this incarnation has merged.
     token_period: Period,
+    /// The latest time in these tokens.
+    token_time_ms: u64,
     completions: VecDeque<Completion<S>>,
     /// The number of restarts, which only a seeded bug needs.
     #[cfg(feature = "mutants")]
@@ -97,6 +99,7 @@ impl<S: Service> Requests<S> {
             allows_for_distance: false,
             own_id: None,
             token_period: 0,
+            token_time_ms: 0,
             completions: VecDeque::new(),
         }
     }
@@ -154,13 +157,8 @@ impl<S: Service> Requests<S> {
         trust.admit(&claims, self.seen())?;
         self.dispatcher.observe(&Claim::merged(&claims, self.seen().len()));
         self.token_period = claims.iter().map(Claim::period).fold(self.token_period, Period::max);
+        self.token_time_ms = claims.iter().map(Claim::time_ms).fold(self.token_time_ms, u64::max);
         Ok(())
-    }
-
-    /// Returns the period of an update with an idempotency key. Only the tokens decide it, because they are
-    /// equal in all repetitions.
-    pub fn token_period(&self) -> Period {
-        self.token_period
     }
 
     // ---- submission ----
@@ -176,8 +174,14 @@ impl<S: Service> Requests<S> {
         // The largest possible numbers give a size limit that never changes.
         let prev = std::iter::repeat_n(COUNT_MAX, MEMBERS_MAX.into()).collect();
         let id = self.dispatcher.id(COUNT_MAX);
-        let update =
-            Update::<S> { id, period: Period::MAX, acknowledged: id.serial, prev, op: op.clone() };
+        let update = Update::<S> {
+            id,
+            period: Period::MAX,
+            time_ms: u64::MAX,
+            acknowledged: id.serial,
+            prev,
+            op: op.clone(),
+        };
         codec.admit(&update).map_err(ClientError::TooLarge)
     }
 
@@ -216,19 +220,23 @@ impl<S: Service> Requests<S> {
         self.enqueue(id, Task::Send(Request::Update(op)), Kind::Persistent, None)
     }
 
-    /// Sends an update with the identifier `key` at once, because this identifier covers the dependencies.
+    /// Sends an update with an idempotency key at once, because its identifier covers the dependencies.
+    ///
+    /// Only the key and the tokens decide its period and its time, because they are equal in all repetitions.
     pub fn submit_keyed(
         &mut self,
         cx: &mut Context<'_>,
         id: OperationId,
-        key: RequestId,
+        (key, client): (IdempotencyKey, ClientId),
         op: S::Op,
     ) -> Result<(), ClientError> {
         if !self.open.is_empty() || !self.dispatcher.is_empty() {
             return Err(ClientError::EarlierUpdatePending);
         }
         let own_id = self.next_id();
-        self.dispatcher.restart(key, self.seen().clone());
+        let time_ms = key.time_ms.unwrap_or(self.token_time_ms);
+        let of_key = key.identifier::<S>(self.seen(), self.token_period, time_ms);
+        self.dispatcher.restart(RequestId { front_end: client, ..of_key }, self.seen().clone());
         // The size of the update depends on its identifier.
         if let Err(error) = self.check_op(cx.setup.codec, &op) {
             self.dispatcher.restart(own_id, self.seen().clone());
@@ -236,7 +244,7 @@ impl<S: Service> Requests<S> {
         }
         self.own_id = Some(own_id);
         self.register(id, Kind::Plain, Some(cx.deadline()));
-        self.dispatcher.submit_keyed(cx, id, op, self.token_period);
+        self.dispatcher.submit_keyed(cx, id, op, (self.token_period, time_ms));
         Ok(())
     }
 
@@ -511,11 +519,12 @@ impl<S: Service> Requests<S> {
         }
         self.end_keyed();
         self.token_period = 0;
+        self.token_time_ms = 0;
         let mut next = self.next_id();
         next.front_end = client;
         next.serial.incarnation += 1;
         #[cfg(feature = "mutants")]
-        if crate::testing::seeded::SeededBug::CountsLoans.is_active() {
+        if crate::wire::seeded::SeededBug::CountsLoans.is_active() {
             self.loans += 1;
             next.serial = crate::protocol::Serial { incarnation: 0, number: self.loans };
         }

@@ -96,7 +96,7 @@ fn idle_session_asks_for_the_period_first() {
 #[test]
 fn keyed_update_has_the_period_of_its_token() {
     let token = session_in(7).token();
-    let key = IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32] };
+    let key = IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32], time_ms: None };
     let mut session = session_in(40);
     session.restart(START, ClientId(1));
     session.merge_token(&token).unwrap();

@@ -48,7 +48,7 @@ fn sent(updates: u64, waiting: u64) -> ManagerState<Counter> {
         let mut prev = membership.zero();
         prev.set(ReplicaId(1), u64::from(number > updates - waiting));
         let id = id(number);
-        let update = Update { id, period: 0, acknowledged: id.serial, prev, op: 1 };
+        let update = Update { id, period: 0, acknowledged: id.serial, prev, op: 1, time_ms: 0 };
         let input = Input::Message(Sender::FrontEnd(id.front_end), Message::Update(update));
         manager.handle(&mut state, input, &mut Default::default());
     }

@@ -158,8 +158,12 @@ fn named_key_carries_long_updates_and_notifications() {
         client.subscribe(&StoreQuery::Get("key".into()), Since::Now).unwrap();
         let position = client.next_notification().await.unwrap().unwrap().position;
         client.restart();
-        let key =
-            chinwag::session::IdempotencyKey { name: "a".into(), number: 2, operation: [3; 32] };
+        let key = chinwag::session::IdempotencyKey {
+            name: "a".into(),
+            number: 2,
+            operation: [3; 32],
+            time_ms: None,
+        };
         client.update_with_key(&key, put.clone()).await.unwrap();
         client.subscribe(&StoreQuery::Get("key".into()), Since::Position(position)).unwrap();
         client.next_notification().await.unwrap().unwrap()

@@ -75,8 +75,14 @@ pub fn update<const N: usize>(
 ) -> Input<Transcript> {
     let id = RequestId { front_end: of, serial: serial(number) };
     let acknowledged = serial(acknowledged);
-    let update =
-        Update { id, period: 0, acknowledged, prev: ts(prev), op: (10 * of.0 + number) as u8 };
+    let update = Update {
+        id,
+        period: 0,
+        acknowledged,
+        prev: ts(prev),
+        op: (10 * of.0 + number) as u8,
+        time_ms: 0,
+    };
     Input::Message(Sender::FrontEnd(of), Message::Update(update))
 }
 

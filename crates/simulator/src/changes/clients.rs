@@ -137,6 +137,7 @@ impl World {
             acknowledged: id.serial,
             prev,
             op,
+            time_ms: 0,
         }));
     }
 

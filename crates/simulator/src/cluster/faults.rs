@@ -162,8 +162,14 @@ impl<C: Checker> Cluster<C> {
         let ahead = INBOX_MAX as u64 + more;
         let prev = membership.zero().with(id, host.state().replica.count_of(id) + ahead);
         let request = RequestId { front_end, serial };
-        let update =
-            Update::<C::Service> { id: request, period: 0, acknowledged: serial, prev, op };
+        let update = Update::<C::Service> {
+            id: request,
+            period: 0,
+            acknowledged: serial,
+            prev,
+            op,
+            time_ms: 0,
+        };
         let packet = Packet::Message(Message::Update(update));
         let Ok(bytes) = self.codec.encode(Sender::FrontEnd(front_end), &packet) else { return };
         let to = node_address(id);

@@ -309,6 +309,7 @@ fn send_blocked_update(cluster: &mut Replicas, oracle: &mut Oracle, id: ReplicaI
         acknowledged: serial,
         prev: membership.zero().with(other, 2 * EPOCH),
         op: oracle.new_blocked_update(),
+        time_ms: 0,
     };
     let codec = cluster.codec.of_service::<Ledger>();
     let bytes =

@@ -1,7 +1,7 @@
-//! Histories with valid timestamps, from a stand-in for the protocol that is too simple to be wrong: it
-//! discards nothing, loses nothing and sends whole logs. It shares only the timestamps with the protocol.
+//! Histories with valid timestamps for the tests of this workspace, from a stand-in for the protocol that is
+//! too simple to be wrong: it discards nothing, loses nothing and sends whole logs. It shares only the
+//! timestamps with the protocol.
 
-use super::{Replay, execute};
 use crate::protocol::{AppliedUpdate, ClientId, ReplicaId, RequestId, Serial, Service, Timestamp};
 use quickcheck::{Arbitrary, Gen};
 use std::{collections::BTreeSet, fmt, rc::Rc};
@@ -62,16 +62,16 @@ impl Arbitrary for Move {
 /// A log record: an update as one replica accepted it.
 #[derive(Clone)]
 pub struct Record<Op> {
-    pub(super) id: RequestId,
-    pub(super) op: Op,
-    pub(super) prev: Timestamp,
-    pub(super) ts: Timestamp,
+    id: RequestId,
+    op: Op,
+    prev: Timestamp,
+    ts: Timestamp,
 }
 
 impl<Op> Record<Op> {
     /// Returns the update as the service receives it.
     pub fn applied(&self) -> AppliedUpdate<'_, Op> {
-        AppliedUpdate { op: &self.op, id: self.id, prev: &self.prev, ts: &self.ts }
+        AppliedUpdate { op: &self.op, id: self.id, prev: &self.prev, ts: &self.ts, time_ms: 0 }
     }
 }
 
@@ -79,6 +79,15 @@ impl<Op: fmt::Debug> fmt::Debug for Record<Op> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?} {:?} prev {:?} ts {:?}", self.id, self.op, self.prev, self.ts)
     }
+}
+
+/// A value and the records, by number, whose execution in this order led to it.
+#[derive(Clone)]
+pub struct Replay<S> {
+    /// Indices into [`World::records`].
+    pub order: Vec<usize>,
+    /// The value after these records.
+    pub value: S,
 }
 
 /// The replicas and sessions of a history.
@@ -233,6 +242,12 @@ impl<S: Service> World<S> {
         }
         value_of(&records)
     }
+}
+
+/// Executes a record as the protocol does: the operation only once for each update.
+fn execute<S: Service>(value: &mut S, executed: &mut BTreeSet<RequestId>, record: &Record<S::Op>) {
+    let update = record.applied();
+    if executed.insert(update.id) { value.apply(update) } else { value.merge_duplicate(update) }
 }
 
 fn value_of<'a, S: Service>(records: impl IntoIterator<Item = &'a Record<S::Op>>) -> S

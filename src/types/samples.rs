@@ -1,0 +1,321 @@
+//! The description of a service for its checks: operations, queries, properties and models. `testing/search`
+//! runs them.
+
+use crate::types::{ClientId, Request, RequestId, Serial, Service};
+use derive_where::derive_where;
+use std::{fmt, sync::Arc};
+
+type Operations<S> = Arc<dyn Fn(&S, u64) -> Vec<<S as Service>::Op> + Send + Sync>;
+type ValueTest<S> = Arc<dyn Fn(&S) -> bool + Send + Sync>;
+type EndTest<S> = Arc<dyn Fn(&S, &[Completed<<S as Service>::Op>]) -> bool + Send + Sync>;
+
+/// A few operations and queries of a service, from which `check` and the simulator generate their runs.
+///
+/// Few operations on one or two keys find most mistakes, because only operations on the same data conflict.
+///
+/// ```
+/// use chinwag::{services::{OrSet, OrSetOp}, testing::Samples};
+///
+/// let samples = Samples::<OrSet>::new()
+///     .operations(|_| vec![OrSetOp::Add("tea".into()), OrSetOp::Remove("tea".into())])
+///     .queries([()]);
+/// ```
+#[derive_where(Clone, Default)]
+pub struct Samples<S: Service> {
+    /// The operations of a client, by the value that it sees and by its number.
+    #[doc(hidden)]
+    pub operations: Option<Operations<S>>,
+    /// Whether the operations depend on the number of the client.
+    #[doc(hidden)]
+    pub needs_client: bool,
+    /// The queries by which values are compared.
+    #[doc(hidden)]
+    pub queries: Vec<S::Query>,
+    /// The properties of all scripts and models, with their names.
+    #[doc(hidden)]
+    pub properties: Vec<(String, Property<S>)>,
+    /// The scripts that the user has written.
+    #[doc(hidden)]
+    pub models: Vec<Model<S>>,
+    /// The size of the generated scripts. With `None`, their number decides it.
+    #[doc(hidden)]
+    pub updates: Option<usize>,
+    /// The number of longer, random histories.
+    #[doc(hidden)]
+    pub random_histories: Option<u64>,
+}
+
+/// A statement about the values of a service.
+#[derive_where(Clone)]
+pub enum Property<S: Service> {
+    /// Every value has it.
+    Always(ValueTest<S>),
+    /// At least one value has it.
+    Sometimes(ValueTest<S>),
+    /// The value has it when all updates of a run are applied.
+    Finally(EndTest<S>),
+}
+
+/// An update of a run with its result, for a property of the end of the run.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Completed<Op> {
+    /// The identifier of the update.
+    pub id: RequestId,
+    /// The operation that the client has sent.
+    pub op: Op,
+    /// The operation that the replicas have applied, or the reason why the service has declined the update.
+    pub outcome: Result<Op, String>,
+}
+
+/// Clients with fixed requests, for a scenario that is longer than the generated scripts.
+///
+/// A client waits for the reply to each of its requests before the next one, and can use any replica for
+/// each. A query makes its later updates depend on the updates in the answer.
+///
+/// ```
+/// use chinwag::{services::{OrSet, OrSetOp}, testing::{Model, Request}};
+///
+/// let add = || Request::Update(OrSetOp::Add("milk".into()));
+/// let remove = || Request::Update(OrSetOp::Remove("milk".into()));
+/// let model: Model<OrSet> = chinwag::testing::model("two editors")
+///     .client([add(), Request::Query(())])
+///     .client([Request::Query(()), remove()]);
+/// ```
+#[derive_where(Clone)]
+pub struct Model<S: Service> {
+    /// The name on the command line and in reports.
+    pub name: String,
+    /// The number of replicas, if the user has set it.
+    #[doc(hidden)]
+    pub replicas: Option<u16>,
+    /// The requests of each client, in order.
+    #[doc(hidden)]
+    pub clients: Vec<Vec<Request<S>>>,
+    /// Further queries by which values are compared.
+    #[doc(hidden)]
+    pub queries: Vec<S::Query>,
+    /// The properties, with their names.
+    #[doc(hidden)]
+    pub properties: Vec<(String, Property<S>)>,
+    /// Whether any replica can crash in the search of the protocol.
+    #[doc(hidden)]
+    pub crashes: bool,
+    /// Whether any message can be lost in the search of the protocol.
+    #[doc(hidden)]
+    pub losses: bool,
+}
+
+/// Begins the description of a [`Model`].
+pub fn model<S: Service>(name: impl Into<String>) -> Model<S> {
+    Model {
+        name: name.into(),
+        replicas: None,
+        clients: Vec::new(),
+        queries: Vec::new(),
+        properties: Vec::new(),
+        crashes: false,
+        losses: false,
+    }
+}
+
+macro_rules! property_methods {
+    () => {
+        /// Adds a property that the value of every replica must have at every moment, such as "the stock is
+        /// never negative".
+        pub fn always(
+            mut self,
+            name: impl Into<String>,
+            holds: impl Fn(&S) -> bool + Send + Sync + 'static,
+        ) -> Self {
+            self.properties.push((name.into(), Property::Always(Arc::new(holds))));
+            self
+        }
+
+        /// Adds a property that at least one value must have, such as "the last seat is sold". It shows that
+        /// the search reaches the situations that the other properties are about.
+        pub fn sometimes(
+            mut self,
+            name: impl Into<String>,
+            holds: impl Fn(&S) -> bool + Send + Sync + 'static,
+        ) -> Self {
+            self.properties.push((name.into(), Property::Sometimes(Arc::new(holds))));
+            self
+        }
+
+        /// Adds a property of the end of every run, such as "each buyer has another seat". It gets the final
+        /// value, and each update with its outcome.
+        pub fn finally(
+            mut self,
+            name: impl Into<String>,
+            holds: impl Fn(&S, &[Completed<S::Op>]) -> bool + Send + Sync + 'static,
+        ) -> Self {
+            self.properties.push((name.into(), Property::Finally(Arc::new(holds))));
+            self
+        }
+    };
+}
+
+impl<S: Service> Samples<S> {
+    /// Returns a description without operations and queries.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Lists the operations that a client can send when it sees this value. All of them are tried.
+    pub fn operations(mut self, list: impl Fn(&S) -> Vec<S::Op> + Send + Sync + 'static) -> Self {
+        self.operations = Some(Arc::new(move |value, _| list(value)));
+        self.needs_client = false;
+        self
+    }
+
+    /// Lists the operations of the client with this number, for operations that name their author. No two
+    /// updates of a generated script have the same client.
+    pub fn operations_of(
+        mut self,
+        list: impl Fn(&S, u64) -> Vec<S::Op> + Send + Sync + 'static,
+    ) -> Self {
+        self.operations = Some(Arc::new(list));
+        self.needs_client = true;
+        self
+    }
+
+    /// Adds queries by which values are compared. Their answers should show all data that clients can see.
+    pub fn queries(mut self, queries: impl IntoIterator<Item = S::Query>) -> Self {
+        self.queries.extend(queries);
+        self
+    }
+
+    property_methods!();
+
+    /// Adds a model. The queries and the properties of the samples apply to it too.
+    pub fn model(mut self, model: Model<S>) -> Self {
+        self.models.push(model);
+        self
+    }
+
+    /// Searches all scripts with up to this number of updates, however long that takes. A repetition counts
+    /// as an update. The default is 3, or more if there are few operations.
+    pub fn updates(mut self, updates: usize) -> Self {
+        self.updates = Some(updates);
+        self
+    }
+
+    /// Sets the number of random histories, which are longer than the scripts. The default is 100.
+    pub fn random_histories(mut self, histories: u64) -> Self {
+        self.random_histories = Some(histories);
+        self
+    }
+
+    /// Returns a model that also has the queries and the properties of these samples.
+    #[doc(hidden)]
+    pub fn complete(&self, mut model: Model<S>) -> Model<S> {
+        model.queries.extend(self.queries.iter().cloned());
+        model.properties.extend(self.properties.iter().cloned());
+        model
+    }
+}
+
+impl<S: Service> Model<S> {
+    /// Adds a client with these requests.
+    pub fn client(mut self, requests: impl IntoIterator<Item = Request<S>>) -> Self {
+        self.clients.push(requests.into_iter().collect());
+        self
+    }
+
+    /// Sets the number of replicas. The default is 3, and 2 for `check --protocol`.
+    pub fn replicas(mut self, replicas: u16) -> Self {
+        self.replicas = Some(replicas);
+        self
+    }
+
+    property_methods!();
+
+    /// Lets any replica crash in `check --protocol`. The default search always has restarts.
+    pub fn crashes(mut self) -> Self {
+        self.crashes = true;
+        self
+    }
+
+    /// Lets any message get lost in `check --protocol`, where a client then repeats one request. The default
+    /// search always has a repetition.
+    pub fn losses(mut self) -> Self {
+        self.losses = true;
+        self
+    }
+
+    /// Returns the queries by which values are compared, each one once.
+    #[doc(hidden)]
+    pub fn all_queries(&self) -> Vec<S::Query> {
+        let asked = self.clients.iter().flatten().filter_map(|request| match request {
+            Request::Query(query) => Some(query),
+            Request::Update(_) | Request::Independent(_) | Request::Tell { .. } => None,
+        });
+        let mut queries = Vec::new();
+        for query in asked.chain(&self.queries) {
+            if !queries.contains(query) {
+                queries.push(query.clone());
+            }
+        }
+        queries
+    }
+
+    /// Returns the operations of all clients, in order.
+    #[doc(hidden)]
+    pub fn all_operations(&self) -> impl Iterator<Item = &S::Op> {
+        self.clients.iter().flatten().filter_map(|request| match request {
+            Request::Update(op) | Request::Independent(op) => Some(op),
+            Request::Query(_) | Request::Tell { .. } => None,
+        })
+    }
+
+    /// Returns the reason why no search can judge this model.
+    #[doc(hidden)]
+    pub fn problem(&self) -> Option<String> {
+        let is_message = |request: &Request<S>| matches!(request, Request::Tell { .. });
+        let problem = if !(1..=REPLICAS_MAX).contains(&self.replicas.unwrap_or(1)) {
+            format!("use 1 to {REPLICAS_MAX} replicas")
+        } else if !(1..=CLIENTS_MAX).contains(&self.clients.len()) {
+            format!("use 1 to {CLIENTS_MAX} clients")
+        } else if self.clients.iter().flatten().any(is_message) {
+            "clients can send updates and queries, and no messages to each other".into()
+        } else if self.all_operations().next().is_none() {
+            "at least one client must send an update".into()
+        } else if self.all_queries().is_empty() {
+            "it has no query, so no values can be compared. Add one to a client or to the samples"
+                .into()
+        } else {
+            return None;
+        };
+        Some(format!("model {:?}: {problem}", self.name))
+    }
+}
+
+/// Maximum number of replicas in a model.
+const REPLICAS_MAX: u16 = 5;
+
+/// Maximum number of clients in a model.
+const CLIENTS_MAX: usize = 8;
+
+impl<S: Service> fmt::Debug for Samples<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { queries, models, .. } = self;
+        write!(f, "queries {queries:?}, models {models:?}")
+    }
+}
+
+impl<S: Service> fmt::Debug for Model<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}: clients {:?}", self.name, self.clients)
+    }
+}
+
+impl RequestId {
+    /// Returns the identifier of a request in a [`Model`]: `client` and `request` count from 0.
+    ///
+    /// A client counts updates and queries together. For example, if the first client adds an item and then
+    /// reads, the item has the identifier `RequestId::in_model(0, 0)`.
+    pub fn in_model(client: u64, request: u64) -> Self {
+        let serial = Serial { incarnation: 0, number: request };
+        Self { front_end: ClientId(client), serial }
+    }
+}

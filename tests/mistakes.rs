@@ -1,0 +1,390 @@
+//! The check of a service finds ordinary mistakes, and passes the correct service. `docs/checking.md` has the
+//! table of these mistakes.
+//!
+//! One inventory has all mistakes behind a switch, because each further service takes seconds to compile.
+
+use chinwag::{
+    AppliedUpdate, MigrateFrom, Migrations, Order, Service,
+    data::{Data, Register},
+    testing::{
+        Completed, Request, Samples, model,
+        search::{Failure, Mistake},
+    },
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    hash::{BuildHasher, RandomState},
+    time::{Instant, UNIX_EPOCH},
+};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Bug {
+    None,
+    Assignment,
+    FloatSum,
+    ClockInSeconds,
+    ClockInDays,
+    RandomNumber,
+    Overflow,
+    ExpectAfterRemoval,
+    AnswerOnInitialValue,
+    NoMergeDuplicate,
+    IgnoresSoFar,
+    ForcedReset,
+    HashOrderInOperation,
+    HashOrderInAnswer,
+    SkippedField,
+    MigrationFactor,
+    LastWriterWithoutTieBreak,
+    SendableDecision,
+    DeclinesEverything,
+    RefusalWithEffect,
+    WrongConcern,
+    DropsTombstone,
+}
+
+thread_local! {
+    static BUG: Cell<Bug> = const { Cell::new(Bug::None) };
+}
+
+fn has(bug: Bug) -> bool {
+    BUG.get() == bug
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Inventory {
+    stock: i64,
+    price: Register<u32>,
+    plain_price: (u64, u32),
+    weight: f64,
+    touched: u64,
+    small: u8,
+    items: HashMap<String, u32>,
+    removed: HashSet<String>,
+    tags: BTreeSet<String>,
+    seats: BTreeMap<u8, String>,
+    refusals: u8,
+    #[serde(skip_serializing_if = "is_skipped", default)]
+    orders: u32,
+}
+
+fn is_skipped(_: &u32) -> bool {
+    has(Bug::SkippedField)
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Op {
+    Restock(i64),
+    SetPrice(u32),
+    Weigh(f64),
+    Touch,
+    Count(u8),
+    Create(String),
+    Use(String),
+    Remove(String),
+    Tag(HashMap<String, u8>),
+    Reset,
+    Reserve(String),
+    Reserved(u8, String),
+    SoldOut,
+    Nothing,
+}
+
+/// The number of seats.
+const SEATS: u8 = 2;
+
+impl Service for Inventory {
+    const VERSION: u32 = 2;
+    type Op = Op;
+    type Query = ();
+    /// The numbers, the weight, the items, the tags and the seats.
+    type Answer = (Vec<i64>, f64, Vec<(String, u32)>, HashSet<String>, BTreeMap<u8, String>);
+
+    fn apply(&mut self, update: AppliedUpdate<'_, Op>) {
+        let clock = || UNIX_EPOCH.elapsed().unwrap().as_secs();
+        match update.op {
+            Op::Restock(pieces) => {
+                self.stock += pieces;
+                self.orders += 1;
+            }
+            Op::SetPrice(price) if has(Bug::Assignment) => self.plain_price.1 = *price,
+            Op::SetPrice(price) if has(Bug::LastWriterWithoutTieBreak) => {
+                if update.time_ms > self.plain_price.0 {
+                    self.plain_price = (update.time_ms, *price);
+                }
+            }
+            Op::SetPrice(price) => self.price.set(update, *price),
+            Op::Weigh(weight) if has(Bug::FloatSum) => self.weight += weight,
+            Op::Weigh(weight) => self.weight = self.weight.max(*weight),
+            Op::Touch => {
+                self.touched = self.touched.max(match BUG.get() {
+                    Bug::ClockInSeconds => clock() % 1_000,
+                    Bug::ClockInDays => clock() / 86_400,
+                    Bug::RandomNumber => RandomState::new().hash_one(0) % 2,
+                    _ => update.time_ms,
+                });
+            }
+            Op::Count(more) if has(Bug::Overflow) => self.small = self.small.strict_add(*more),
+            Op::Count(more) => self.small = self.small.wrapping_add(*more),
+            Op::Create(item) if !self.removed.contains(item) => {
+                self.items.entry(item.clone()).or_default();
+            }
+            Op::Use(item) if has(Bug::ExpectAfterRemoval) => {
+                *self.items.get_mut(item).expect("it exists") += 1
+            }
+            Op::Use(item) => drop(self.items.entry(item.clone()).and_modify(|uses| *uses += 1)),
+            Op::Remove(item) => {
+                self.items.remove(item);
+                self.removed.insert(item.clone());
+            }
+            Op::Tag(tags) if has(Bug::HashOrderInOperation) => {
+                self.tags.extend(tags.keys().next().cloned())
+            }
+            Op::Tag(tags) => self.tags.extend(tags.keys().min().cloned()),
+            Op::Reset => self.stock = 0,
+            Op::Reserved(seat, guest) => drop(self.seats.insert(*seat, guest.clone())),
+            Op::SoldOut => self.refusals += u8::from(has(Bug::RefusalWithEffect)),
+            Op::Create(_) | Op::Reserve(_) | Op::Nothing => {}
+        }
+    }
+
+    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Op>) {
+        if !has(Bug::NoMergeDuplicate) {
+            self.price.merge_duplicate(update.id, update.ts);
+        }
+    }
+
+    fn settled(&mut self, _: &chinwag::Timestamp) {
+        self.removed.retain(|_| !has(Bug::DropsTombstone));
+    }
+
+    fn order(op: &Op) -> Order {
+        match op {
+            Op::Reset if !has(Bug::ForcedReset) => Order::Immediate,
+            Op::Reset | Op::Reserve(_) | Op::Nothing => Order::Forced,
+            _ => Order::Causal,
+        }
+    }
+
+    fn decide(&self, so_far: &[Op], op: &Op) -> Op {
+        let Op::Reserve(guest) = op else { return op.clone() };
+        let earlier =
+            so_far.iter().filter(|op| matches!(op, Op::Reserved(..)) && !has(Bug::IgnoresSoFar));
+        let seat = (self.seats.len() + earlier.count()) as u8;
+        if seat < SEATS && !has(Bug::DeclinesEverything) {
+            Op::Reserved(seat, guest.clone())
+        } else {
+            Op::SoldOut
+        }
+    }
+
+    fn refusal(decided: &Op) -> Option<String> {
+        (*decided == Op::SoldOut).then(|| "no seat is free".into())
+    }
+
+    fn is_decision(op: &Op) -> bool {
+        matches!(op, Op::Reserved(..) | Op::SoldOut) && !has(Bug::SendableDecision)
+    }
+
+    fn fence() -> Option<Op> {
+        Some(Op::Nothing)
+    }
+
+    fn concerns(op: &Op, (): &()) -> Option<bool> {
+        (has(Bug::WrongConcern) && *op == Op::Touch).then_some(false)
+    }
+
+    fn answer(&self, (): &()) -> Self::Answer {
+        let average =
+            if has(Bug::AnswerOnInitialValue) { self.stock / i64::from(self.orders) } else { 0 };
+        let mut numbers = vec![self.stock, average, self.orders.into(), self.plain_price.1.into()];
+        numbers.extend([self.touched as i64, self.small.into(), self.refusals.into()]);
+        numbers.extend(self.price.values().map(|price| i64::from(*price)));
+        let mut items: Vec<_> = self.items.clone().into_iter().collect();
+        if !has(Bug::HashOrderInAnswer) {
+            items.sort();
+        }
+        (numbers, self.weight, items, self.tags.iter().cloned().collect(), self.seats.clone())
+    }
+
+    fn migrations() -> Migrations<Self> {
+        Migrations::from::<Dozens>()
+    }
+
+    fn samples() -> Samples<Self> {
+        Samples::new().queries([()])
+    }
+}
+
+/// The first version, which counts the dozens in stock and the orders.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Dozens(i64, u32);
+
+impl Service for Dozens {
+    type Op = i64;
+    type Query = ();
+    type Answer = i64;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, i64>) {
+        *self = Self(self.0 + update.op, self.1 + 1);
+    }
+
+    fn answer(&self, (): &()) -> i64 {
+        self.0
+    }
+
+    fn samples() -> Samples<Self> {
+        Samples::new().operations(|_| vec![1]).queries([()])
+    }
+}
+
+impl MigrateFrom<Dozens> for Inventory {
+    fn migrate_value(old: Dozens) -> Self {
+        Self { stock: old.0 * 12, orders: old.1, ..Self::default() }
+    }
+
+    fn migrate_op(dozens: i64) -> Op {
+        Op::Restock(if has(Bug::MigrationFactor) { dozens } else { dozens * 12 })
+    }
+}
+
+type Operations = fn(&Inventory) -> Vec<Op>;
+
+fn numbers(_: &Inventory) -> Vec<Op> {
+    vec![Op::Restock(5), Op::Reset, Op::Touch, Op::Count(100)]
+}
+
+fn prices(_: &Inventory) -> Vec<Op> {
+    vec![Op::SetPrice(2), Op::SetPrice(1)]
+}
+
+fn weights(_: &Inventory) -> Vec<Op> {
+    [0.1, 0.2, 0.3].map(Op::Weigh).into()
+}
+
+fn items(inventory: &Inventory) -> Vec<Op> {
+    let changes =
+        inventory.items.keys().flat_map(|item| [Op::Use(item.clone()), Op::Remove(item.clone())]);
+    changes.chain(["nail", "screw"].map(|item| Op::Create(item.into()))).collect()
+}
+
+fn tags(_: &Inventory) -> Vec<Op> {
+    [["red", "new"], ["old", "blue"]]
+        .map(|tags| Op::Tag(tags.map(|tag| (tag.into(), 1)).into()))
+        .into()
+}
+
+fn seats(_: &Inventory) -> Vec<Op> {
+    vec![Op::Reserve("ann".into()), Op::Reserve("bob".into())]
+}
+
+fn samples(operations: Operations) -> Samples<Inventory> {
+    Inventory::samples().operations(operations).updates(3).random_histories(3)
+}
+
+fn mistake_in(samples: Samples<Inventory>) -> Mistake {
+    let began = Instant::now();
+    let Err(Failure::Mistake(found)) = samples.find_mistake() else {
+        panic!("{:?} is not found", BUG.get())
+    };
+    println!("{:?}, after {:?}: {found}\n", BUG.get(), began.elapsed());
+    assert!(found.to_string().lines().count() <= 18, "{found}");
+    found.mistake
+}
+
+#[test]
+fn each_mistake_is_found_and_named() {
+    let cases: [(Bug, Operations, Mistake); 21] = [
+        (Bug::Assignment, prices, Mistake::Commutativity),
+        (Bug::FloatSum, weights, Mistake::Commutativity),
+        (Bug::ClockInSeconds, numbers, Mistake::Determinism),
+        (Bug::ClockInDays, numbers, Mistake::Clock),
+        (Bug::RandomNumber, numbers, Mistake::Determinism),
+        (Bug::Overflow, numbers, Mistake::Panic),
+        (Bug::ExpectAfterRemoval, items, Mistake::Panic),
+        (Bug::AnswerOnInitialValue, numbers, Mistake::Panic),
+        (Bug::NoMergeDuplicate, prices, Mistake::Repetition),
+        (Bug::IgnoresSoFar, seats, Mistake::EarlierDecisions),
+        (Bug::ForcedReset, numbers, Mistake::ForcedCommutativity),
+        (Bug::HashOrderInOperation, tags, Mistake::Determinism),
+        (Bug::HashOrderInAnswer, items, Mistake::AnswerDeterminism),
+        (Bug::SkippedField, numbers, Mistake::Storage),
+        (Bug::MigrationFactor, prices, Mistake::Migration),
+        (Bug::LastWriterWithoutTieBreak, prices, Mistake::Commutativity),
+        (Bug::SendableDecision, seats, Mistake::SendableDecision),
+        (Bug::DeclinesEverything, seats, Mistake::NothingAccepted),
+        (Bug::RefusalWithEffect, seats, Mistake::DeclinedEffect),
+        (Bug::WrongConcern, numbers, Mistake::Subscription),
+        (Bug::DropsTombstone, items, Mistake::Settled),
+    ];
+
+    let found = cases.map(|(bug, operations, _)| {
+        BUG.set(bug);
+        (bug, mistake_in(samples(operations)))
+    });
+
+    assert_eq!(found, cases.map(|(bug, _, mistake)| (bug, mistake)));
+}
+
+#[test]
+fn correct_service_with_hash_maps_and_floats_passes() {
+    for operations in [numbers, prices, weights, items, tags, seats] {
+        assert_eq!(samples(operations).check().notes, Vec::<String>::new());
+    }
+}
+
+#[test]
+fn each_kind_of_property_can_fail() {
+    let is_each_served =
+        |_: &Inventory, all: &[Completed<Op>]| all.iter().all(|update| update.outcome.is_ok());
+
+    let found = [
+        samples(numbers).always("is not empty", |inventory| inventory.orders > 0),
+        samples(seats).sometimes("is overbooked", |inventory| inventory.seats.len() > SEATS.into()),
+        samples(seats).finally("each guest has a seat", is_each_served),
+    ];
+
+    assert_eq!(found.map(mistake_in), [Mistake::Always, Mistake::Sometimes, Mistake::Finally]);
+}
+
+#[test]
+fn model_judges_only_its_ends_with_finally() {
+    let reserve = |guest: &str| [Request::Update(Op::Reserve(guest.into()))];
+    let guests = ["ann", "bob", "eve"]
+        .into_iter()
+        .fold(model("guests"), |all, guest| all.client(reserve(guest)));
+
+    let coverage = guests
+        .sometimes("eve is first", |inventory: &Inventory| {
+            inventory.seats.get(&0).is_some_and(|guest| guest == "eve")
+        })
+        .finally("one guest has no seat", |_, all| {
+            all.iter().filter(|update| update.outcome.is_err()).count() == 1
+        })
+        .check();
+
+    assert_eq!(coverage.searches.iter().map(|search| search.updates).collect::<Vec<_>>(), [3]);
+}
+
+#[test]
+fn description_with_nothing_to_compare_is_refused() {
+    let cases = [
+        (Samples::new(), "has no samples"),
+        (Samples::new().operations(prices), "have no query"),
+        (samples(|_| Vec::new()), "no operation for a client"),
+        (samples(|_| vec![Op::Restock(0), Op::SoldOut]), "no client can send the sample SoldOut"),
+        (samples(|_| vec![Op::Weigh(-1.0)]), "nothing to compare"),
+        (Samples::new().model(model("blind").client([Request::Update(Op::Touch)])), "has no query"),
+    ];
+
+    for (samples, expected) in cases {
+        let found = samples.find_mistake();
+
+        assert!(
+            matches!(&found, Err(Failure::Description(why)) if why.contains(expected)),
+            "{found:?}"
+        );
+    }
+}
