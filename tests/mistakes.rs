@@ -26,12 +26,14 @@ enum Bug {
     FloatSum,
     ClockInSeconds,
     ClockInDays,
+    ClockInCondition,
     RandomNumber,
     Overflow,
     ExpectAfterRemoval,
     AnswerOnInitialValue,
     NoMergeDuplicate,
     IgnoresSoFar,
+    SeatByCount,
     ForcedReset,
     HashOrderInOperation,
     HashOrderInAnswer,
@@ -89,6 +91,7 @@ pub enum Op {
     Reserve(String),
     Reserved(u8, String),
     SoldOut,
+    Release(u8),
     Nothing,
 }
 
@@ -122,6 +125,7 @@ impl Service for Inventory {
                 self.touched = self.touched.max(match BUG.get() {
                     Bug::ClockInSeconds => clock() % 1_000,
                     Bug::ClockInDays => clock() / 86_400,
+                    Bug::ClockInCondition => (clock() * 1_000 < update.time_ms + 60_000).into(),
                     Bug::RandomNumber => RandomState::new().hash_one(0) % 2,
                     _ => update.time_ms,
                 });
@@ -145,6 +149,7 @@ impl Service for Inventory {
             Op::Tag(tags) => self.tags.extend(tags.keys().min().cloned()),
             Op::Reset => self.stock = 0,
             Op::Reserved(seat, guest) => drop(self.seats.insert(*seat, guest.clone())),
+            Op::Release(seat) => drop(self.seats.remove(seat)),
             Op::SoldOut => self.refusals += u8::from(has(Bug::RefusalWithEffect)),
             Op::Create(_) | Op::Reserve(_) | Op::Nothing => {}
         }
@@ -163,21 +168,22 @@ impl Service for Inventory {
     fn order(op: &Op) -> Order {
         match op {
             Op::Reset if !has(Bug::ForcedReset) => Order::Immediate,
-            Op::Reset | Op::Reserve(_) | Op::Nothing => Order::Forced,
+            Op::Reset | Op::Reserve(_) | Op::Release(_) | Op::Nothing => Order::Forced,
             _ => Order::Causal,
         }
     }
 
     fn decide(&self, so_far: &[Op], op: &Op) -> Op {
         let Op::Reserve(guest) = op else { return op.clone() };
-        let earlier =
-            so_far.iter().filter(|op| matches!(op, Op::Reserved(..)) && !has(Bug::IgnoresSoFar));
-        let seat = (self.seats.len() + earlier.count()) as u8;
-        if seat < SEATS && !has(Bug::DeclinesEverything) {
-            Op::Reserved(seat, guest.clone())
-        } else {
-            Op::SoldOut
-        }
+        let is_taken = |seat: &u8| {
+            let is_given = |op: &Op| matches!(op, Op::Reserved(given, _) if given == seat);
+            self.seats.contains_key(seat) || so_far.iter().any(is_given) && !has(Bug::IgnoresSoFar)
+        };
+        let free =
+            (0..SEATS).find(|seat| !is_taken(seat)).filter(|_| !has(Bug::DeclinesEverything));
+        let counted = || (0..SEATS).filter(is_taken).count() as u8;
+        let seat = free.map(|free| if has(Bug::SeatByCount) { counted() } else { free });
+        seat.map_or(Op::SoldOut, |seat| Op::Reserved(seat, guest.clone()))
     }
 
     fn refusal(decided: &Op) -> Option<String> {
@@ -276,8 +282,9 @@ fn tags(_: &Inventory) -> Vec<Op> {
         .into()
 }
 
-fn seats(_: &Inventory) -> Vec<Op> {
-    vec![Op::Reserve("ann".into()), Op::Reserve("bob".into())]
+fn seats(inventory: &Inventory) -> Vec<Op> {
+    let releases = inventory.seats.keys().copied().map(Op::Release);
+    [Op::Reserve("ann".into()), Op::Reserve("bob".into())].into_iter().chain(releases).collect()
 }
 
 fn samples(operations: Operations) -> Samples<Inventory> {
@@ -296,11 +303,12 @@ fn mistake_in(samples: Samples<Inventory>) -> Mistake {
 
 #[test]
 fn each_mistake_is_found_and_named() {
-    let cases: [(Bug, Operations, Mistake); 21] = [
+    let cases: [(Bug, Operations, Mistake); 22] = [
         (Bug::Assignment, prices, Mistake::Commutativity),
         (Bug::FloatSum, weights, Mistake::Commutativity),
         (Bug::ClockInSeconds, numbers, Mistake::Determinism),
         (Bug::ClockInDays, numbers, Mistake::Clock),
+        (Bug::ClockInCondition, numbers, Mistake::Clock),
         (Bug::RandomNumber, numbers, Mistake::Determinism),
         (Bug::Overflow, numbers, Mistake::Panic),
         (Bug::ExpectAfterRemoval, items, Mistake::Panic),
@@ -333,6 +341,42 @@ fn correct_service_with_hash_maps_and_floats_passes() {
     for operations in [numbers, prices, weights, items, tags, seats] {
         assert_eq!(samples(operations).check().notes, Vec::<String>::new());
     }
+}
+
+#[test]
+fn value_with_a_nan_passes() {
+    let operations =
+        |_: &Inventory| vec![Op::Weigh(f64::NAN), Op::SetPrice(1), Op::Create("nail".into())];
+    BUG.set(Bug::FloatSum);
+
+    samples(operations).check();
+}
+
+/// The mistake needs four updates: two reservations, a release of the first seat, and a further reservation.
+#[test]
+fn random_histories_find_a_longer_mistake() {
+    let operations = |inventory: &Inventory| {
+        [numbers, prices, seats].iter().flat_map(|list| list(inventory)).collect()
+    };
+    let is_free_when_given = |_: &Inventory, all: &[Completed<Op>]| {
+        let mut taken = BTreeSet::new();
+        all.iter().all(|update| match &update.outcome {
+            Ok(Op::Reserved(seat, _)) => taken.insert(*seat),
+            Ok(Op::Release(seat)) => taken.remove(seat) || !taken.contains(seat),
+            _ => true,
+        })
+    };
+    let mut samples =
+        samples(operations).updates(2).finally("no seat is given twice", is_free_when_given);
+    samples.random_histories = None;
+    BUG.set(Bug::SeatByCount);
+
+    let found = samples.find_mistake();
+
+    assert!(
+        matches!(&found, Err(Failure::Mistake(found)) if found.mistake == Mistake::Finally),
+        "{found:?}"
+    );
 }
 
 #[test]

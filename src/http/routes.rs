@@ -72,7 +72,7 @@ pub fn routes<S: Service>(
         .route("/v1/replicas", get(replicas::<S>))
         .route(
             "/v1/openapi.json",
-            get(|_: Rights| async { document("application/json", strict::DESCRIPTION) }),
+            get(|_: Rights| async { document("application/json", description::<S>()) }),
         )
         .fallback(unknown)
         .method_not_allowed_fallback(method)
@@ -82,8 +82,19 @@ pub fn routes<S: Service>(
         .route_layer(from_fn_with_state(cluster, seen::delete_lost_cookies))
 }
 
-fn document(kind: &'static str, text: &'static str) -> impl IntoResponse {
+fn document(kind: &'static str, text: impl IntoResponse) -> impl IntoResponse {
     ([(CONTENT_TYPE, kind)], text)
+}
+
+/// Returns the description of the API, with the operations and the queries of the service.
+fn description<S: Service>() -> String {
+    let mut api: serde_json::Value = strict::DESCRIPTION.parse().expect("the description is JSON");
+    for (path, part) in [("/v1/update", "operation"), ("/v1/query", "query")] {
+        let lines = crate::wire::Schema::of::<S>().lines_of(part).join("\n");
+        api["paths"][path]["post"]["description"] =
+            format!("The service {} has:\n```\n{lines}\n```", S::name()).into();
+    }
+    format!("{api:#}\n")
 }
 
 async fn update<S: Service>(State(api): Api<S>, rights: Rights, request: Request) -> Result {

@@ -200,7 +200,7 @@ impl<S: Service> Samples<S> {
         self
     }
 
-    /// Sets the number of random histories, which are longer than the scripts. The default is 100.
+    /// Sets the number of random histories, which are longer than the scripts. The default is 300.
     pub fn random_histories(mut self, histories: u64) -> Self {
         self.random_histories = Some(histories);
         self

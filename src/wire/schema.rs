@@ -37,6 +37,11 @@ impl Schema {
         }
     }
 
+    /// Returns the lines that describe one type of the service: `value`, `operation`, `query` or `answer`.
+    pub fn lines_of(&self, part: &str) -> Vec<String> {
+        self.to_string().lines().filter(|line| line.starts_with(part)).map(str::to_owned).collect()
+    }
+
     /// Returns the schema of an erased service.
     pub(crate) fn of_table(table: &ServiceTable) -> Self {
         Self::cached(table.type_id, table.version, table.describe)

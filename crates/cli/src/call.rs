@@ -163,9 +163,7 @@ fn requests_help(heading: &str, (own, other): (&str, &str), part: &str) -> Strin
 
 /// Returns the structure of the operations or the queries of the selected service, and its samples.
 fn json_forms(part: &str) -> Vec<String> {
-    let schema = Schema::of::<ErasedService>().to_string();
-    let mut lines: Vec<_> =
-        schema.lines().filter(|line| line.starts_with(part)).map(str::to_owned).collect();
+    let mut lines = Schema::of::<ErasedService>().lines_of(part);
     let samples = ErasedService::samples();
     let examples: Vec<_> = if part == "query" {
         samples.queries.iter().map(render_json).collect()

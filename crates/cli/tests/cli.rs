@@ -258,7 +258,7 @@ fn every_command_prints_its_result_as_json() {
     let mut one = One::serving::<Store>();
     let put = ["update", "put", "k", "v", "--json"];
     let updated = objects(&one, &put).remove(0);
-    assert_eq!(fields(&updated), ["id", "position", "remark", "token", "ts"]);
+    assert_eq!(fields(&updated), ["id", "outcome", "position", "remark", "token", "ts"]);
     assert_eq!(updated["ts"], json!([1]));
     let token = updated["token"].as_str().unwrap();
     let [answer] = &objects(&one, &["query", "get", "k", "--token", token, "--json"])[..] else {

@@ -157,6 +157,15 @@ fn update_with_a_key_has_the_time_of_its_client() {
 }
 
 #[test]
+fn description_lists_the_operations_of_the_service() {
+    let api = cluster(1).ask(0, "GET openapi.json", &[], "").body;
+
+    let listed = api["paths"]["/v1/update"]["post"]["description"].as_str().unwrap();
+
+    assert!(listed.contains("operation.Enter.amount"), "{listed}");
+}
+
+#[test]
 fn key_needs_the_same_token_in_a_header() {
     let cluster = cluster(1);
     let send =

@@ -399,9 +399,20 @@ impl Data for () {
     fn merge_duplicate(&mut self, _: RequestId, _: &Timestamp) {}
 }
 
-/// A set in which additions win over concurrent removals: [`Map::entry`] adds an element, [`Map::remove`]
-/// removes it.
+/// A set in which additions win over concurrent removals. It has all methods of [`Map`].
 pub type Set<T> = Map<T, ()>;
+
+impl<T: Datum + Ord> Set<T> {
+    /// Adds an element.
+    pub fn insert<Op>(&mut self, update: AppliedUpdate<'_, Op>, element: T) {
+        self.entry(update, element);
+    }
+
+    /// Returns whether the set has an element.
+    pub fn contains(&self, element: &T) -> bool {
+        self.0.contains_key(element)
+    }
+}
 
 /// Implements [`Data`] for a structure whose fields implement it.
 ///

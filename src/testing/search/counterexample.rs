@@ -95,8 +95,9 @@ impl Mistake {
             Self::Commutativity => (
                 "concurrent updates do not commute",
                 "Replicas apply concurrent updates in any order. Keep an assigned value in a \
-                 `chinwag::data::Register`, and add integers instead of `f64`. If the effect of an operation \
-                 depends on the value, make it an ordered one with `Service::order`.",
+                 `chinwag::data::Register`, and add integers instead of `f64`. If `apply` tests a \
+                 condition on the value, remove that, or make the operation an ordered one with \
+                 `Service::order`.",
             ),
             Self::ForcedCommutativity => (
                 "a forced update does not commute with a concurrent causal one",

@@ -24,6 +24,8 @@ pub struct Operation {
     /// The same operation in the earlier version, if a client of that version has sent it.
     pub old: Option<ErasedOp>,
     pub order: Order,
+    /// The name of the variant of `op`, or nothing if its type is no enum.
+    pub kind: String,
     /// The encoding of `op`.
     pub bytes: Vec<u8>,
     hash: u64,
@@ -70,7 +72,11 @@ impl Operation {
         let bytes = encoding::encode_sorted::<ErasedService, _>(&op)?;
         let of_old = old.as_ref().map(encoding::encode_sorted::<ErasedService, _>).transpose()?;
         let hash = mix(xxh3_64(&bytes), of_old.map_or(0, |bytes| xxh3_64(&bytes)));
-        Ok(Self { op, old, order, bytes, hash })
+        let text = format!("{op:?}");
+        let is_named = text.starts_with(char::is_uppercase);
+        let kind =
+            text.chars().take_while(|c| is_named && (c.is_alphanumeric() || *c == '_')).collect();
+        Ok(Self { op, old, order, kind, bytes, hash })
     }
 }
 

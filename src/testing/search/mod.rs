@@ -23,7 +23,7 @@ mod values;
 pub use counterexample::{Counterexample, Mistake};
 
 use self::{
-    history::{History, RECORDS_MAX, View, merged},
+    history::{History, RECORDS_MAX, Record, View, merged},
     replay::Subject,
     scripts::{Decisions, Scripts},
     values::{Findings, Values},
@@ -58,11 +58,16 @@ const UPDATES_WANTED_MAX: usize = 6;
 const KEPT_HISTORIES_MAX: usize = 2_000_000;
 
 /// The number of random histories, unless the samples have another one.
-const RANDOM_HISTORIES: u64 = 100;
+const RANDOM_HISTORIES: u64 = 300;
 
 /// The number of records in a random history, and how many of them can be repetitions.
 const RANDOM_RECORDS: usize = 12;
 const RANDOM_REPETITIONS_MAX: usize = 3;
+
+/// One random history in this number has all kinds of operations. The others are shorter and have two or
+/// three kinds, which then meet more often.
+const ALL_KINDS_ONE_IN: u64 = 6;
+const FEW_KINDS_RECORDS: usize = 8;
 
 /// Everything that a check has tried without finding a mistake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -313,20 +318,22 @@ impl Check<'_> {
         scripts.repetitions_max = RANDOM_REPETITIONS_MAX;
         let name = "random histories";
         let mut random = Gen::from_size_and_seed(RANDOM_RECORDS, 0);
-        for _ in 0..histories {
+        let all_kinds: Vec<_> = self.decisions.sent_kinds.iter().cloned().collect();
+        for number in 0..histories {
             self.check_limits(name, 0)?;
+            let mut kinds = BTreeSet::from_iter(&all_kinds);
+            let mut length = RANDOM_RECORDS;
+            if number % ALL_KINDS_ONE_IN != 0 {
+                kinds = (0..3).filter_map(|_| random.choose(&all_kinds)).collect();
+                length = FEW_KINDS_RECORDS;
+            }
             let mut history = History::new(REPLICAS);
-            for _ in 0..RANDOM_RECORDS {
+            for _ in 0..length {
                 let records = scripts.next_records(&history, &some_views(&history, &mut random))?;
-                let (repeated, new): (Vec<_>, _) = records
-                    .into_iter()
-                    .partition(|record| history.has_update(history.all(), record.id));
-                let is_repeated =
-                    !repeated.is_empty() && random.choose(&[0, 1, 2, 3, 4, 5]) == Some(&0);
-                let Some(record) = random.choose(if is_repeated { &repeated } else { &new }) else {
+                let Some(record) = any_record(&history, records, &kinds, &mut random) else {
                     break;
                 };
-                history = history.with(record.clone());
+                history = history.with(record);
                 scripts.values.judge(&history, true)?;
             }
         }
@@ -434,6 +441,30 @@ fn require_reached(
         }
     }
     Ok(())
+}
+
+/// Chooses the next record of a random history: sometimes a repetition, and otherwise an operation of one of
+/// these kinds, if there is any.
+fn any_record(
+    history: &History,
+    records: Vec<Record>,
+    kinds: &BTreeSet<&String>,
+    random: &mut Gen,
+) -> Option<Record> {
+    let (repeated, new): (Vec<_>, Vec<_>) =
+        records.iter().partition(|record| history.has_update(history.all(), record.id));
+    if !repeated.is_empty() && random.choose(&[0, 1, 2, 3, 4, 5]) == Some(&0) {
+        return random.choose(&repeated).copied().cloned();
+    }
+    let possible: BTreeSet<_> = new.iter().map(|record| &record.sent.kind).collect();
+    let mut wanted: Vec<_> = possible.intersection(kinds).collect();
+    if wanted.is_empty() {
+        wanted.extend(&possible);
+    }
+    let kind = random.choose(&wanted)?;
+    let of_kind: Vec<_> =
+        new.iter().copied().filter(|record| record.sent.kind == ***kind).collect();
+    random.choose(&of_kind).copied().cloned()
 }
 
 /// Returns the whole history, and two random parts of it.

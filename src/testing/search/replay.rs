@@ -6,7 +6,7 @@ use crate::{
         self, DataError,
         erased::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, Migration},
     },
-    types::{Service, ServicePanic, Timestamp},
+    types::{Datum, Service, ServicePanic, Timestamp},
 };
 use std::rc::Rc;
 
@@ -167,8 +167,13 @@ pub fn first_difference(one: &[ErasedAnswer], other: &[ErasedAnswer]) -> Option<
     one.iter().zip(other).position(|(one, other)| !is_same(one, other))
 }
 
-/// Compares two answers or values. A NaN equals nothing, so data with one are compared as text.
-#[expect(clippy::eq_op, reason = "this finds a NaN")]
-pub fn is_same<T: PartialEq + std::fmt::Debug>(one: &T, other: &T) -> bool {
-    one == other || one != one && format!("{one:?}") == format!("{other:?}")
+/// Compares two answers or values. A NaN equals nothing, so data with one are compared by their encodings.
+pub fn is_same<T: Datum>(one: &T, other: &T) -> bool {
+    let encoded = |data| encoding::encode_sorted::<ErasedService, T>(data).ok();
+    one == other || has_nan(one) && encoded(one) == encoded(other)
+}
+
+#[expect(clippy::eq_op, reason = "only a NaN differs from itself")]
+fn has_nan<T: PartialEq>(data: &T) -> bool {
+    data != data
 }

@@ -237,8 +237,9 @@ impl Scripts {
                  unreachable replica would block all updates"
             )));
         }
-        self.decisions.sent_kinds.insert(kind_of(&op));
-        self.storable(path, op, old, order)
+        let operation = self.storable(path, op, old, order)?;
+        self.decisions.sent_kinds.insert(operation.kind.clone());
+        Ok(operation)
     }
 
     fn storable(
@@ -353,13 +354,14 @@ impl Scripts {
             && ErasedService::fence().as_ref() != Some(op)
             && validate::<ErasedService>(op).is_ok()
         {
-            self.decisions.sendable.entry(kind_of(op)).or_insert_with(path);
+            self.decisions.sendable.entry(record.decided.kind.clone()).or_insert_with(path);
         }
         Ok(())
     }
 
-    /// Fails if `decide` accepts an update without regard to an earlier one in the same proposal, although
-    /// that one changes the decision when it is applied.
+    /// Fails if `decide` ignores an earlier update of the same proposal, and so accepts an update that it
+    /// would decline after that one, or gives two equal requests the same thing. A decision that is only more
+    /// cautious than necessary passes.
     fn test_proposal(
         &mut self,
         history: &History,
@@ -370,7 +372,12 @@ impl Scripts {
         let together = &record.decided.op;
         let after = history.view_from(record.prev.clone());
         let apart = self.decide(history, &after, &[], sent)?.decided;
-        if is_same(&apart.op, together) || ErasedService::refusal(together).is_some() {
+        let is_given_twice = proposal.iter().any(|earlier| {
+            earlier.sent.bytes == record.sent.bytes && earlier.decided.bytes == record.decided.bytes
+        });
+        let is_harmful = is_given_twice || ErasedService::refusal(&apart.op).is_some();
+        if !is_harmful || is_same(&apart.op, together) || ErasedService::refusal(together).is_some()
+        {
             return Ok(());
         }
         let alone = self.values.node(history, leader.set)?;
@@ -439,11 +446,4 @@ fn dependencies_of(update: &Planned, history: &History, views: &[View]) -> Vec<T
 
 fn time_ms(earlier_records: u64) -> u64 {
     FIRST_TIME_MS + 1_000 * earlier_records
-}
-
-/// Returns the name of the variant of an operation.
-pub fn kind_of(op: &ErasedOp) -> String {
-    let text = format!("{op:?}");
-    let is_named = text.starts_with(char::is_uppercase);
-    text.chars().take_while(|c| is_named && (c.is_alphanumeric() || *c == '_')).collect()
 }

@@ -2,11 +2,11 @@
 
 use super::{
     Failure,
-    counterexample::{Counterexample, Mistake, short},
+    counterexample::{Counterexample, Mistake, Run, short},
     history::Record,
-    replay::{Event, Path, Subject, first_difference, is_same},
+    replay::{Event, Path, Subject, first_difference},
 };
-use crate::encoding::erased::ErasedAnswer;
+use crate::encoding::erased::{ErasedAnswer, ErasedService};
 use std::{
     rc::Rc,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
@@ -22,6 +22,13 @@ const UNITS_NS: [u128; 7] =
 /// A number counts as the present time if it differs by less than this.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(600);
 
+/// Shifts that move the times of a script from 2001 to 2011, and to 2201.
+const SHIFTS_MS: [u64; 2] = [10 * YEAR_MS, 200 * YEAR_MS];
+const YEAR_MS: u64 = 365 * 86_400_000;
+
+/// A number from this one on can be a time in seconds, which a service may compare with that of an update.
+const TIME_MIN: u128 = 1_000_000_000;
+
 /// Computes the first values of a search again, once the clock has moved since the search `began`.
 pub fn test_early_values(
     subject: &Subject,
@@ -30,71 +37,109 @@ pub fn test_early_values(
 ) -> Result<(), Failure> {
     std::thread::sleep(CLOCK_STEP.saturating_sub(began.elapsed()));
     for (path, answers) in early {
-        let events = path.events();
-        let value = subject.replay(&events);
-        let value = value.map_err(|why| Counterexample::of_trouble(subject, &events, why))?;
-        let run = (events, answers.clone());
+        let run = (path.events(), answers.clone());
+        let value = subject.replay(&run.0);
+        let value = value.map_err(|why| Counterexample::of_trouble(subject, &run.0, why))?;
         let is_equal =
             subject.answers(&value).is_ok_and(|now| first_difference(answers, &now).is_none());
         if !is_equal && let Some(failure) = Counterexample::of_chance(subject, &run) {
             return Err(failure);
         }
-        let events = &run.0;
-        // Waiting cannot find a clock that counts minutes or days, but its numbers are conspicuous.
-        let mut ops = events
-            .iter()
-            .filter_map(Event::record)
-            .map(|record| format!("{:?}", record.decided.op));
-        if let Some(time) = present_time_in(&format!("{value:?} {answers:?}"))
-            && ops.all(|op| present_time_in(&op).is_none())
-        {
-            let seen = vec![
-                format!("The value is {}.", short(&value)),
-                format!("{time} is the present time."),
-            ];
-            return Err(Counterexample::new(Mistake::Clock, events, seen).into());
+        if let Some(seen) = stored_clock(&run, &value).or_else(|| compared_clock(subject, &run)) {
+            return Err(Counterexample::new(Mistake::Clock, &run.0, seen).into());
         }
-        let wider = subject.replay(&with_new_member(events));
-        if let (Ok(wider), Ok(again)) = (wider, subject.replay(events))
-            && !is_same(&value, &wider)
-            && is_same(&value, &again)
-            && subject.replay(events).is_ok_and(|third| is_same(&value, &third))
-            && format!("{value:?}").len() != format!("{wider:?}").len()
-        {
-            let seen = vec![
-                format!("The value is {}.", short(&value)),
-                format!("With one more member, it is {}.", short(&wider)),
-            ];
-            return Err(Counterexample::new(Mistake::TimestampLength, events, seen).into());
+        if let Some(seen) = stored_length(subject, &run.0, &value) {
+            return Err(Counterexample::new(Mistake::TimestampLength, &run.0, seen).into());
         }
     }
     Ok(())
 }
 
-/// Returns the same events, in which the timestamps of the second half have one more entry.
-fn with_new_member(events: &[Event]) -> Vec<Event> {
+/// Looks for the present time in a value, because waiting cannot find a clock that counts minutes or days.
+fn stored_clock((events, answers): &Run, value: &ErasedService) -> Option<Vec<String>> {
+    let time = present_time_in(&format!("{value:?} {answers:?}"), &operations_of(events))?;
+    Some(vec![format!("The value is {}.", short(value)), format!("{time} is the present time.")])
+}
+
+/// Finds a service that compares the time of an update with its own clock: the answers stay the same for any
+/// time in the past, but not for one in the future.
+fn compared_clock(subject: &Subject, (events, answers): &Run) -> Option<Vec<String>> {
+    let texts = format!("{} {:?}", operations_of(events), subject.queries);
+    if numbers_in(&texts).any(|number| number >= TIME_MIN) {
+        return None;
+    }
+    let [past, future] = SHIFTS_MS.map(|shift| {
+        let shifted = changed(events, 0, |record| record.time_ms += shift);
+        subject.replay(&shifted).and_then(|value| subject.answers(&value)).ok()
+    });
+    let future = future?;
+    let place = first_difference(answers, &future)?;
+    first_difference(answers, &past?).is_none().then(|| {
+        let query = short(&subject.queries[place]);
+        vec![
+            format!(
+                "If these updates are made in the past, {query} answers {}.",
+                short(&answers[place])
+            ),
+            format!("If they are made in the future, it answers {}.", short(&future[place])),
+        ]
+    })
+}
+
+/// Finds a value that changes if the timestamps of the second half of its updates have one more entry.
+fn stored_length(
+    subject: &Subject,
+    events: &[Event],
+    value: &ErasedService,
+) -> Option<Vec<String>> {
+    let widen = |record: &mut Record| {
+        let entries = record.ts.len() + 1;
+        record.prev = record.prev.widened(entries);
+        record.ts = record.ts.widened(entries);
+    };
+    let wider = subject.replay(&changed(events, events.len() / 2, widen)).ok()?;
+    // A value can also differ by chance, for example in the order of a list that `answer` sorts.
+    let is_longer = format!("{wider:?}").len() > format!("{value:?}").len();
+    let is_stable = || (0..2).all(|_| subject.replay(events).is_ok_and(|again| again == *value));
+    (*value != wider && is_longer && is_stable()).then(|| {
+        vec![
+            format!("The value is {}.", short(value)),
+            format!("With one more member, it is {}.", short(&wider)),
+        ]
+    })
+}
+
+/// Returns the same events with changed records, from the event `first` on.
+fn changed(events: &[Event], first: usize, change: impl Fn(&mut Record)) -> Vec<Event> {
     let mut events = events.to_vec();
-    let half = events.len() / 2;
-    for event in &mut events[half..] {
+    for event in &mut events[first..] {
         if let Event::Apply(record) | Event::Repeat(record) = event {
-            let entries = record.ts.len() + 1;
-            let prev = record.prev.widened(entries);
-            *record =
-                Rc::new(Record { prev, ts: record.ts.widened(entries), ..Record::clone(record) });
+            change(Rc::make_mut(record));
         }
     }
     events
 }
 
-/// Returns a number or a date in the text that stands for the present time.
-fn present_time_in(text: &str) -> Option<String> {
+fn operations_of(events: &[Event]) -> String {
+    let records = events.iter().filter_map(Event::record);
+    format!("{:?}", records.map(|record| &record.decided.op).collect::<Vec<_>>())
+}
+
+fn numbers_in(text: &str) -> impl Iterator<Item = u128> {
+    text.split(|c: char| !c.is_ascii_digit()).filter_map(|digits| digits.parse().ok())
+}
+
+/// Returns a number or a date in the text that stands for the present time, and cannot come from the
+/// operations.
+fn present_time_in(text: &str, operations: &str) -> Option<String> {
     let now = UNIX_EPOCH.elapsed().ok()?.as_nanos();
     let is_now = |number: u128| {
         UNITS_NS.iter().any(|unit| number.abs_diff(now / unit) <= CLOCK_TOLERANCE.as_nanos() / unit)
     };
-    let mut numbers = text.split(|c: char| !c.is_ascii_digit());
-    let number = numbers.find(|digits| digits.parse().is_ok_and(is_now)).map(str::to_owned);
-    number.or_else(|| today().filter(|date| text.contains(date)))
+    let largest = numbers_in(operations).max().unwrap_or(0);
+    let number = numbers_in(text).find(|number| is_now(*number) && *number / 10 > largest);
+    let date = || today().filter(|date| text.contains(date) && !operations.contains(date));
+    number.map(|number| number.to_string()).or_else(date)
 }
 
 /// Returns the date in UTC, such as `2026-12-27`.
@@ -115,8 +160,9 @@ mod tests {
         let texts = [seconds / 60, seconds * 1_000, seconds - 86_400, 7]
             .map(|n| format!("Item {{ at: {n} }}"));
 
-        let found = texts.map(|text| present_time_in(&text).is_some());
+        let found = texts.map(|text| present_time_in(&text, "[Add(5)]").is_some());
 
         assert_eq!(found, [true, true, false, false]);
+        assert_eq!(present_time_in(&seconds.to_string(), &format!("[Add({})]", seconds / 2)), None);
     }
 }
