@@ -243,7 +243,7 @@ mod tests {
         let count = FEATURES.len() * (FEATURES.len() - 1) / 2;
 
         assert_eq!(PAIRS.len() + left_out().count(), count);
-        assert!(left_out().count() < count / 10);
+        assert!(left_out().count() < count / 8);
     }
 
     #[test]

@@ -235,7 +235,7 @@ pub const REMOVE_TWICE: Model = Model {
     changes: Changes::of(&[Expel(0).at(2), Expel(1).at(2).after(1)])
         .with_gossip(&[(1, 2)])
         .with_prompt_votes(),
-    expected_size: (1, 1),
+    expected_size: (10, 5),
     ..DEFAULTS
 };
 
@@ -269,7 +269,7 @@ pub const RECOVER_FOUR: Model = Model {
     changes: Changes::of(&[Recover(&[2, 3]).at(2), Recover(&[2, 3]).at(3)])
         .with_gossip(&[(0, 3), (3, 2)])
         .with_prompt_votes(),
-    expected_size: (1, 1),
+    expected_size: (302, 12),
     ..REMOVE_THREE
 };
 
