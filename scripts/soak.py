@@ -32,7 +32,7 @@ def main():
         replicas = [start(work, i) for i in range(3)]
         call(work, "update", "--session", f"{work}/idle", "add", "1")
         load = subprocess.Popen([CHINWAG, "bench", "update", "--config", f"{work}/cluster.toml", "--replica", "0",
-                                 "--new-sessions", "--clients", CLIENTS, "--seconds", "3600"], stdout=subprocess.DEVNULL)
+                                 "--new-sessions", "--clients", CLIENTS, "--seconds", "86400"], stdout=subprocess.DEVNULL)
         rows = soak(work, replicas, load)
         write_table(rows)
         draw(rows)

@@ -107,13 +107,16 @@ pub enum Failure {
     CutOff(String),
 }
 
+/// Gets each finished search with its duration.
+pub type Progress<'a> = &'a mut dyn FnMut(&Searched, Duration);
+
 /// The limits of a check, and its progress.
 #[derive(Default)]
 pub struct Options<'a> {
     /// When to give up.
     pub deadline: Option<Instant>,
-    /// Gets each finished search with its duration.
-    pub on_searched: Option<&'a mut dyn FnMut(&Searched, Duration)>,
+    /// The receiver of the progress.
+    pub on_searched: Option<Progress<'a>>,
 }
 
 impl From<Counterexample> for Failure {

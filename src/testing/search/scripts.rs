@@ -38,7 +38,7 @@ pub struct Scripts {
 
 enum Source {
     /// The samples, and those of the earlier version.
-    Generated(Samples<ErasedService>, Option<Samples<ErasedService>>),
+    Generated(Samples<ErasedService>, Option<Box<Samples<ErasedService>>>),
     /// The updates of each client of a model.
     Fixed(Vec<Vec<Planned>>),
 }
@@ -78,7 +78,7 @@ impl Scripts {
         samples: Samples<ErasedService>,
         old: Option<Samples<ErasedService>>,
     ) -> Self {
-        let source = Source::Generated(samples, old);
+        let source = Source::Generated(samples, old.map(Box::new));
         Self { values, source, repetitions_max: 1, decisions: Decisions::default() }
     }
 
