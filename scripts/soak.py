@@ -26,14 +26,12 @@ def main():
         subprocess.run(["cargo", "build", "--quiet", "--release", "--bin", "chinwag"], cwd=ROOT, check=True)
     os.makedirs(PICTURE, exist_ok=True)
     work = tempfile.mkdtemp(dir=PICTURE)  # Avoid /tmp, because it may be in memory.
-    replicas, load = [], None
+    replicas, loads = [], []
     try:
         write_configurations(work)
         replicas = [start(work, i) for i in range(3)]
         call(work, "update", "--session", f"{work}/idle", "add", "1")
-        load = subprocess.Popen([CHINWAG, "bench", "update", "--config", f"{work}/cluster.toml", "--replica", "0",
-                                 "--new-sessions", "--clients", CLIENTS, "--seconds", "86400"], stdout=subprocess.DEVNULL)
-        rows = soak(work, replicas, load)
+        rows = soak(work, replicas, loads)
         write_table(rows)
         draw(rows)
         call(work, "update", "--session", f"{work}/idle", "add", "1")
@@ -42,8 +40,8 @@ def main():
         print(f"{rows[-1][1]:,} sessions in {rows[-1][0]:.0f} s; all sums are exact, and the idle session continues")
         judge(rows)
     finally:
-        for process in replicas + [load]:
-            if process and process.poll() is None:
+        for process in replicas + loads:
+            if process.poll() is None:
                 process.kill()
         shutil.rmtree(work)
 
@@ -66,15 +64,23 @@ def start(work, i):
                             stderr=open(f"{PICTURE}/rm{i}.log", "w" if new else "a"))
 
 
+def start_load(work):
+    return subprocess.Popen([CHINWAG, "bench", "update", "--config", f"{work}/cluster.toml", "--replica", "0",
+                             "--new-sessions", "--clients", CLIENTS, "--seconds", "3600"], stdout=subprocess.DEVNULL)
+
+
 def call(work, command, *words, check=True):
     words = [CHINWAG, command, "--config", f"{work}/cluster.toml", *words]
     return subprocess.run(words, stdout=subprocess.PIPE, text=True, check=check).stdout
 
 
-def soak(work, replicas, load):
+def soak(work, replicas, loads):
     """Samples each second until all logs are empty: time, sessions, and each member's memory, disk and log."""
     rows, began, away, ended = [], time.time(), False, None
     while True:
+        # One load runs for an hour at most.
+        if not ended and (not loads or loads[-1].poll() == 0):
+            loads.append(start_load(work))
         time.sleep(1)
         status = ask(work)
         held = sum(status[0]["replica_ts"]) if status[0] else rows[-1][1]
@@ -89,10 +95,10 @@ def soak(work, replicas, load):
             away = True
         if away and held >= UNTIL and replicas[2].returncode == -9:
             replicas[2] = start(work, 2)
-        if not ended and load.poll() is not None:
-            sys.exit("the load ended before all updates were made")
+        if not ended and loads[-1].poll():
+            sys.exit("the load has failed")
         if not ended and held >= SESSIONS:
-            load.kill()
+            loads[-1].kill()
             ended = now
         if ended and all(s and s["log"] == 0 for s in status) and len({str(s["value_ts"]) for s in status}) == 1:
             return rows
