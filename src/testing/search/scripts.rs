@@ -372,9 +372,10 @@ impl Scripts {
         let together = &record.decided.op;
         let after = history.view_from(record.prev.clone());
         let apart = self.decide(history, &after, &[], sent)?.decided;
-        let is_given_twice = proposal.iter().any(|earlier| {
-            earlier.sent.bytes == record.sent.bytes && earlier.decided.bytes == record.decided.bytes
-        });
+        // With several earlier updates, one can undo another.
+        let [earlier] = proposal else { return Ok(()) };
+        let is_given_twice = earlier.sent.bytes == record.sent.bytes
+            && earlier.decided.bytes == record.decided.bytes;
         let is_harmful = is_given_twice || ErasedService::refusal(&apart.op).is_some();
         if !is_harmful || is_same(&apart.op, together) || ErasedService::refusal(together).is_some()
         {
@@ -387,7 +388,7 @@ impl Scripts {
             return Ok(());
         }
         let mut events = path.events();
-        events.extend(proposal.iter().map(|earlier| Event::Apply(Rc::clone(earlier))));
+        events.push(Event::Apply(Rc::clone(earlier)));
         events.push(Event::Apply(Rc::new(record.clone())));
         let seen = vec![
             format!(
