@@ -204,7 +204,7 @@ struct Witnessed {
 impl Service for Witness {
     type Op = String;
     type Query = ();
-    type Answer = BTreeSet<(String, u8, BTreeSet<String>)>;
+    type Answer = BTreeSet<(String, BTreeSet<String>)>;
 
     fn apply(&mut self, update: AppliedUpdate<'_, String>) {
         let is_immediate = Self::order(update.op) == Order::Immediate;
@@ -238,12 +238,12 @@ impl Service for Witness {
     }
 
     fn answer(&self, (): &()) -> Self::Answer {
-        self.0.values().map(|own| (own.text.clone(), own.records, own.seen.clone())).collect()
+        self.0.values().map(|own| (own.text.clone(), own.seen.clone())).collect()
     }
 }
 
-/// Returns the answers that each search reaches. In a script, `q` is a query, and each other letter an
-/// update.
+/// Returns the answers that each search reaches, each with the update that has two records. In a script, `q` is
+/// a query, and each other letter an update.
 fn answers_of_both_searches(scripts: &[&str], has_repetition: bool) -> [BTreeSet<String>; 2] {
     let request = |letter| {
         if letter == 'q' { Request::Query(()) } else { Request::Update(String::from(letter)) }
@@ -252,10 +252,11 @@ fn answers_of_both_searches(scripts: &[&str], has_repetition: bool) -> [BTreeSet
         let reached = Arc::new(Mutex::new(BTreeSet::new()));
         let noted = Arc::clone(&reached);
         let mut described = model::<Witness>("both").replicas(2).always("is noted", move |value| {
-            let answer = value.answer(&());
-            let repetitions = answer.iter().filter(|(_, records, _)| *records > 1).count();
-            if !answer.is_empty() && repetitions <= has_repetition.into() {
-                noted.lock().unwrap().insert(format!("{answer:?}"));
+            let repeated = value.0.values().filter(|own| own.records > 1);
+            let repeated: Vec<_> = repeated.map(|own| &own.text).collect();
+            if !value.0.is_empty() && repeated.len() <= has_repetition.into() {
+                let answer = value.answer(&());
+                noted.lock().unwrap().insert(format!("{answer:?}, repeated: {repeated:?}"));
             }
             true
         });
