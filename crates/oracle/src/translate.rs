@@ -36,6 +36,8 @@ pub(crate) struct Names<S: Hashable> {
     serials: Vec<(ClientId, Vec<Serial>)>,
     /// The operations, ascending.
     ops: Vec<S::Op>,
+    /// The time of each update. The proved records have none, because only the service reads it.
+    times_ms: BTreeMap<RequestId, u64>,
 }
 
 impl<S: Hashable> Names<S> {
@@ -118,6 +120,7 @@ impl<S: Hashable> Names<S> {
     ) -> Self {
         let mut serials: BTreeMap<ClientId, BTreeSet<Serial>> = BTreeMap::new();
         let mut ops = BTreeSet::new();
+        let mut times_ms = BTreeMap::new();
         let mut name = |front_end, serial| {
             let zero = || BTreeSet::from([Serial::default()]);
             serials.entry(front_end).or_insert_with(zero).insert(serial);
@@ -131,6 +134,7 @@ impl<S: Hashable> Names<S> {
             name(update.id.front_end, update.id.serial);
             name(update.id.front_end, update.acknowledged);
             ops.insert(&update.op);
+            times_ms.insert(update.id, update.time_ms);
         }
         for id in ids {
             name(id.front_end, id.serial);
@@ -141,6 +145,7 @@ impl<S: Hashable> Names<S> {
         Self {
             serials: serials.into_iter().map(ranked).collect(),
             ops: ops.into_iter().cloned().collect(),
+            times_ms,
         }
     }
 
@@ -371,7 +376,8 @@ pub(crate) fn replay<S: Hashable>(
         let op = names.op(done.op).ok_or_else(unknown)?;
         let prev = timestamp(membership, &done.prev)?;
         let ts = timestamp(membership, &done.ts)?;
-        let update = AppliedUpdate { op, id, prev: &prev, ts: &ts, time_ms: 0 };
+        let time_ms = *names.times_ms.get(&id).ok_or_else(unknown)?;
+        let update = AppliedUpdate { op, id, prev: &prev, ts: &ts, time_ms };
         match done.origin {
             APPLY => value.apply(update),
             _ => value.merge_duplicate(update),
