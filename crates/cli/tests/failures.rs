@@ -417,6 +417,8 @@ fn garbage_flood_stops_neither_timers_nor_clients() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn query_flood_stops_neither_timers_nor_clients() {
     survives(false, |cluster, progress| {
+        // A recording makes each query slower as the value grows, until requests for the status time out.
+        cluster.stop_recording(0);
         let answered = || cluster.status(0).map_or(0, |status| status.queries);
         let before = answered();
         let front_end = ClientId(77);

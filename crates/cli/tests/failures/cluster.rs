@@ -86,6 +86,18 @@ impl Cluster {
         fs::write(self.path(&format!("rm{id}.toml")), toml_of(&config)).unwrap();
     }
 
+    /// Restarts a replica without its recording, which computes a digest of the whole value in each step.
+    pub fn stop_recording(&mut self, id: u16) {
+        let path = self.path(&format!("rm{id}.toml"));
+        let text = fs::read_to_string(&path).unwrap();
+        let others: Vec<_> = text.lines().filter(|line| !line.starts_with("record =")).collect();
+        assert_eq!(others.len() + 1, text.lines().count(), "{text}");
+        fs::write(path, others.join("\n")).unwrap();
+        self.kill(id);
+        self.run(id, false);
+        self.wait_until_ready();
+    }
+
     /// Returns the configuration with which a client or replica reaches the others through the network.
     pub fn as_seen_by(&self, end: End) -> Config {
         let door = |id| match End::Replica(id) {
