@@ -63,7 +63,7 @@ impl Service for Text {
 
     fn samples() -> Samples<Self> {
         let edits = |text: &Self, author: u64| {
-            let end = text.text().len() as u32;
+            let end = u32::try_from(text.text().len()).expect("a sampled text is short");
             let mut edits = vec![
                 text.edit(author, |text, change| text.insert(change, 0, &author.to_string())),
                 text.edit(author, |text, change| text.insert(change, end, "!")),
