@@ -242,8 +242,8 @@ impl Service for Witness {
     }
 }
 
-/// Returns the answers that each search reaches, each with the update that has two records. In a script, `q` is
-/// a query, and each other letter an update.
+/// Returns the answers that each search reaches, each with the update that has two records. In a script, `q`
+/// is a query, and each other letter an update.
 fn answers_of_both_searches(scripts: &[&str], has_repetition: bool) -> [BTreeSet<String>; 2] {
     let request = |letter| {
         if letter == 'q' { Request::Query(()) } else { Request::Update(String::from(letter)) }
