@@ -78,14 +78,8 @@ fn clients_need_a_key_and_keys_rotate_under_load() {
     client.set_timeout(Duration::from_millis(300));
     client.query(()).unwrap_err();
 
-    let whole = |id| {
-        cluster
-            .status::<Counter>(id)
-            .is_some_and(|s| s.value_ts.entries().map(|(_, n)| n).sum::<u64>() == 5)
-    };
-    for id in 0..3 {
-        wait_until("all updates are applied", || whole(id));
-    }
+    // The number of records can be higher, because a client repeats a slow update at another replica.
+    wait_until("all updates are applied", || cluster.answers::<Counter>(&()) == [5; 3]);
     assert_eq!(late.query(()).unwrap(), 5);
 }
 

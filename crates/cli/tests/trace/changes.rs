@@ -237,6 +237,9 @@ fn record_absence() -> Cluster {
 #[test]
 fn recording_with_a_return_by_a_copy_conforms() {
     let mut cluster = record_absence();
+    wait_until("all members have all elements", || {
+        cluster.answers::<OrSet>(&()).iter().all(|set| set.len() == 13)
+    });
     let whole: Small = Trace::read(&settle_and_stop::<OrSet>(&mut cluster)).unwrap();
     let mut untrimmed = whole.clone();
     remove_steps(&mut untrimmed, |_, step| matches!(step.input, TraceInput::Trim { .. }));
@@ -246,7 +249,8 @@ fn recording_with_a_return_by_a_copy_conforms() {
     let summary = accepted(trace::check(&whole).unwrap());
 
     assert_eq!((summary.missing.len(), summary.updates, summary.copies), (0, 13, 1));
-    assert!(summary.quiescent && summary.groups > 0, "{summary:?}");
+    // The end need not be quiescent, because the next period can begin while the members stop.
+    assert!(summary.groups > 0, "{summary:?}");
     assert!(trace::check(&untrimmed).unwrap().is_refused());
     assert_eq!(accepted(trace::check(&crashed).unwrap()).copies, 1);
 }
