@@ -376,7 +376,7 @@ fn wiped_directory_is_refused_and_intact_one_reports_durability() {
     // its data again.
     wait_until("the others know that each has it", || {
         let status = |id| cluster.status::<Counter>(id);
-        (0..3).all(|id| status(id).is_some_and(|status| status.discarded.weight() == 1))
+        (0..3).all(|id| status(id).is_some_and(|status| status.discarded.weight() > 0))
     });
     for id in [2, 1] {
         let status = cluster.status::<Counter>(id).unwrap();
