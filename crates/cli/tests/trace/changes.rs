@@ -12,7 +12,7 @@ use chinwag::{
     telemetry::{TraceInput, TraceOwner},
 };
 use chinwag_models::trace::{self, Checker, Conformance, End, Instrumented, Trace};
-use std::{num::NonZeroU64, path::Path, process::Stdio, sync::Arc, time::Duration};
+use std::{iter, num::NonZeroU64, path::Path, process::Stdio, sync::Arc, time::Duration};
 
 /// Starts a replica that joins through rm2 and records, with this data directory.
 fn join(cluster: &Cluster, directory: &str, address: &str) -> Process {
@@ -236,11 +236,16 @@ fn record_absence() -> Cluster {
 
 #[test]
 fn recording_with_a_return_by_a_copy_conforms() {
-    let mut cluster = record_absence();
-    wait_until("all members have all elements", || {
-        cluster.answers::<OrSet>(&()).iter().all(|set| set.len() == 13)
-    });
-    let whole: Small = Trace::read(&settle_and_stop::<OrSet>(&mut cluster)).unwrap();
+    // The next period can begin while the members stop. Such a recording must conform too, but its end is
+    // not quiescent.
+    let (_cluster, whole) = iter::repeat_with(|| {
+        let mut cluster = record_absence();
+        let whole: Small = Trace::read(&settle_and_stop::<OrSet>(&mut cluster)).unwrap();
+        (cluster, whole)
+    })
+    .take(4)
+    .find(|(_, whole)| accepted(trace::check(whole).unwrap()).quiescent)
+    .expect("one of four recordings has a quiescent end");
     let mut untrimmed = whole.clone();
     remove_steps(&mut untrimmed, |_, step| matches!(step.input, TraceInput::Trim { .. }));
     let mut crashed = whole.clone();
@@ -249,8 +254,7 @@ fn recording_with_a_return_by_a_copy_conforms() {
     let summary = accepted(trace::check(&whole).unwrap());
 
     assert_eq!((summary.missing.len(), summary.updates, summary.copies), (0, 13, 1));
-    // The end need not be quiescent, because the next period can begin while the members stop.
-    assert!(summary.groups > 0, "{summary:?}");
+    assert!(summary.quiescent && summary.groups > 0, "{summary:?}");
     assert!(trace::check(&untrimmed).unwrap().is_refused());
     assert_eq!(accepted(trace::check(&crashed).unwrap()).copies, 1);
 }
