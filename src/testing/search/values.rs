@@ -19,12 +19,19 @@ use crate::{
 };
 use std::{
     cell::RefCell,
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     rc::Rc,
 };
 
 /// Maximum number of sets whose values are kept. They are computed again if they are needed later.
 const NODES_MAX: usize = 40_000;
+
+/// Maximum number of further sets that have only one value. Such a value is cheap to compute again, and a
+/// search is fastest if these few stay in the cache of the processor.
+const RECENT_MAX: usize = 200;
+
+/// Maximum number of sets that are remembered to have only one value. They take up to 36 MiB.
+const CONFLUENT_MAX: usize = 3_500_000;
 
 /// Maximum number of unequal values with equal answers that are continued for one set.
 const VARIANTS_MAX: usize = 64;
@@ -53,6 +60,10 @@ pub struct Values {
     /// Whether all orders are tried. Otherwise each history gets a few.
     pub is_exhaustive: bool,
     nodes: HashMap<u64, Rc<Node>>,
+    /// The sets for which all orders have led to the same value. One order is enough to compute it again.
+    confluent: HashSet<u64>,
+    /// The latest values of confluent sets. `nodes` has those of the other sets.
+    recent: HashMap<u64, Rc<Node>>,
     /// Whether [`Service::settled`] has ever changed a value. Otherwise large sets do not call it.
     settles: bool,
     pub findings: Findings,
@@ -118,6 +129,8 @@ impl Values {
             old_queries: Vec::new(),
             is_exhaustive: true,
             nodes: HashMap::new(),
+            confluent: HashSet::new(),
+            recent: HashMap::new(),
             settles: false,
             findings: Findings::default(),
         }
@@ -127,6 +140,9 @@ impl Values {
     pub fn judge(&mut self, history: &History, is_complete: bool) -> Result<(), Failure> {
         if self.nodes.len() > NODES_MAX {
             self.nodes.clear();
+        }
+        if self.recent.len() > RECENT_MAX {
+            self.recent.clear();
         }
         let node = self.node(history, history.all())?;
         let of_end = self.properties.iter().filter(|_| is_complete);
@@ -149,9 +165,33 @@ impl Values {
     /// Returns the values after a set that has the dependencies of each of its records.
     pub fn node(&mut self, history: &History, set: Set) -> Result<Rc<Node>, Failure> {
         let key = history.key_of(set);
-        if let Some(node) = self.nodes.get(&key) {
+        if let Some(node) = self.recent.get(&key).or_else(|| self.nodes.get(&key)) {
             return Ok(Rc::clone(node));
         }
+        let node = Rc::new(if self.confluent.contains(&key) {
+            self.in_one_order(history, set)?
+        } else {
+            self.in_all_orders(history, set, key)?
+        });
+        let kept = if self.confluent.contains(&key) { &mut self.recent } else { &mut self.nodes };
+        kept.insert(key, Rc::clone(&node));
+        Ok(node)
+    }
+
+    /// Computes the only value of a set again, if possible from a value that is still kept.
+    fn in_one_order(&mut self, history: &History, set: Set) -> Result<Node, Failure> {
+        let last_ones = || history.members(history.last_ones(set)).rev();
+        let is_kept = |(bit, _): &(Set, _)| self.recent.contains_key(&history.key_of(set & !bit));
+        let last = last_ones().find(is_kept).or_else(|| last_ones().next());
+        let (bit, record) = last.expect("the empty set does not count as confluent");
+        let before = self.node(history, set & !bit)?;
+        let mut node = Node::default();
+        self.continue_with(&before, &event_after(history, set & !bit, record), &mut node, false)?;
+        Ok(node)
+    }
+
+    /// Computes and compares the values of a set, with each record that can be its last one.
+    fn in_all_orders(&mut self, history: &History, set: Set, key: u64) -> Result<Node, Failure> {
         let is_small = set.count_ones() <= THOROUGH_RECORDS_MAX;
         let is_thorough = if self.is_exhaustive {
             is_small && self.findings.thorough_nodes < THOROUGH_NODES_MAX
@@ -167,8 +207,7 @@ impl Values {
         // The latest record comes first, so that the first value has the updates in their natural order.
         for (bit, record) in history.members(self.last_ones(history, set, key)).rev() {
             let before = self.node(history, set & !bit)?;
-            let is_repeated = history.has_update(set & !bit, record.id);
-            let event = if is_repeated { Event::Repeat } else { Event::Apply }(Rc::clone(record));
+            let event = event_after(history, set & !bit, record);
             self.continue_with(&before, &event, &mut node, is_thorough)?;
         }
         for index in 0..node.old.len() {
@@ -185,8 +224,10 @@ impl Values {
         if self.findings.early.len() < EARLY_VALUES {
             self.findings.early.push((node.variants[0].path.clone(), node.answers.clone()));
         }
-        let node = Rc::new(node);
-        self.nodes.insert(key, Rc::clone(&node));
+        let has_one_value = self.is_exhaustive && node.variants.len() == 1 && node.old.is_empty();
+        if has_one_value && set != 0 && !is_thorough && self.confluent.len() < CONFLUENT_MAX {
+            self.confluent.insert(key);
+        }
         Ok(node)
     }
 
@@ -439,4 +480,10 @@ impl Values {
         }
         Ok(())
     }
+}
+
+/// Returns the step in which a replica with the records of `set` gets a further one.
+fn event_after(history: &History, set: Set, record: &Rc<Record>) -> Event {
+    let record = Rc::clone(record);
+    if history.has_update(set, record.id) { Event::Repeat(record) } else { Event::Apply(record) }
 }
