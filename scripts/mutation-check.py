@@ -98,7 +98,8 @@ fn main() {
 
 WALKS = """
 pub fn violation(seed: u64) -> Option<&'static str> {
-    [Mix::Changes, Mix::Absences].into_iter().find_map(|mix| Walk::run((mix, seed), &STANDARD, None).violated().pop())
+    let mixes = [Mix::Changes, Mix::Absences, Mix::Recovery];
+    mixes.into_iter().find_map(|mix| Walk::run((mix, seed), &STANDARD, None).violated().pop())
 }
 """
 

@@ -306,6 +306,8 @@ pub const CATALOGUE: &[Model] = &[
     changes::RECOVER,
     changes::RECOVER_FOUR,
     changes::RECOVER_SPLIT,
+    changes::RECOVER_FORCED,
+    changes::RECOVER_AND_JOIN,
     absences::TRIM,
     absences::TRIM_DUPLICATES,
     absences::ABSENCE,

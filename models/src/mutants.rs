@@ -296,6 +296,12 @@ pub const BUGS: &[Bug] = bugs! {
         { inherits_barrier: |_, _| false } => killed("leave-immediate", "every change of the members is finished");
     "recovers into the next epoch", "a recovery is one more group record",
         { epochs_of_recovery: || 1 } => killed("recover-split", "each epoch has one group");
+    "skips only a million numbers", "a lost member stops soon",
+        { end_of_gap: |last| last + 1_000_000 } => killed("remove", "a group record makes one change");
+    "carries out commands for a later group", "the sender knows more",
+        { is_command_current: |seen, changes| seen >= changes } => killed("remove", "an invalid command has no effect");
+    "recovers without the other survivors", "the operator has decided",
+        { is_unanimous: |_| true } => killed("recover-four", "each epoch has one group");
 
     // ---- long absences ----
     "trims beyond the cut", "a peer that lacks the records takes a copy",
@@ -360,6 +366,8 @@ pub const BUGS: &[Bug] = bugs! {
     // ---- readers ----
     "never tells a reader that it is too old", "the log has all records that anyone lacks",
         { is_too_old: |_, _| false } => killed("reader-crash", "gossip terminates");
+    "tells a reader too early that it is too old", "its last record has left the log",
+        { is_too_old: |known, discarded| known <= discarded } => killed("reader", "a reader takes a copy only if records are gone");
     "lets a reader discard all that its member has", "a reader keeps records for nobody",
         { everywhere_for_reader: |_, held| held.clone() } => killed("reader-sent-twice", "a log record is discarded only after every replica has it");
     "tells a reader only of new records", "a reply without records is useless",
@@ -514,6 +522,8 @@ pub const BUGS: &[Bug] = bugs! {
     "takes the table of another epoch", { takes_table: |_, _| true } => test;
     "discards before a lost entry is closed", { blocks_discard: |peer, membership| membership.is_member(peer) } => test;
     "enters an epoch without its cut", { may_enter: |_, _| true } => test;
+    "votes for a recovery that loses its own ordered update", { may_vote_for_gaps: |_| true } => test;
+    "lets the survivors complete any proposal", { survivors_may_choose: |_| true } => test;
     "counts votes of other epochs", { counts_in_epoch: |_, _| true } => test;
     "becomes a member before it has caught up", { may_become_member: |_, _, _| true } => test;
     "votes for a group without its cut", { may_vote: |prev, held| held.ordered() >= prev.ordered() } => test;

@@ -11,6 +11,9 @@ use std::sync::LazyLock;
 /// of them is still followed to the end of a run without further faults.
 pub const PAIR_STATES_MAX: u64 = 2_000;
 
+/// The number of searched states in a pair with a join, whose runs to the end are much longer.
+pub const JOIN_PAIR_STATES_MAX: u64 = 200;
+
 /// One way in which a model can differ from two replicas without faults.
 #[derive(Clone, Copy, Debug)]
 pub struct Feature {
@@ -47,8 +50,7 @@ const RENEWAL: [ChangeRequest; 1] = [GroupChange::Renew.at(0)];
 /// The first period expires with the third renewal. The last fault is followed by that one.
 const TWO_PERIODS: [ChangeRequest; 2] = [GroupChange::EndPeriod.at(0); 2];
 
-/// All features. A join is none, because the runs to the end of its pairs would take a minute.
-/// `tell` is the first one, because its requests name the second client.
+/// All features. `tell` is the first one, because its requests name the second client.
 #[rustfmt::skip]
 pub const FEATURES: &[Feature] = &[
     requests("tell", &["ut1", "wq"]),
@@ -65,6 +67,7 @@ pub const FEATURES: &[Feature] = &[
     setting("ring", &["u"], |m| { m.writable = 3; m.links = Links::Ring }),
     setting("read-only", &["uq"], |m| m.read_only = 1),
     setting("reader", &["uq"], |m| m.has_reader = true),
+    setting("join", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Join.at(0)])),
     setting("leave", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Leave(0).at(0)])),
     setting("remove", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Expel(0).at(1)])),
     setting("recover", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Recover(&[1]).at(1)])),
@@ -109,7 +112,7 @@ const OF_GOSSIP: &[&str] = &[
 ];
 
 /// The features that need a group record.
-const OF_GROUPS: &[&str] = &["leave", "remove", "recover", "copy", "periods"];
+const OF_GROUPS: &[&str] = &["join", "leave", "remove", "recover", "copy", "periods"];
 
 /// The features that exclude all of [`OF_GROUPS`], with the reason.
 const WITHOUT_GROUPS: &[(&str, &str)] = &[
@@ -120,24 +123,13 @@ const WITHOUT_GROUPS: &[(&str, &str)] = &[
     ("forged", "the properties cannot tell a lost update from an invented one"),
 ];
 
-/// The features in which the lost members can decide an ordered update that the survivors decide again.
-/// `tests/protocol/recovery.rs` has the weaker properties of such runs.
-const WITHOUT_RECOVERY: &[&str] = &[
-    "two-forced",
-    "immediate",
-    "two-immediate",
-    "takeover",
-    "limit-proposal",
-    "limit-bytes",
-    "limit-barrier",
-];
-
 /// Groups of features that exclude each other, with the reason.
 const EXCLUSIVE: &[(&[&str], &str)] = &[
     (&["one-replica", "three-replicas", "ring", "outage"], "both set the number of replicas"),
     (&["handshake", "old-copy"], "both set the questions after a start"),
     (&["leave", "remove", "recover"], "both set the members"),
     (&["leave", "remove", "recover", "subscribers"], "only the runtime follows a feed over a gap"),
+    (&["join", "recover"], "a recovery names its survivors: see the model recover-and-join"),
     (&["copy", "one-replica"], "a copy needs a second member"),
     (&["leave", "remove", "recover", "one-replica"], "a cluster needs one member at least"),
     (
@@ -163,9 +155,6 @@ pub fn left_out() -> impl Iterator<Item = (String, &'static str)> {
 /// Returns the reason why two of these features exclude each other, if they do.
 pub fn conflict(features: &[&str]) -> Option<&'static str> {
     let count = |names: &[&str]| names.iter().filter(|name| features.contains(name)).count();
-    if features.contains(&"recover") && count(WITHOUT_RECOVERY) > 0 {
-        return Some("a recovery can lose ordered updates");
-    }
     let exclusive = EXCLUSIVE.iter().find(|(names, _)| count(names) > 1).map(|(_, reason)| *reason);
     let excluded = WITHOUT_GROUPS.iter().find(|(name, _)| features.contains(name));
     exclusive.or(excluded.filter(|_| count(OF_GROUPS) > 0).map(|(_, reason)| *reason))
@@ -187,6 +176,9 @@ fn combine(a: &Feature, b: &Feature) -> Result<Model, &'static str> {
     };
     a.add_to(&mut model);
     b.add_to(&mut model);
+    if model.changes.joins() > 0 {
+        model.states_max = Some(JOIN_PAIR_STATES_MAX);
+    }
     let requests = requests_of(a, b);
     let model = model.with_requests(&requests).expect("the features have valid requests");
     let competes = requests.iter().filter(|client| client.contains(['f', 'm'])).count() > 1;

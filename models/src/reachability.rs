@@ -87,7 +87,10 @@ const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["leave", "leave-both", "leave-and-join", "leave-four", "leave-only-copy"], &[REMOVED]),
     (&["leave-forced"], &[REMOVED, ORDERED]),
     (&["leave-immediate"], &[REMOVED, UPDATE_WAITS]),
-    (&["remove-twice", "recover-four", "recover-split"], &[REMOVED]),
+    (
+        &["remove-twice", "recover-four", "recover-split", "recover-forced", "recover-and-join"],
+        &[REMOVED],
+    ),
     (&["remove", "recover"], &[REMOVED, "an update is applied without its lost dependency"]),
     (&["remove-three", "remove-four", "remove-fragments", "remove-immediate"], &[REMOVED]),
     (&["remove-duplicates"], &[REMOVED, RECORDED_TWICE]),

@@ -43,15 +43,20 @@ enum Mix {
     Changes,
     /// Renewals, trimming and repairs, mostly together with changes of the members.
     Absences,
+    /// A recovery at any moment of the vote, while the lost members continue among themselves.
+    Recovery,
 }
 
 /// One random run.
 struct Walk {
+    mix: Mix,
     system: System,
     random: Xoshiro256PlusPlus,
     locals: Vec<NodeState>,
     in_flight: Vec<Envelope<Message>>,
     verdict: Evaluation,
+    /// Whether the members get commands now.
+    has_commands: bool,
     /// The steps so far, if they are recorded.
     story: Option<Vec<String>>,
 }
@@ -143,6 +148,21 @@ fn add_absences(model: &mut Model, random: &mut Xoshiro256PlusPlus) {
     }
 }
 
+/// Replaces the changes of a model by a recovery and some joins after it. Returns the number of survivors,
+/// which are the first members.
+fn add_recovery(model: &mut Model, random: &mut Xoshiro256PlusPlus) -> usize {
+    model.writable = random.random_range(2..=5);
+    model.has_reader = false;
+    model.links = Links::Mesh;
+    model.limits.discard_records = Limits::STANDARD.discard_records;
+    model.service = ServiceKind::Bank(["dww", "wdwid"][random.random_range(0..2)]);
+    let survivors = &*Vec::from_iter(0..model.writable / 2).leak();
+    let recoveries = survivors.iter().map(|id| GroupChange::Recover(survivors).at(*id));
+    let joins = (0..random.random_range(0..=2)).map(|_| GroupChange::Join.at(0).after(1));
+    model.changes = Changes::of(Vec::from_iter(recoveries.chain(joins)).leak());
+    survivors.len()
+}
+
 impl Walk {
     /// Runs the walk of a seed until its end or its first violation.
     fn run((mix, seed): (Mix, u64), rules: &'static Rules, story: Option<Vec<String>>) -> Self {
@@ -151,6 +171,7 @@ impl Walk {
         if mix == Mix::Absences {
             add_absences(&mut model, &mut random);
         }
+        let survivors = (mix == Mix::Recovery).then(|| add_recovery(&mut model, &mut random));
         if model.copies > 1 || random.random() {
             let homes = (0..3).map(|_| random.random_range(0..model.writable)).collect::<Vec<_>>();
             model.replica_choice = ReplicaChoice::Home(homes.leak());
@@ -159,11 +180,13 @@ impl Walk {
         let starts: Vec<_> = (0..system.nodes()).map(|node| system.start(node)).collect();
         let locals = starts.iter().map(|start| start.local.clone()).collect();
         let mut walk = Self {
+            mix,
             system,
             random,
             locals,
             in_flight: Vec::new(),
             verdict: Evaluation::NOTHING,
+            has_commands: survivors.is_none(),
             story,
         };
         for (node, start) in starts.into_iter().enumerate() {
@@ -172,16 +195,30 @@ impl Walk {
         if mix == Mix::Absences {
             let absent = walk.random.random_range(0..usize::from(model.writable));
             for _ in 0..ABSENCE_PHASES {
-                walk.take_random_steps(Some(absent));
+                walk.take_random_steps(&[absent]);
             }
         }
-        walk.take_random_steps(None);
+        walk.take_random_steps(&[]);
+        if let Some(survivors) = survivors {
+            walk.lose(&Vec::from_iter(survivors..usize::from(model.writable)));
+        }
         walk.continue_fairly();
         walk
     }
 
-    /// Takes some steps, during which the node `absent` reaches only clients.
-    fn take_random_steps(&mut self, absent: Option<usize>) {
+    /// Cuts these members off, and stops them after a while. The others can begin their recovery meanwhile.
+    fn lose(&mut self, lost: &[usize]) {
+        self.has_commands = true;
+        self.take_random_steps(lost);
+        self.take_random_steps(lost);
+        for node in lost {
+            self.fire(*node, NodeEvent::Membership(MembershipEvent::Lost));
+        }
+        self.in_flight.retain(|envelope| !lost.contains(&envelope.src));
+    }
+
+    /// Takes some steps, during which the nodes `absent` reach only clients and each other.
+    fn take_random_steps(&mut self, absent: &[usize]) {
         let loss = [0, 5, 20][self.random.random_range(0..3)];
         // The messages to and from one node are late for a while.
         let mut slow = usize::MAX;
@@ -201,7 +238,7 @@ impl Walk {
             let ends = [node, self.in_flight[index].src];
             let are_replicas =
                 ends.iter().all(|end| matches!(self.locals[*end], NodeState::Replica(_)));
-            let is_cut = are_replicas && absent.is_some_and(|absent| ends.contains(&absent));
+            let is_cut = are_replicas && absent.contains(&ends[0]) != absent.contains(&ends[1]);
             if is_cut && self.random.random() {
                 self.in_flight.swap_remove(index);
             }
@@ -225,6 +262,7 @@ impl Walk {
         events.shuffle(&mut self.random);
         let Some(event) = events.pop() else { return };
         let rarity = match event {
+            NodeEvent::Membership(MembershipEvent::Submit(_)) if !self.has_commands => return,
             NodeEvent::Crash
             | NodeEvent::Membership(MembershipEvent::Lost | MembershipEvent::Repair(_)) => 10,
             NodeEvent::Timer(chinwag::protocol::Timer::Order) => 3,
@@ -301,6 +339,14 @@ impl Walk {
 
     fn deliver(&mut self, node: usize, envelope: &Envelope<Message>) -> bool {
         let Envelope { src, message, .. } = envelope;
+        // The survivors can decide a lost update again. A second reply then takes the session past the gap, and
+        // hides its other lost updates: see `docs/members.md#lost-majority`.
+        if let (Mix::Recovery, NodeState::Client(client), Message::UpdateReply { id, .. }) =
+            (self.mix, &self.locals[node], message)
+            && !client.state.in_flight.contains_key(&id.serial.number)
+        {
+            return true;
+        }
         let Some(step) = self.system.deliver(node, &self.locals[node], *src, message) else {
             return false;
         };
@@ -382,6 +428,14 @@ fn random_absences_keep_every_property() {
     }
 }
 
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn random_recoveries_keep_every_property() {
+    let seen = assert_properties(Mix::Recovery);
+
+    assert!(seen.contains("an update is applied without its lost dependency"));
+}
+
 /// These bugs need more steps than the search of a model can afford.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
@@ -397,10 +451,25 @@ fn random_changes_find_their_seeded_bugs() {
         ("votes for a group without its cut", "an ordered update survives the loss of a replica"),
     ];
 
+    assert_found(Mix::Changes, &bugs);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn random_recoveries_find_their_seeded_bugs() {
+    let bugs = [
+        ("votes for a recovery that loses its own ordered update", "gossip terminates"),
+        ("lets the survivors complete any proposal", "timestamps are unique"),
+    ];
+
+    assert_found(Mix::Recovery, &bugs);
+}
+
+/// Asserts that each seeded bug violates its property in some walk.
+fn assert_found(mix: Mix, bugs: &[(&str, &str)]) {
     for (bug, property) in bugs {
-        let finds = |seed| {
-            Walk::run((Mix::Changes, seed), rules_of(bug), None).violated().contains(&property)
-        };
+        let finds =
+            |seed| Walk::run((mix, seed), rules_of(bug), None).violated().contains(property);
         assert!((0..WALKS).any(finds), "no run finds `{bug}`");
     }
 }

@@ -10,8 +10,8 @@
 //! when it holds all records of the sender, because it could otherwise forget an identifier too early.
 
 use super::{
-    Change, Gap, Gossip, LogRecord, ManagerState, Replica, ReplicaId, ReplicaManager, Service,
-    Timestamp, replica_manager::take_in_turns,
+    Change, Gap, Gossip, LogRecord, ManagerState, RecordKey, Replica, ReplicaId, ReplicaManager,
+    Service, Timestamp, replica_manager::take_in_turns,
 };
 use crate::protocol::Hashable;
 use derive_where::derive_where;
@@ -86,6 +86,11 @@ impl<S: Service> RecentRecords<S> {
             self.by_origin.get_mut(&origin).and_then(VecDeque::pop_front);
             self.bytes -= bytes;
         }
+    }
+
+    /// Returns the keys of the kept records, in ascending order.
+    pub fn keys(&self) -> impl Iterator<Item = RecordKey> {
+        self.by_origin.values().flatten().map(|record| record.key())
     }
 
     /// Returns the records of one origin after the number `known`, if the first of them is kept.

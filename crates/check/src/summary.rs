@@ -15,7 +15,7 @@ use chinwag_models::{
     engine::{Expectation, Report},
     model::{ExpectedVerdict, Family, Model},
     mutants::Mutant,
-    pairs::{self, PAIR_STATES_MAX, PAIRS},
+    pairs::{self, JOIN_PAIR_STATES_MAX, PAIR_STATES_MAX, PAIRS},
     properties::{Kind, PROPERTIES},
 };
 
@@ -298,9 +298,11 @@ fn as_expected(all: &[ModelResult]) -> String {
     }
     if bounded > 0 {
         sentences.push(format!(
-            "In {}, only the first {} or so states were searched, and no property fails there.",
+            "In {}, only the first {} or so states were searched ({} with a join), and no property fails \
+             there.",
             plural(bounded, "generated model"),
-            count(PAIR_STATES_MAX)
+            count(PAIR_STATES_MAX),
+count(JOIN_PAIR_STATES_MAX)
         ));
     }
     let generated = all.iter().filter(|one| one.model.family() == Family::Pairs).count();

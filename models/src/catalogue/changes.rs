@@ -281,3 +281,25 @@ pub const RECOVER_SPLIT: Model = Model {
     expected_size: (23_791, 21),
     ..REMOVE_THREE
 };
+
+/// The lost member can choose the withdrawal with the vote of the survivor, which then decides it again.
+pub const RECOVER_FORCED: Model = Model {
+    name: "recover-forced",
+    purpose: "one of two members continues alone, during withdrawals at both",
+    changes: Changes::of(&[Recover(&[1]).at(1)]).with_gossip(&[(0, 1)]),
+    expected_size: (3_351, 20),
+    ..LEAVE_FORCED
+};
+
+/// The first new replica takes the closed entry, and the second one gets an entry that begins with a gap.
+pub const RECOVER_AND_JOIN: Model = Model {
+    name: "recover-and-join",
+    purpose: "two replicas that join the survivor of a recovery",
+    scripts: &["u"],
+    replica_choice: ReplicaChoice::Home(&[2]),
+    changes: Changes::of(&[Recover(&[1]).at(1), Join.at(1).after(1), Join.at(1).after(2)])
+        .with_gossip(&[(1, 2)])
+        .with_prompt_votes(),
+    expected_size: (1, 1),
+    ..DEFAULTS
+};

@@ -195,6 +195,9 @@ pub(super) fn describe_violations(bits: u64) -> Vec<&'static str> {
         (violation::STATE_LOST, "misjudged whether a replica has lost state"),
         (violation::PANIC, "panicked"),
         (violation::COPY, "did not trim or install a copy as it should"),
+        (violation::GROUP, "accepted a group record that cannot follow its own"),
+        (violation::COMMAND, "would act on a command that it must ignore"),
+        (violation::READER, "kept the wrong records for readers, or did not send them"),
     ];
     known.iter().filter(|(bit, _)| bits & bit != 0).map(|(_, words)| *words).collect()
 }

@@ -10,6 +10,7 @@ mod client;
 mod client_step;
 mod clock;
 mod feed;
+mod group_step;
 mod handshake;
 mod life_cycle;
 pub(crate) mod panics;
@@ -179,6 +180,12 @@ pub mod violation {
     pub const PANIC: u64 = 1 << 41;
     /// A replica did not trim or take a copy although it may, or the copy changed its place in the group.
     pub const COPY: u64 = 1 << 42;
+    /// A replica accepted a group record that cannot follow its own.
+    pub const GROUP: u64 = 1 << 43;
+    /// An invalid command would have an effect, or a kept command would be displaced.
+    pub const COMMAND: u64 = 1 << 44;
+    /// A member kept other records for readers than its latest ones, or made a reader take a needless copy.
+    pub const READER: u64 = 1 << 45;
 }
 
 /// An effect of a handler, except the journal.

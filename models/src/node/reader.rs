@@ -6,13 +6,14 @@
 
 use super::{
     Goal, MemberState, MembershipEvent, Outgoing, ReplicaNode, ReplicaNodeState,
-    life_cycle::StateTransfer,
+    life_cycle::StateTransfer, violation,
 };
 use crate::application::Application;
 use chinwag::{
-    ReplicaId,
+    ReplicaId, Timestamp,
     protocol::{
-        Change, Destination, Input, Message, ReaderProgress, ReaderReply, RecentRecords, Sender,
+        Change, Destination, Input, Message, ReaderProgress, ReaderReply, RecentRecords, RecordKey,
+        Replica, Sender,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -165,8 +166,32 @@ impl ReplicaNode {
                 ReaderReply::Records(gossip) => {
                     (Destination::Replica(reader), Message::Gossip(gossip))
                 }
-                ReaderReply::TooOld => self.reader_message(reader, &ReaderMessage::TooOld),
+                ReaderReply::TooOld => {
+                    let received = next.received.keys().copied();
+                    if self.step_properties
+                        && can_send_records(replica, recent, received, &poll.held)
+                    {
+                        next.violations |= violation::READER;
+                    }
+                    self.reader_message(reader, &ReaderMessage::TooOld)
+                }
             });
+        }
+    }
+
+    /// Keeps the records of a step at a member that a reader has polled.
+    pub(super) fn note_recent(&self, next: &mut ReplicaNodeState, journal: &[Change<Application>]) {
+        let Some(recent) = next.reader.as_mut().and_then(|state| state.recent.as_mut()) else {
+            return;
+        };
+        let logged = journal.iter().flat_map(|change| match change {
+            Change::Log { records, .. } => &records[..],
+            _ => &[],
+        });
+        let latest = recent.keys().chain(logged.map(|record| record.key())).last();
+        recent.note(journal, RECENT_BYTES_MAX);
+        if self.step_properties && !recent.keys().eq(latest) {
+            next.violations |= violation::READER;
         }
     }
 
@@ -176,11 +201,20 @@ impl ReplicaNode {
     }
 }
 
-/// Keeps the records of a step at a member that a reader has polled.
-pub(super) fn note_recent(next: &mut ReplicaNodeState, journal: &[Change<Application>]) {
-    if let Some(recent) = next.reader.as_mut().and_then(|state| state.recent.as_mut()) {
-        recent.note(journal, RECENT_BYTES_MAX);
-    }
+/// Returns whether a member has all records that a reader lacks, and can tell it of each gap between them.
+fn can_send_records(
+    replica: &Replica<Application>,
+    recent: &RecentRecords<Application>,
+    mut received: impl Iterator<Item = RecordKey>,
+    held: &Timestamp,
+) -> bool {
+    let is_named = |gap| replica.group().is_some_and(|group| group.gaps.contains(gap));
+    let is_kept = |key: RecordKey| {
+        key.seq > replica.discarded().get(key.origin) || recent.keys().any(|kept| kept == key)
+    };
+    !replica.has_lost(held)
+        && replica.gaps().iter().all(|gap| gap.end <= held.get(gap.origin) || is_named(gap))
+        && received.all(|key| key.seq <= held.get(key.origin) || is_kept(key))
 }
 
 /// Returns the printed name of one of these messages, without its first bytes.

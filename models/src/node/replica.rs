@@ -4,9 +4,9 @@ use super::{
     ChangeRole, ChangeState, Clock, ClockState, DriverMutation, EffectKind, FeedState,
     HandshakeState, MemberState, Outgoing, ReaderState, Role,
     clock::observe_time,
+    group_step::GroupStep,
     handshake::add_digests,
     panics,
-    reader::note_recent,
     replica_step::{ReplicaStep, check_start_timers},
     violation,
 };
@@ -286,7 +286,7 @@ impl ReplicaNode {
         let found_out = fx.events.iter().any(|event| matches!(event, Event::StateLost { .. }));
         self.journal(&mut next, &fx.journal);
         add_digests(&mut next, &fx.journal);
-        note_recent(&mut next, &fx.journal);
+        self.note_recent(&mut next, &fx.journal);
         self.withhold(&mut next, &mut fx.sends);
         if local.member_state == MemberState::Restored && found_out {
             next.member_state = MemberState::Lost;
@@ -296,6 +296,10 @@ impl ReplicaNode {
         }
         let mut sends = self.fragment(fx.sends, &mut next.violations);
         next.observe(local, &fx.journal);
+        if self.step_properties && self.changes.is_some() {
+            next.violations |=
+                GroupStep { node, before: local, after: &next, journal: &fx.journal }.check();
+        }
         observe_time(local, &mut next, &input);
         next.violations |= self.check_sends(local, &next, &input, &sends);
         next.gossiped_to = self.gossiped_to(local, &next, &input, &sends);

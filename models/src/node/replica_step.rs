@@ -156,6 +156,8 @@ impl ReplicaStep<'_> {
         let replica = &self.after.replica;
         replica.is_sound()
             && replica.pending_count() == replica.pending().count()
+            && replica.executed().all(|(id, _)| replica.executed_in(id..=id).eq([id]))
+            && replica.recently_executed_count() == replica.executed().count()
             && replica.log().map(|record| record.update.id.front_end).all(|client| {
                 let blocked = replica.pending().filter(|r| r.update.id.front_end == client);
                 replica.waiting_of(client).count() == blocked.count()

@@ -14,10 +14,14 @@ use chinwag::{
     protocol::{InFlight, Phase, Proposal, Request},
 };
 
-/// Each update has one position and one decision, and every reply to its client reports them.
+/// Each update has one position and one decision, and every reply to its client reports them. An update can
+/// get a second position only if a recovery has lost its first one.
 /// See `docs/properties.md#an-ordered-update-has-one-outcome`.
 pub fn one_outcome(view: &View<'_>) -> bool {
-    let agree = |a, b| ordered(a).all(|r| ordered(b).all(|s| r.update.id != s.update.id || r == s));
+    let agree = |a: &ReplicaNodeState, b: &ReplicaNodeState| {
+        let is_same = |r: &Record, s: &Record| r == s || a.has_skipped(s) || b.has_skipped(r);
+        ordered(a).all(|r| ordered(b).all(|s| r.update.id != s.update.id || is_same(r, s)))
+    };
     holds_in_steps(view, violation::OUTCOME)
         && view.all_pairs().all(|(a, b)| agree(a, a) && agree(a, b))
 }
@@ -67,11 +71,18 @@ pub fn immediate_updates_have_one_place(view: &View<'_>) -> bool {
         Some(Tags::from_iter(m.order()[..place].iter().copied()))
     };
     view.replica_pairs().all(|((_, a), (_, b))| {
-        immediate(a).all(|tag| {
-            let places = before(a, tag).zip(before(b, tag));
-            places.is_none_or(|(in_a, in_b)| in_a == in_b)
-        })
+        differ_by_recovery(a, b)
+            || immediate(a).all(|tag| {
+                let places = before(a, tag).zip(before(b, tag));
+                places.is_none_or(|(in_a, in_b)| in_a == in_b)
+            })
     })
+}
+
+/// Returns whether one of two replicas has an ordered update that the recovery of the other one has lost. The
+/// survivors can give such an update another place and another decision.
+pub fn differ_by_recovery(a: &ReplicaNodeState, b: &ReplicaNodeState) -> bool {
+    ordered(a).any(|r| b.has_skipped(r)) || ordered(b).any(|r| a.has_skipped(r))
 }
 
 /// Two proposals with the same ballot have the same updates, so a vote for a ballot is unambiguous.

@@ -81,9 +81,15 @@ const PREMISES: &[(Premise, &[&str])] = &[
         Premise::Witness("a member is removed"),
         &[
             "each epoch has one group",
+            "a group record makes one change",
+            "an invalid command has no effect",
             "only a lost member loses records",
             "every change of the members is finished",
         ],
+    ),
+    (
+        Premise::Witness("a reader takes a copy"),
+        &["a reader takes a copy only if records are gone"],
     ),
     (Premise::Witness("a log is trimmed"), &["one of two members can give the other a copy"]),
     (

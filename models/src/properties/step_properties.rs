@@ -95,6 +95,15 @@ holds_in_steps! {
     /// No input makes a replica or a client panic.
     /// See `docs/properties.md#no-handler-panics`.
     nothing_panics => PANIC;
+    /// A group record differs from the one before by one change, and skips all numbers of lost members.
+    /// See `docs/properties.md#a-group-record-makes-one-change`.
+    groups_make_one_change => GROUP;
+    /// A stale or impossible command leaves the replica as it is, and so does one that must wait.
+    /// See `docs/properties.md#an-invalid-command-has-no-effect`.
+    invalid_commands_are_ignored => COMMAND;
+    /// A member keeps its latest records within their limit, and sends records whenever they suffice.
+    /// See `docs/properties.md#a-reader-takes-a-copy-only-if-records-are-gone`.
+    readers_get_records => READER;
 }
 
 /// Returns whether no node has violated this step property, including replicas that have lost their state

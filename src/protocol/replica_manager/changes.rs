@@ -280,7 +280,8 @@ impl ReplicaManager {
             )
         };
         let renewal = GroupAction::Renew { epoch: replica.epoch(), ends_period: false };
-        let next = match self.ready_command(state) {
+        let command = self.ready_command(state);
+        let next = match command {
             _ if self.may_close(state) && Self::survivors(state).is_none() => {
                 self.group(replica).closed(self.rules, cut())
             }
@@ -288,6 +289,11 @@ impl ReplicaManager {
             None if self.may_move(state) => after(&renewal),
             None => return false,
         };
+        // A single member chooses its proposal at once, and would repeat a useless one without end.
+        let last = self.group(replica);
+        let has_effect = next.changes != last.changes || next.entries != last.entries;
+        let is_renewal = command.is_some_and(|command| command.action.is_renewal());
+        assert!(has_effect || is_renewal, "a group record without a reason");
         let view = replica.votes().view;
         let Phase::Leader { count, barrier, .. } = &mut state.sequencer.phase else { return false };
         *count += 1;

@@ -1,0 +1,195 @@
+//! The step properties of a replica in a model with group records. `replica_step.rs` has those of a cluster
+//! with fixed members.
+//!
+//! A model submits only a few commands, and trims without a limit. Further inputs are therefore tried on a
+//! copy of the state, which adds no states to the search.
+
+use super::{ReplicaNodeState, violation};
+use crate::application::Application;
+use chinwag::{
+    ReplicaId, Timestamp,
+    protocol::{
+        Change, Effects, GAP_NUMBERS, Group, GroupAction, GroupCommand, Input, MEMBERS_MAX,
+        ManagerState, MemberState, Message, Phase, ReplicaManager, Sender, Sequencing,
+    },
+};
+
+/// One step of a replica.
+pub(super) struct GroupStep<'a> {
+    pub node: &'a ReplicaManager,
+    pub before: &'a ReplicaNodeState,
+    pub after: &'a ReplicaNodeState,
+    pub journal: &'a [Change<Application>],
+}
+
+impl GroupStep<'_> {
+    /// Returns the properties that the step breaks, as bits of [`violation`].
+    pub fn check(&self) -> u64 {
+        let [before, after] = [&self.before.state, &self.after.state];
+        let has_entered = after.replica.epoch() > before.replica.epoch();
+        let has_new_command = after.sequencer.command != before.sequencer.command;
+        let properties = [
+            (self.accepts_only_successors(), violation::GROUP),
+            (!has_entered || self.ignores_invalid_commands(), violation::COMMAND),
+            (!has_new_command || self.keeps_its_command(), violation::COMMAND),
+            (!has_entered || self.trims_in_steps(), violation::COPY),
+            (!has_entered || self.continues_to_lead(), violation::PROGRESS),
+        ];
+        properties.iter().filter(|(holds, _)| !holds).fold(0, |found, (_, bit)| found | bit)
+    }
+
+    fn accepts_only_successors(&self) -> bool {
+        let mut entered: Option<&Group> = None;
+        self.journal.iter().all(|change| match change {
+            Change::Enter { group, .. } => {
+                entered = Some(group);
+                true
+            }
+            Change::Accept { proposal } => proposal.group.as_ref().is_none_or(|new| {
+                let first = self.node.group(&self.before.state.replica);
+                let old = entered.unwrap_or(&first);
+                counts_one_change(old, new) && places_new_member(old, new) && skips_lost(old, new)
+            }),
+            _ => true,
+        })
+    }
+
+    /// The last leader begins a view of the new epoch, so that no request waits for a timeout.
+    fn continues_to_lead(&self) -> bool {
+        !matches!(self.before.state.sequencer.phase, Phase::Leader { .. })
+            || self.node.is_removed(&self.after.state.replica)
+            || self.after.state.sequencer.phase != Phase::Follower
+    }
+
+    fn ignores_invalid_commands(&self) -> bool {
+        let state = &self.after.state;
+        let group = self.node.group(&state.replica);
+        let me = self.node.id;
+        let nobody = ReplicaId(MEMBERS_MAX - 1);
+        let recover = |survivors| GroupAction::Recover { survivors, floor: 0 };
+        let mut invalid = vec![
+            (me, GroupAction::RemoveLost { id: nobody }),
+            (me, GroupAction::Renew { epoch: group.epoch - 1, ends_period: true }),
+            (me, recover(vec![me, nobody])),
+        ];
+        if let Some((_, member)) = group.members().last() {
+            let address = member.address.clone();
+            let directory = member.directory;
+            invalid.push((me, GroupAction::Join { address, directory: u32::MAX }));
+            invalid.push((me, GroupAction::Join { address: "new".into(), directory }));
+        }
+        match self.any_peer() {
+            Some(peer) => invalid.extend([
+                (peer, GroupAction::Leave { id: me, held: Timestamp::zero(0) }),
+                (peer, recover(vec![me, peer])),
+                (me, recover(vec![peer])),
+            ]),
+            None => invalid.push((me, GroupAction::RemoveLost { id: me })),
+        }
+        let is_ignored = |(from, action)| self.after_command(from, group.changes, action) == *state;
+        let mut other_counts = group.changes.checked_sub(1).into_iter().chain([group.changes + 1]);
+        invalid.into_iter().all(is_ignored)
+            && other_counts.all(|changes| self.after_command(me, changes, new_join()) == *state)
+    }
+
+    /// No renewal displaces the command of an operator, and no lost member displaces a recovery.
+    fn keeps_its_command(&self) -> bool {
+        let state = &self.after.state;
+        let Some(kept) = &state.sequencer.command else { return true };
+        let survives = |from, action| self.after_command(from, kept.changes, action) == *state;
+        let renewal = GroupAction::Renew { epoch: state.replica.epoch(), ends_period: false };
+        match kept.action {
+            GroupAction::Renew { .. } => true,
+            GroupAction::Recover { .. } => {
+                survives(self.node.id, renewal)
+                    && self.any_peer().is_none_or(|peer| survives(peer, new_join()))
+            }
+            GroupAction::Join { .. }
+            | GroupAction::Leave { .. }
+            | GroupAction::RemoveLost { .. } => survives(self.node.id, renewal),
+        }
+    }
+
+    /// With each limit, one trim passes exactly this number of records, also across gaps.
+    fn trims_in_steps(&self) -> bool {
+        let replica = &self.after.state.replica;
+        let up_to = |ts: &Timestamp| {
+            let keys = self.after.received.keys();
+            let kept = keys.filter(|key| key.seq > replica.discarded().get(key.origin));
+            kept.filter(|key| key.seq <= ts.get(key.origin)).count() as u64
+        };
+        let wanted = self.node.trimmable(replica, replica.replica_ts());
+        (1..=up_to(&wanted)).all(|limit| {
+            let mut node = self.node.clone();
+            node.limits.discard_records = limit;
+            let mut state = self.after.state.clone();
+            node.on_trim(&mut state, &wanted, &mut Effects::default());
+            up_to(state.replica.discarded()) == limit
+        })
+    }
+
+    fn any_peer(&self) -> Option<ReplicaId> {
+        self.node.members(&self.after.state.replica).members().find(|id| *id != self.node.id)
+    }
+
+    fn after_command(
+        &self,
+        from: ReplicaId,
+        changes: u64,
+        action: GroupAction,
+    ) -> ManagerState<Application> {
+        let message = Message::Sequencing(Sequencing::Command(GroupCommand { changes, action }));
+        let input = Input::Message(Sender::Replica(from), message);
+        let mut state = self.after.state.clone();
+        self.node.handle(&mut state, input, &mut Effects::default());
+        state
+    }
+}
+
+/// Returns a join that every group of a model could carry out.
+fn new_join() -> GroupAction {
+    GroupAction::Join { address: "new".into(), directory: u32::MAX }
+}
+
+/// Only a recovery changes several members or skips epochs, and only a renewal begins a period.
+fn counts_one_change(old: &Group, new: &Group) -> bool {
+    let changed = new.places().filter(|(id, _)| old.name_of(*id) != new.name_of(*id)).count();
+    let is_next = if new.floor > old.floor {
+        new.epoch > old.epoch + 1 && new.changes == old.changes + 1
+    } else {
+        new.epoch == old.epoch + 1 && changed <= 1 && new.changes == old.changes + changed as u64
+    };
+    is_next
+        && new.cut.covers(&old.cut)
+        && (new.period == old.period || changed == 0 && new.period == old.period + 1)
+}
+
+/// A new member has a new name, the first free entry and the newest period. After a recovery, a further entry
+/// begins above all numbers that the lost members can have given to it.
+fn places_new_member(old: &Group, new: &Group) -> bool {
+    let taken = old.entries.iter().take_while(|member| member.state != MemberState::Free).count();
+    let mut joined = new.members().filter(|(name, _)| old.name_of(name.id) != Some(*name));
+    joined.all(|(name, member)| {
+        !old.has_had(name)
+            && name.id.index() == taken
+            && member.period == new.period
+            && (taken < old.entries.len() || member.start >= old.floor)
+    })
+}
+
+/// A closed entry skips all numbers that its lost member can have used. After a recovery, the positions do so
+/// too, and the lost members can have closed an entry once for each member.
+fn skips_lost(old: &Group, new: &Group) -> bool {
+    let has_gap = |origin| {
+        let last = new.cut.get(origin);
+        let end = new.floor.max(last + GAP_NUMBERS);
+        new.gaps.iter().any(|gap| gap.origin == origin && gap.last == last && gap.end >= end)
+    };
+    let is_lost =
+        |group: &Group, id: ReplicaId| group.entries[id.index()].state == MemberState::Lost;
+    let mut closed = old.places().filter(|(id, _)| is_lost(old, *id) && !is_lost(new, *id));
+    let is_far_below = |(_, count)| count + u64::from(MEMBERS_MAX) * GAP_NUMBERS <= new.floor;
+    closed.all(|(id, _)| has_gap(id))
+        && (new.floor == old.floor
+            || has_gap(ReplicaId::SEQUENCER) && new.cut.entries().all(is_far_below))
+}
