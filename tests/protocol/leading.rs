@@ -7,18 +7,18 @@ use chinwag::{
         Ballot, Effects, Input, LogRecord, ManagerState, Membership, Message, Phase, Proposal,
         Replica, ReplicaManager, Sender, Sequencing, Timer, Update, View,
     },
-    services::{BankAccount, BankOp},
+    services::{BankAccount, BankOp, Blob, Store, StoreOp},
 };
 use std::sync::Arc;
 
 const GROUP: Membership = Membership::of(3);
 const VIEW: View = View { round: 1, leader: ReplicaId(0) };
 
-struct Leader(ManagerState<BankAccount>);
+struct Leader<S: Service>(ManagerState<S>);
 
-impl Leader {
+impl<S: Service> Leader<S> {
     /// Starts rm0, which gets this first request and wins the election.
-    fn elected_for(op: BankOp) -> Self {
+    fn elected_for(op: S::Op) -> Self {
         let mut leader = Self(Self::node().start(Replica::empty(3), &mut Effects::default()));
         leader.update(request(1), op);
         leader.hears(Sequencing::Joined { view: VIEW, accepted: None });
@@ -29,18 +29,18 @@ impl Leader {
         ReplicaManager::new(VIEW.leader, GROUP)
     }
 
-    fn update(&mut self, id: RequestId, op: BankOp) {
+    fn update(&mut self, id: RequestId, op: S::Op) {
         let update =
             Update { id, period: 0, acknowledged: id.serial, prev: GROUP.zero(), op, time_ms: 0 };
         self.step(Input::Message(Sender::FrontEnd(id.front_end), Message::Update(update)));
     }
 
-    fn hears(&mut self, vote: Sequencing<BankAccount>) -> Vec<BankOp> {
+    fn hears(&mut self, vote: Sequencing<S>) -> Vec<S::Op> {
         self.step(Input::Message(Sender::Replica(ReplicaId(1)), Message::Sequencing(vote)))
     }
 
     /// Returns the operations that the leader proposes in this step.
-    fn step(&mut self, input: Input<BankAccount>) -> Vec<BankOp> {
+    fn step(&mut self, input: Input<S>) -> Vec<S::Op> {
         let mut fx = Effects::default();
         Self::node().handle(&mut self.0, input, &mut fx);
         let proposed = fx.sends.into_iter().find_map(|(_, message)| {
@@ -55,7 +55,7 @@ impl Leader {
 
 #[test]
 fn waiting_requests_share_proposals() {
-    let mut leader = Leader::elected_for(BankOp::Withdraw(0));
+    let mut leader = Leader::<BankAccount>::elected_for(BankOp::Withdraw(0));
     for client in 0..3_000 {
         leader.update(request((1 << 60) + client), BankOp::Withdraw(0));
     }
@@ -67,9 +67,36 @@ fn waiting_requests_share_proposals() {
     assert_eq!(lengths, [3_000, 0, 0, 0, 0]);
 }
 
+/// The leader measures time only after its first proposal. After a vote of a second, a tick is due at once.
+#[test]
+fn clients_and_urgent_ticks_take_turns() {
+    for vote_ms in [50, 1_000] {
+        let fence = || Store::fence().unwrap();
+        let mut leader = Leader::<Store>::elected_for(fence());
+        let write = |key: u32| StoreOp::Write {
+            key: key.to_string(),
+            value: Blob::Text(String::new()),
+            ttl_ms: Some(1),
+        };
+        let changes = (0..1_000).map(write).collect();
+        leader.update(request(2), StoreOp::Batch { conditions: Vec::new(), changes });
+
+        let vote = |count| {
+            leader.update(request(2 + count), fence());
+            leader.step(Input::Clock(0));
+            leader.step(Input::Clock(vote_ms));
+            let next = leader.hears(Sequencing::Accepted { ballot: Ballot { view: VIEW, count } });
+            matches!(next[0], StoreOp::Tick(_))
+        };
+        let is_tick: Vec<_> = (1..=6).map(vote).collect();
+
+        assert_eq!(is_tick, [false, true, false, true, false, true], "{vote_ms} ms");
+    }
+}
+
 #[test]
 fn abandoned_immediate_update_frees_its_position() {
-    let mut leader = Leader::elected_for(BankOp::Interest(1));
+    let mut leader = Leader::<BankAccount>::elected_for(BankOp::Interest(1));
     let later = RequestId { serial: request(2).serial, ..request(1) };
 
     leader.update(later, BankOp::Deposit(1));
