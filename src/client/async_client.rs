@@ -5,7 +5,7 @@ use crate::{
     config::Config,
     protocol::{Order, RequestId, Service},
     session::{Acknowledged, ClientError, Operation, Route},
-    wire::{Notification, SessionError, SessionToken, Since, SubscribeError},
+    wire::{Codec, Notification, SessionError, SessionToken, Since, SubscribeError},
 };
 use std::{
     fmt,
@@ -183,6 +183,10 @@ impl<S: Service> AsyncClient<S> {
     /// Sets the total time after which all clones give up each further request.
     pub fn set_timeout(&self, timeout: Duration) {
         self.connection.set_timeout(timeout);
+    }
+
+    pub(super) fn codec(&self) -> Codec {
+        self.connection.with_session(|session| session.setup().codec)
     }
 
     /// Returns the result. If it reports a failed post, this clone does not report it again.

@@ -1,23 +1,17 @@
-//! Export and import of the store as JSON lines. A backup, in contrast, is an exact copy of a replica.
+//! Export of the store as JSON lines, for the clients and the HTTP API. `import.rs` reads the lines. A
+//! backup, in contrast, is an exact copy of a replica.
 
 use super::Client;
 use crate::{
-    protocol::validate,
-    services::{
-        BATCH_LEN_MAX, Blob, ElementPage, Item, PAGE_BYTES, Page, Store, StoreAnswer, StoreOp,
-        StoreQuery, StoreValue,
-    },
+    services::{ElementPage, Item, Page, Store, StoreAnswer, StoreQuery, StoreValue},
     session::ClientError,
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::{
     collections::BTreeMap,
-    io::{self, BufRead, Read, Write},
-    iter, mem,
+    io::{self, Write},
+    mem,
 };
-
-/// Maximum size of a line of an import, in bytes. It has room for the largest value with escapes.
-const LINE_BYTES_MAX: u64 = 256 << 20;
 
 /// The reason why an export has ended early. Its output is incomplete.
 #[derive(Debug, thiserror::Error)]
@@ -31,264 +25,192 @@ pub enum ExportError {
     Output(#[from] io::Error),
 }
 
-/// The reason why an import has ended early. All lines before [`ImportError::line`] have taken effect.
-#[derive(Debug, thiserror::Error)]
-#[error("line {line}: {problem}")]
-pub struct ImportError {
-    /// The line from which the import can continue, counted from 1.
-    pub line: u64,
-    /// The problem with this line, or with the update that begins there.
-    pub problem: ImportProblem,
-}
-
-/// The cause of an [`ImportError`].
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ImportProblem {
-    /// The line cannot be read, or the store does not allow its content.
-    #[error("{0}")]
-    BadLine(String),
-    /// An update has failed. Importing its lines again is safe, even if it has taken effect.
-    #[error(transparent)]
-    Request(ClientError),
-}
-
 impl Client<Store> {
     /// Writes one line of JSON for each key that begins with `prefix`, and returns the number of keys.
     ///
     /// A large set, map or list continues in further lines. The export reads page by page, so it is no
     /// snapshot: a later key can reflect later updates. A value that expires has its whole time to live.
     pub fn export(&mut self, prefix: &str, mut output: impl Write) -> Result<u64, ExportError> {
-        let mut count = 0;
-        let mut next = Some(StoreQuery::Scan(Page { prefix: prefix.into(), ..Page::default() }));
-        while let Some(query) = next {
-            let answer = self.query(query.clone())?;
-            next = query.next_page(&answer);
-            let StoreAnswer::Items(items) = answer else { break };
-            for item in items {
-                self.export_item(item, &mut output)?;
-                count += 1;
-            }
+        let mut export = Export::new(prefix);
+        while let Some(query) = export.query() {
+            output.write_all(&export.on_answer(self.query(query)?))?;
         }
         output.flush()?;
-        Ok(count)
-    }
-
-    /// Reads the lines of [`Client::export`] from the number `first_line` on, and returns the number of keys.
-    ///
-    /// Each key gets the value of its line in the place of its present ones. Of several concurrent values, it
-    /// gets the last. Lines count from 1, and empty ones are skipped.
-    pub fn import(&mut self, input: impl BufRead, first_line: u64) -> Result<u64, ImportError> {
-        import(input, first_line, &mut |op| self.update(op).map(drop))
-    }
-
-    fn export_item(&mut self, item: Item, output: &mut impl Write) -> Result<(), ExportError> {
-        let Item { key, mut values, ttl_ms, .. } = item;
-        let mut continued = false;
-        let mut write = |values: Vec<StoreValue>, ttl_ms: Option<u64>| {
-            let ttl_ms = ttl_ms.map(|ms| Number(ms.into()));
-            let values: Vec<_> = values.into_iter().filter_map(Value::of).collect();
-            if values.is_empty() {
-                return Ok(());
-            }
-            let continued = mem::replace(&mut continued, true);
-            serde_json::to_writer(
-                &mut *output,
-                &Line { key: key.clone(), values, ttl_ms, continued },
-            )?;
-            output.write_all(b"\n")
-        };
-        let is_marked = |values: &[StoreValue]| {
-            values.iter().any(|value| matches!(value, StoreValue::TooLarge(_)))
-        };
-        if is_marked(&values)
-            && let StoreAnswer::Values(own) = self.query(StoreQuery::Get(key.clone()))?
-        {
-            values = own;
-        }
-        if is_marked(&values) {
-            let mut next = Some(StoreQuery::Elements(ElementPage {
-                key: key.clone(),
-                after: None,
-                limit: None,
-            }));
-            while let Some(query) = next {
-                let answer = self.query(query.clone())?;
-                next = query.next_page(&answer);
-                let StoreAnswer::Elements(page) = answer else { break };
-                write(page.values, None)?;
-            }
-            values.retain(|value| {
-                matches!(value, StoreValue::Text(_) | StoreValue::Bytes(_) | StoreValue::Counter(_))
-            });
-        }
-        Ok(write(values, ttl_ms)?)
+        Ok(export.keys)
     }
 }
 
-/// Sends an update of an import.
-type Sender<'a> = dyn FnMut(StoreOp) -> Result<(), ClientError> + 'a;
+#[cfg(feature = "tokio")]
+impl super::AsyncClient<Store> {
+    /// Writes the keys that begin with `prefix` as [`Client::export`] does, and returns their number.
+    pub async fn export(
+        &self,
+        prefix: &str,
+        output: impl tokio::io::AsyncWrite,
+    ) -> Result<u64, ExportError> {
+        use std::{future::poll_fn, pin::pin};
 
-fn import(
-    mut input: impl BufRead,
-    first_line: u64,
-    send: &mut Sender<'_>,
-) -> Result<u64, ImportError> {
-    let mut batch = Batch::default();
-    let mut keys = 0;
-    let mut key_line = first_line;
-    let mut text = Vec::new();
-    for number in 1.. {
-        text.clear();
-        let line = match (&mut input).take(LINE_BYTES_MAX).read_until(b'\n', &mut text) {
-            Ok(0) => break,
-            Ok(bytes) if bytes as u64 == LINE_BYTES_MAX => {
-                Err(format!("the line has more than {LINE_BYTES_MAX} bytes: divide it"))
+        let mut output = pin!(output);
+        let mut export = Export::new(prefix);
+        while let Some(query) = export.query() {
+            let lines = export.on_answer(self.query(query).await?);
+            let mut rest = &lines[..];
+            while !rest.is_empty() {
+                match poll_fn(|context| output.as_mut().poll_write(context, rest)).await? {
+                    0 => return Err(ExportError::Output(io::ErrorKind::WriteZero.into())),
+                    written => rest = &rest[written..],
+                }
             }
-            Ok(_) if number < first_line || text.trim_ascii().is_empty() => continue,
-            Ok(_) => Line::parse(&text),
-            Err(error) => Err(format!("cannot read: {error}")),
-        };
-        let (is_continued, changes) = match line {
-            Ok(line) => line,
-            Err(why) => {
-                batch.send(send)?;
-                return Err(ImportError { line: number, problem: ImportProblem::BadLine(why) });
+        }
+        poll_fn(|context| output.as_mut().poll_flush(context)).await?;
+        Ok(export.keys)
+    }
+}
+
+/// The decisions of an export, without I/O. It keeps no values between two queries, so an export that waits
+/// for its reader needs little memory.
+#[derive(Clone)]
+pub(crate) struct Export {
+    prefix: String,
+    /// The query for the next page of keys, which follows `large`.
+    scan: Option<StoreQuery>,
+    large: Option<LargeKey>,
+    keys: u64,
+}
+
+/// A key whose values do not fit into a page of keys.
+#[derive(Clone)]
+struct LargeKey {
+    lines: KeyLines,
+    query: StoreQuery,
+    /// Whether the key has values beside its collections, which follow the last page of elements.
+    has_rest: bool,
+}
+
+/// The writer of the lines of one key.
+#[derive(Clone)]
+struct KeyLines {
+    key: String,
+    ttl_ms: Option<u64>,
+    has_begun: bool,
+}
+
+impl Export {
+    pub fn new(prefix: &str) -> Self {
+        Self { prefix: prefix.into(), scan: Some(scan(prefix, None)), large: None, keys: 0 }
+    }
+
+    /// Returns the next query, or `None` at the end.
+    pub fn query(&self) -> Option<StoreQuery> {
+        self.large.as_ref().map(|large| &large.query).or(self.scan.as_ref()).cloned()
+    }
+
+    /// Handles the answer to [`Export::query`], and returns the next lines.
+    pub fn on_answer(&mut self, answer: StoreAnswer) -> Vec<u8> {
+        let mut output = Vec::new();
+        if let Some(large) = self.large.take() {
+            self.large = large.on_answer(answer, &mut output);
+            return output;
+        }
+        self.scan = self.scan.take().and_then(|query| query.next_page(&answer));
+        let StoreAnswer::Items(items) = answer else { return output };
+        for Item { key, values, ttl_ms, .. } in items {
+            self.keys += 1;
+            let mut lines = KeyLines { key, ttl_ms, has_begun: false };
+            if values.iter().any(is_mark) {
+                self.scan = Some(scan(&self.prefix, Some(lines.key.clone())));
+                let query = StoreQuery::Get(lines.key.clone());
+                self.large = Some(LargeKey { lines, query, has_rest: false });
+                break;
             }
+            lines.write(values, &mut output);
+        }
+        output
+    }
+}
+
+impl LargeKey {
+    /// Returns the key with its next query, or `None` after its last line.
+    fn on_answer(mut self, answer: StoreAnswer, output: &mut Vec<u8>) -> Option<Self> {
+        let key = self.lines.key.clone();
+        let next_page = self.query.next_page(&answer);
+        self.query = match answer {
+            StoreAnswer::Values(values) if !self.has_rest && values.iter().any(is_mark) => {
+                self.has_rest = values.iter().any(is_single);
+                StoreQuery::Elements(ElementPage { key, after: None, limit: None })
+            }
+            StoreAnswer::Elements(page) => {
+                self.lines.write(page.values, output);
+                next_page.or(self.has_rest.then_some(StoreQuery::Get(key)))?
+            }
+            StoreAnswer::Values(mut values) => {
+                values.retain(|value| !self.has_rest || is_single(value));
+                self.lines.write(values, output);
+                return None;
+            }
+            StoreAnswer::Keys(_) | StoreAnswer::Entries(_) | StoreAnswer::Items(_) => return None,
         };
-        if !is_continued {
-            key_line = number;
-            keys += 1;
-        }
-        for change in changes {
-            batch.add(send, change, key_line)?;
-        }
-    }
-    batch.send(send)?;
-    Ok(keys)
-}
-
-/// The changes for the next update of an import.
-#[derive(Default)]
-struct Batch {
-    changes: Vec<StoreOp>,
-    bytes: usize,
-    /// The first line of the first key. An import from there replaces the key, so it repeats no element.
-    line: u64,
-}
-
-impl Batch {
-    fn add(
-        &mut self,
-        send: &mut Sender<'_>,
-        change: StoreOp,
-        line: u64,
-    ) -> Result<(), ImportError> {
-        let bytes = crate::encoding::size::<Store, _>(&change).unwrap_or(PAGE_BYTES);
-        if self.changes.len() == BATCH_LEN_MAX || self.bytes + bytes > PAGE_BYTES {
-            self.send(send)?;
-        }
-        if self.changes.is_empty() {
-            self.line = line;
-        }
-        self.changes.push(change);
-        self.bytes += bytes;
-        Ok(())
-    }
-
-    fn send(&mut self, send: &mut Sender<'_>) -> Result<(), ImportError> {
-        let Self { changes, line, .. } = mem::take(self);
-        // The largest value does not fit into a batch.
-        let op = match <[_; 1]>::try_from(changes) {
-            Ok([only]) => only,
-            Err(changes) if changes.is_empty() => return Ok(()),
-            Err(changes) => StoreOp::Batch { conditions: Vec::new(), changes },
-        };
-        let failed = |error| ImportError { line, problem: ImportProblem::Request(error) };
-        send(op).map_err(failed)
+        Some(self)
     }
 }
 
+impl KeyLines {
+    fn write(&mut self, values: Vec<StoreValue>, output: &mut Vec<u8>) {
+        let values: Vec<_> = values.into_iter().filter_map(Value::of).collect();
+        let Some(last) = values.last() else { return };
+        let ttl_ms = self.ttl_ms.filter(|_| last.can_expire()).map(|ms| Number(ms.into()));
+        let continued = mem::replace(&mut self.has_begun, true);
+        let line = Line { key: self.key.clone(), values, ttl_ms, continued };
+        serde_json::to_writer(&mut *output, &line).expect("texts and numbers can be written");
+        output.push(b'\n');
+    }
+}
+
+fn scan(prefix: &str, after: Option<String>) -> StoreQuery {
+    StoreQuery::Scan(Page { prefix: prefix.into(), after, limit: None })
+}
+
+fn is_mark(value: &StoreValue) -> bool {
+    matches!(value, StoreValue::TooLarge(_))
+}
+
+fn is_single(value: &StoreValue) -> bool {
+    matches!(value, StoreValue::Text(_) | StoreValue::Bytes(_) | StoreValue::Counter(_))
+}
+
+/// A line of an export. Its schema is that of `Line<i128>`, because a [`Number`] shows no structure.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Line {
-    key: String,
-    values: Vec<Value>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    ttl_ms: Option<Number>,
+pub(crate) struct Line<N = Number> {
+    pub key: String,
+    pub values: Vec<Value<N>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<N>,
     /// Whether the line adds to the earlier lines of its key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    continued: bool,
+    pub continued: bool,
 }
 
 /// A [`StoreValue`] without the places of a list, which an import makes anew.
 #[derive(Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum Value {
+#[serde(rename = "LineValue", rename_all = "snake_case")]
+pub(crate) enum Value<N = Number> {
     Text(String),
     Bytes(#[serde(with = "crate::services::binary")] Vec<u8>),
-    Counter(Number),
+    Counter(N),
     Set(Vec<String>),
     Map(BTreeMap<String, String>),
     List(Vec<String>),
 }
 
 /// An integer that is written as text, as in the HTTP API, and is read from text or from a number.
-struct Number(i128);
-
-impl Line {
-    /// Returns whether a line is continued, and its changes.
-    fn parse(text: &[u8]) -> Result<(bool, Vec<StoreOp>), String> {
-        let line: Self = serde_json::from_slice(text.trim_ascii_end())
-            .map_err(|error| error.to_string().replace(" at line 1 column ", " at column "))?;
-        let is_continued = line.continued;
-        let changes = line.into_changes()?;
-        changes.iter().try_for_each(validate::<Store>)?;
-        Ok((is_continued, changes))
-    }
-
-    fn into_changes(mut self) -> Result<Vec<StoreOp>, String> {
-        let key = || self.key.clone();
-        let ttl_ms = self.ttl_ms.map(|Number(ms)| u64::try_from(ms).unwrap_or(0));
-        let value = self.values.pop().ok_or("`values` is empty: remove the line")?;
-        let write = |value| Ok(vec![StoreOp::Write { key: key(), value, ttl_ms }]);
-        let changes: Vec<_> = match value {
-            Value::Text(text) => return write(Blob::Text(text)),
-            Value::Bytes(bytes) => return write(Blob::Bytes(bytes)),
-            _ if ttl_ms.is_some() => {
-                return Err("only texts and bytes expire: remove `ttl_ms`".into());
-            }
-            Value::Counter(Number(sum)) => amounts(sum)?
-                .into_iter()
-                .map(|amount| StoreOp::Add { key: key(), amount })
-                .collect(),
-            Value::Set(set) => {
-                set.into_iter().map(|element| StoreOp::Insert { key: key(), element }).collect()
-            }
-            Value::Map(map) => map
-                .into_iter()
-                .map(|(field, value)| StoreOp::SetField { key: key(), field, value })
-                .collect(),
-            Value::List(list) => {
-                list.into_iter().map(|value| StoreOp::Push { key: key(), value }).collect()
-            }
-        };
-        let delete = (!self.continued).then(|| StoreOp::Delete(key()));
-        Ok(delete.into_iter().chain(changes).collect())
-    }
-}
-
-/// Divides the value of a counter into additions.
-fn amounts(sum: i128) -> Result<Vec<i64>, String> {
-    let step = if sum < 0 { -i64::MAX } else { i64::MAX };
-    let steps = usize::try_from(sum / i128::from(step)).ok().filter(|steps| *steps < BATCH_LEN_MAX);
-    let steps = steps.ok_or_else(|| format!("the counter {sum} is too large to import"))?;
-    let rest =
-        i64::try_from(sum % i128::from(step)).expect("a remainder is smaller than its divisor");
-    Ok(iter::repeat_n(step, steps).chain([rest]).collect())
-}
+pub(crate) struct Number(pub i128);
 
 impl Value {
+    pub fn can_expire(&self) -> bool {
+        matches!(self, Self::Text(_) | Self::Bytes(_))
+    }
+
     fn of(value: StoreValue) -> Option<Self> {
         Some(match value {
             StoreValue::Text(text) => Self::Text(text),
@@ -323,20 +245,32 @@ impl<'de> Deserialize<'de> for Number {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{
+        protocol::RequestId,
+        services::{Elements, Version},
+    };
 
     #[test]
-    fn failed_import_continues_at_the_first_line_of_its_key() {
-        let list = |more| {
-            format!(r#"{{"key":"l","values":[{{"list":["{}"]}}]{more}}}"#, "x".repeat(PAGE_BYTES))
-        };
-        let input = [String::new(), list(""), list(r#","continued":true"#)].join("\n");
-        let mut pushes = 0;
+    fn large_key_keeps_its_text_and_the_later_keys() {
+        let version = Version::of_write(RequestId::in_model(0, 1));
+        let item = |key: &str, values| Item { key: key.into(), version, values, ttl_ms: Some(5) };
+        let marked = vec![StoreValue::TooLarge(1), "t".into()];
+        let set = StoreValue::Set(vec!["e".into()]);
+        let mut export = Export::new("");
 
-        let result = import(input.as_bytes(), 1, &mut |op| {
-            pushes += usize::from(matches!(op, StoreOp::Push { .. }));
-            if pushes == 2 { Err(ClientError::TimedOut) } else { Ok(()) }
-        });
+        let lines = [
+            StoreAnswer::Items(vec![item("a", marked.clone()), item("b", vec!["u".into()])]),
+            StoreAnswer::Values(marked),
+            StoreAnswer::Elements(Elements { values: vec![set.clone()], total: 1, next: None }),
+            StoreAnswer::Values(vec![set, "t".into()]),
+        ]
+        .map(|answer| String::from_utf8(export.on_answer(answer)).unwrap());
 
-        assert_eq!(result.unwrap_err().line, 2);
+        let expected = [
+            r#"{"key":"a","values":[{"set":["e"]}]}"#,
+            r#"{"key":"a","values":[{"text":"t"}],"ttl_ms":"5","continued":true}"#,
+        ];
+        assert_eq!(lines.concat(), expected.join("\n") + "\n");
+        assert_eq!(export.query(), Some(scan("", Some("a".into()))));
     }
 }

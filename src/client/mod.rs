@@ -9,11 +9,15 @@
 mod async_client;
 #[cfg(feature = "tokio")]
 mod async_connection;
+#[cfg(feature = "tokio")]
+mod async_lease;
 mod background;
 mod builder;
 mod connection;
-mod export;
+pub(crate) mod export;
+pub mod import;
 mod lease;
+mod lease_state;
 mod session_file;
 mod tools;
 
@@ -21,10 +25,13 @@ mod tools;
 pub use async_client::AsyncClient;
 #[cfg(feature = "tokio")]
 pub use async_connection::AsyncConnection;
+#[cfg(feature = "tokio")]
+pub use async_lease::AsyncLease;
 pub use background::POSTED_MAX;
 pub use builder::{ClientBuilder, ConnectError, REQUEST_TIMEOUT, random_client_id};
 pub use connection::Connection;
-pub use export::{ExportError, ImportError, ImportProblem};
+pub use export::ExportError;
+pub use import::{ImportError, ImportProblem};
 pub use lease::{Lease, LeaseError};
 pub use session_file::{SessionFile, SessionFileError};
 

@@ -40,6 +40,7 @@ pub const TARGETS: &[Target] = &[
         check: text::idempotency_key,
         seeds: text::idempotency_key_seeds,
     },
+    Target { name: "import", check: text::import, seeds: text::import_seeds },
     Target { name: "trace", check: text::trace, seeds: || files("tests/corpus/trace") },
     Target {
         name: "history",

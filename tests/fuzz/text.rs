@@ -2,10 +2,13 @@
 
 use super::bounded;
 use chinwag::{
-    Config, RequestId,
+    Config, ImportProblem, RequestId, Service,
+    client::import::{Import, Step},
     http::{Tokens, parse_idempotency_key},
     net::{KeyRing, KeyUse},
-    services::Counter,
+    protocol::Membership,
+    services::{Counter, Store},
+    wire::{ClusterId, Codec},
 };
 use chinwag_history::formats::{self, Format};
 use chinwag_models::{
@@ -72,6 +75,29 @@ pub fn idempotency_key(bytes: &[u8]) -> bool {
 
 pub fn idempotency_key_seeds() -> Vec<Vec<u8>> {
     vec!["order-7".into(), "till;n=12".into()]
+}
+
+/// An import sends only valid updates.
+pub fn import(bytes: &[u8]) -> bool {
+    let mut import = Import::<ImportProblem>::new(Codec::new(ClusterId(7), Membership::of(1)), 1);
+    let mut rest = bytes;
+    bounded(bytes, || {
+        loop {
+            match import.step(|_| Ok(())) {
+                Step::Read => rest = &rest[import.on_input(Ok(rest))..],
+                Step::Send { op, .. } => Store::validate(&op).unwrap(),
+                Step::Done { .. } => return true,
+                Step::Failed { .. } => return false,
+            }
+        }
+    })
+}
+
+pub fn import_seeds() -> Vec<Vec<u8>> {
+    let lines = r#"{"key":"a","values":[{"text":"x"},{"bytes":"AP8="}],"ttl_ms":"9"}
+        {"key":"b","values":[{"set":["x"]},{"map":{"f":"1"}},{"counter":"-7"}]}
+        {"key":"b","values":[{"list":["x"]}],"continued":true}"#;
+    vec![lines.into()]
 }
 
 pub fn trace(bytes: &[u8]) -> bool {

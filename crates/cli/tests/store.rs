@@ -2,7 +2,7 @@
 
 use crate::common::processes::{Cluster, Process, TIMEOUT, text, wait_until};
 use chinwag::{
-    Lease, LeaseError,
+    AsyncClient, AsyncLease, Client, Lease, LeaseError, ReplicaId, Route,
     services::{Store, StoreOp, StoreQuery},
 };
 use rustix::process::Signal;
@@ -88,7 +88,7 @@ fn lost_lease_kills_children_that_ignore_sigterm() {
 }
 
 #[test]
-fn lease_is_renewed_and_passes_on_the_session() {
+fn lease_is_renewed_until_its_release() {
     let cluster = Cluster::start::<Store>(3, 0);
     let [mut ann, mut bob] = [(); 2].map(|()| cluster.client::<Store>(TIMEOUT));
     let ttl = Duration::from_secs(9);
@@ -98,12 +98,130 @@ fn lease_is_renewed_and_passes_on_the_session() {
 
     wait_until("the lease is renewed", || ann.query(read.clone()).unwrap() != first);
     let taken = Lease::acquire(&cluster.config, &mut bob, "printer", ttl, Some(Duration::ZERO));
-    let written = ann.update(StoreOp::Put { key: "page".into(), value: "1".into() }).unwrap();
     lease.release(&mut ann).unwrap();
     let next = Lease::acquire(&cluster.config, &mut bob, "printer", ttl, None).unwrap();
 
     assert!(matches!(taken, Err(LeaseError::Taken(_))), "{taken:?}");
-    assert!(next.is_held() && bob.seen().covers(&written.ts));
+    assert!(next.is_held());
+}
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+fn block_on(test: impl Future<Output = ()> + Send) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async { tokio::time::timeout(5 * TIMEOUT, test).await.unwrap() });
+}
+
+/// Starts replicas without regular gossip, so that the leader learns of a write only as a dependency.
+fn quiet_cluster() -> Cluster {
+    Cluster::of::<Store>(3).launch::<Store>(|replica| replica.gossip_interval_ms = 3_600_000)
+}
+
+/// Writes at each replica, because any of them can lead. Returns a client that has seen the writes.
+fn write_everywhere(cluster: &Cluster) -> Client<Store> {
+    let mut all = cluster.client::<Store>(TIMEOUT);
+    for id in cluster.ids() {
+        let mut writer = cluster.client::<Store>(TIMEOUT);
+        writer.set_route(Route::Only(ReplicaId(id)));
+        writer.build_on_latest(false);
+        writer.update(StoreOp::Put { key: "page".into(), value: id.to_string() }).unwrap();
+        all.merge_token(&writer.token()).unwrap();
+    }
+    all
+}
+
+#[test]
+fn release_passes_on_the_session() {
+    let cluster = quiet_cluster();
+    let [mut ann, mut bob] = [(); 2].map(|()| cluster.client::<Store>(TIMEOUT));
+    let lease = Lease::acquire(&cluster.config, &mut ann, "printer", HOUR, None).unwrap();
+    ann.merge_token(&write_everywhere(&cluster).token()).unwrap();
+
+    lease.release(&mut ann).unwrap();
+    let _next = Lease::acquire(&cluster.config, &mut bob, "printer", HOUR, None).unwrap();
+
+    assert!(bob.seen().covers(ann.seen()), "{:?} {:?}", bob.seen(), ann.seen());
+}
+
+#[test]
+fn async_release_passes_on_the_session() {
+    let cluster = quiet_cluster();
+    let config = &cluster.config;
+    block_on(async {
+        let ann = AsyncClient::connect(config).await.unwrap();
+        let bob = AsyncClient::connect(config).await.unwrap();
+        let lease = AsyncLease::acquire(config, &ann, "printer", HOUR, None).await.unwrap();
+        ann.merge_token(&write_everywhere(&cluster).token()).unwrap();
+
+        lease.release(&ann).await.unwrap();
+        let _next = AsyncLease::acquire(config, &bob, "printer", HOUR, None).await.unwrap();
+
+        assert!(bob.seen().covers(&ann.seen()), "{:?} {:?}", bob.seen(), ann.seen());
+    });
+}
+
+#[test]
+fn async_lease_excludes_others_until_it_is_dropped() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    block_on(async {
+        let client = AsyncClient::connect(&cluster.config).await.unwrap();
+        let acquire = |wait| AsyncLease::acquire(&cluster.config, &client, "printer", HOUR, wait);
+        let first = acquire(None).await.unwrap();
+        let fence = first.fence();
+
+        let taken = acquire(Some(Duration::ZERO)).await;
+        drop(first);
+        let next = acquire(Some(TIMEOUT)).await.unwrap();
+
+        assert!(matches!(taken, Err(LeaseError::Taken(_))), "{taken:?}");
+        assert!(next.fence() > fence);
+    });
+}
+
+#[test]
+fn async_lease_is_renewed_until_it_is_lost() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    block_on(async {
+        let client = AsyncClient::connect(&cluster.config).await.unwrap();
+        let ttl = Duration::from_secs(9);
+        let lease = AsyncLease::acquire(&cluster.config, &client, "k", ttl, None).await.unwrap();
+        let read = || client.query(StoreQuery::Read(vec!["k".into()]));
+        let pause = || tokio::time::sleep(Duration::from_millis(20));
+        let first = read().await.unwrap();
+
+        while read().await.unwrap() == first {
+            pause().await;
+        }
+        assert!(lease.is_held());
+        while lease.is_held() {
+            client.catch_up().await.unwrap();
+            client.update(StoreOp::Delete("k".into())).await.unwrap();
+            pause().await;
+        }
+
+        assert!(matches!(lease.release(&client).await, Err(LeaseError::Lost(_))));
+    });
+}
+
+#[test]
+fn imports_replace_values_that_their_session_has_not_seen() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    let line = "{\"key\":\"a\",\"values\":[{\"counter\":\"1\"}]}\n";
+    let mut blocking = cluster.client::<Store>(TIMEOUT);
+    block_on(async {
+        let client = AsyncClient::<Store>::connect(&cluster.config).await.unwrap();
+        let mut output = Vec::new();
+
+        client.import(line.as_bytes(), 1).await.unwrap();
+        blocking.import(line.as_bytes(), 1).unwrap();
+        let error = client.import(format!("{line}bad").as_bytes(), 1).await.unwrap_err();
+        let after_async = text(&run(&cluster, "export"));
+        blocking.import(line.as_bytes(), 1).unwrap();
+        let keys = client.export("", &mut output).await.unwrap();
+
+        assert_eq!((error.line, keys), (2, 1));
+        assert_eq!([after_async + "\n", String::from_utf8(output).unwrap()], [line; 2]);
+    });
 }
 
 #[test]
