@@ -9,6 +9,8 @@
 
 mod json_schema;
 
+#[cfg(feature = "http")]
+pub(crate) use json_schema::body_schemas;
 pub(crate) use json_schema::{JsonSchemas, json_schemas};
 
 use crate::types::{Encoding, Service};

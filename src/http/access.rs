@@ -163,6 +163,16 @@ impl Rights {
         Ok(Self { token, client: (Some(name), address) })
     }
 
+    /// Returns the present rights of the same token, for a request that can last without end.
+    pub fn renewed(&self, tokens: Option<&Tokens>) -> Result<Self, Problem> {
+        let (Some(earlier), Some(tokens)) = (&self.token, tokens) else { return Ok(self.clone()) };
+        let Some(token) = tokens.0.get(&earlier.token) else {
+            let why = "the token was revoked during the request";
+            return Err(Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", why));
+        };
+        Ok(Self { token: Some(Arc::clone(token)), client: self.client.clone() })
+    }
+
     /// Returns the client whose shares the request uses.
     pub fn client(&self) -> &Client {
         &self.client
@@ -177,6 +187,11 @@ impl Rights {
     pub fn check_read(&self, keys: &[Keys<'_>]) -> Result<(), Problem> {
         let Some(token) = &self.token else { return Ok(()) };
         keys.iter().try_for_each(|keys| check(&token.read, keys.prefix(), "read"))
+    }
+
+    /// Checks that the client may change this key.
+    pub fn check_write(&self, key: &str) -> Result<(), Problem> {
+        self.token.as_ref().map_or(Ok(()), |token| check(&token.write, key, "write"))
     }
 
     /// Checks that the client may send this update. A condition needs the right to read, because the outcome

@@ -17,7 +17,7 @@ use axum::{
     Router,
     body::{Body, HttpBody, to_bytes},
     extract::ConnectInfo,
-    http::{HeaderValue, Request, StatusCode, header::X_CONTENT_TYPE_OPTIONS},
+    http::{HeaderValue, Request, header::X_CONTENT_TYPE_OPTIONS},
     response::{IntoResponse, Response},
 };
 use hyper::service::Service;
@@ -106,7 +106,7 @@ impl Admission {
             lease =
                 timeout(ANSWER_TIMEOUT, self.memory.take(&client, BODY_COPIES * bytes)).await.ok();
             if lease.is_none() {
-                return no_memory();
+                return Problem::no_memory().into_response();
             }
         }
         let response = self.route(request).await;
@@ -120,7 +120,7 @@ impl Admission {
     }
 
     /// Refuses a long response without room, because it would hold its memory while it waits. The response to
-    /// an update that may take effect is always short. A watch leases each of its events.
+    /// an update that may take effect is always short. Watches and exports lease each of their parts.
     async fn leased(&self, client: &Client, response: Response) -> Response {
         if response.body().size_hint().lower() <= BODY_BYTES_FREE as u64 {
             return response;
@@ -129,7 +129,7 @@ impl Admission {
         let bytes = to_bytes(body, usize::MAX).await.expect("a body of known size is in memory");
         match self.memory.try_take(client, bytes.len()) {
             Some(lease) => Response::from_parts(head, Body::from(lease.attach(bytes))),
-            None => no_memory(),
+            None => Problem::no_memory().into_response(),
         }
     }
 }
@@ -141,10 +141,4 @@ fn labels(request: &Request<Body>) -> (&'static str, &'static str) {
     let path = request.uri().path();
     let route = strict::route_of(path).or((path == readiness::PATH).then_some(readiness::PATH));
     (method.unwrap_or("other"), route.unwrap_or("other"))
-}
-
-fn no_memory() -> Response {
-    let why = "this client has used up its share of the server's memory. Read the open responses, or send \
-               fewer large requests at a time";
-    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", why).into_response()
 }

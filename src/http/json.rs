@@ -37,7 +37,7 @@ pub fn parse<T: DeserializeOwned + PartialEq + Serialize>(text: &[u8]) -> Result
 }
 
 /// Estimates the memory for the structure of a parsed text. An object of six bytes takes over 600.
-fn tree_bytes(text: &[u8]) -> usize {
+pub fn tree_bytes(text: &[u8]) -> usize {
     let mut values = 0;
     let mut is_in_string = false;
     let mut bytes = text.iter();

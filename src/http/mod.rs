@@ -9,6 +9,7 @@
 mod access;
 mod admission;
 mod api;
+mod bodies;
 mod budget;
 mod connections;
 mod credentials;
@@ -29,6 +30,7 @@ mod sessions;
 mod socket;
 mod store;
 mod strict;
+mod transfer;
 mod watch;
 
 pub use access::Tokens;

@@ -1,30 +1,46 @@
 //! Errors as clients of the API get them.
 
-use crate::{protocol::Refusal, protocol::Service, session::ClientError, wire::SessionError};
+use crate::{
+    client::ImportProblem, http::json, protocol::Refusal, protocol::Service, session::ClientError,
+    wire::SessionError,
+};
 use axum::{
     http::{StatusCode, header::CONTENT_TYPE},
     response::{IntoResponse, Response},
 };
-use serde::Serialize;
-use std::time::Duration;
+use serde::{Deserialize, Serialize};
+use std::{borrow::Cow, time::Duration};
+
+/// Maximum size of the message of a failed import, in bytes. It can quote a long line, and the server may
+/// have no memory for a long response.
+const IMPORT_MESSAGE_BYTES_MAX: usize = 500;
 
 /// An error: `{"status":504,"code":"outcome_unknown","message":"…","may_take_effect":true}`.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Problem {
     /// The status code of the response.
     status: u16,
     /// The kind of the error, for programs.
-    code: &'static str,
+    code: Cow<'static, str>,
     /// The error and its remedy, for people.
     message: String,
     /// Whether the update of this request may take effect, now or later.
     may_take_effect: bool,
+    /// The line from which an import can continue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    line: Option<u64>,
 }
 
 impl Problem {
     /// An error of a request that has no effect.
     pub fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
-        Self { status: status.as_u16(), code, message: message.into(), may_take_effect: false }
+        Self {
+            status: status.as_u16(),
+            code: code.into(),
+            message: message.into(),
+            may_take_effect: false,
+            line: None,
+        }
     }
 
     /// Returns the error for a session or position that can never continue.
@@ -38,6 +54,26 @@ impl Problem {
         let why =
             format!("updates of this client made the service panic. Try again in {seconds} s");
         Self { may_take_effect, ..Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", why) }
+    }
+
+    /// Returns the error for a client that has no room for a body or a response.
+    pub fn no_memory() -> Self {
+        let why = "this client has used up its share of the server's memory. Read the open responses, or \
+                   send fewer large requests at a time";
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", why)
+    }
+
+    /// Adds the line from which an import can continue, and whether its earlier updates have taken effect.
+    pub fn in_import(mut self, line: u64, has_stored: bool) -> Self {
+        self.message.truncate(self.message.floor_char_boundary(IMPORT_MESSAGE_BYTES_MAX));
+        Self { line: Some(line), may_take_effect: self.may_take_effect || has_stored, ..self }
+    }
+
+    /// Returns the JSON with a final line break.
+    pub fn to_line(&self) -> Vec<u8> {
+        let mut text = json::write(self).expect("text and numbers can be written");
+        text.push(b'\n');
+        text
     }
 
     /// Adds the header or parameter that caused the error.
@@ -105,6 +141,15 @@ impl From<ClientError> for Problem {
     }
 }
 
+impl From<ImportProblem> for Problem {
+    fn from(problem: ImportProblem) -> Self {
+        match problem {
+            ImportProblem::BadLine(why) => Self::new(StatusCode::BAD_REQUEST, "invalid_line", why),
+            ImportProblem::Request(error) => error.into(),
+        }
+    }
+}
+
 impl From<SessionError> for Problem {
     fn from(error: SessionError) -> Self {
         let why = error.to_string();
@@ -125,9 +170,7 @@ impl From<SessionError> for Problem {
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.status).expect("it was made from a status code");
-        let mut body = serde_json::to_vec(&self).expect("text and numbers can be written");
-        body.push(b'\n');
-        (status, [(CONTENT_TYPE, "application/json")], body).into_response()
+        (status, [(CONTENT_TYPE, "application/json")], self.to_line()).into_response()
     }
 }
 

@@ -4,19 +4,20 @@ use crate::{
     host::Subscriptions,
     http::{
         access::Rights,
+        bodies::{Answered, Empty, Recorded, Replica, Replicas},
         data_page, description, idempotency, json,
         pool::{ApiRequest, Preparation, reveals_data},
         preconditions,
         problem::Problem,
         seen::{self, Seen},
         sessions::{Api, Session, Sessions},
-        store, strict,
+        store, strict, transfer,
         watch::{Local, watch},
     },
     protocol::Service,
-    protocol::{Order, Refusal, RequestId},
+    protocol::{Order, Refusal, ReplicaId},
     session::{ClientError, Output},
-    wire::{SessionError, Status},
+    wire::SessionError,
 };
 use axum::{
     Extension, Router,
@@ -28,8 +29,7 @@ use axum::{
     routing::{get, post},
 };
 use futures_util::StreamExt;
-use serde::Serialize;
-use serde_json::json;
+use serde_json::Value;
 use std::{
     sync::{Arc, LazyLock},
     time::Duration,
@@ -73,6 +73,8 @@ pub fn routes<S: Service>(
             get(store::read::<S>).put(store::write::<S>).delete(store::delete::<S>),
         )
         .route("/v1/elements/{*key}", get(store::elements::<S>))
+        .route("/v1/export", get(transfer::export::<S>))
+        .route("/v1/import", post(transfer::import::<S>))
         .route("/v1/watch", get(watch::<S>).layer(Extension(subscriptions.map(Local::new))))
         .route("/v1/session", get(renew_token::<S>))
         .route("/v1/replicas", get(replicas::<S>))
@@ -104,23 +106,12 @@ async fn query<S: Service>(State(api): Api<S>, rights: Rights, request: Request)
     let query =
         json::parse(&content(body, api.body_bytes_max()).await?).map_err(Problem::invalid)?;
     let (answer, seen) = ask(&api, &rights, &head.headers, query).await?;
-    Ok(seen
-        .respond([b"{\"answer\":", &written(json::write_data::<S>(&answer))?[..], b"}"].concat()))
-}
-
-/// The response to an update.
-#[derive(Serialize)]
-struct Recorded {
-    id: RequestId,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    position: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    outcome: Option<serde_json::Value>,
+    Ok(seen.respond(written(json::write_data::<S>(&Answered { answer }))?))
 }
 
 /// Sends an update to the cluster. `source` is the JSON of the operation, if the client sent JSON.
 ///
-/// After a success, the response has the [`RequestId`] as an extension.
+/// After a success, the response has the [`RequestId`](crate::RequestId) as an extension.
 pub async fn change<S: Service>(
     api: &Arc<Sessions<S>>,
     rights: &Rights,
@@ -158,8 +149,9 @@ pub async fn change<S: Service>(
     api.note_served(&session);
     let position = is_ordered.then(|| done.ts.ordered().to_string());
     let decision = done.outcome.filter(S::is_decision);
-    let outcome = decision
-        .map(|op| json::write_data::<S>(&op).and_then(|text| serde_json::from_slice(&text)));
+    let outcome = decision.map(|op| {
+        json::write_data::<S>(&op).and_then(|text| serde_json::from_slice::<Value>(&text))
+    });
     // The update has taken effect, so an outcome without a form in JSON must not cause an error.
     let recorded = Recorded { id: done.id, position, outcome: outcome.and_then(|json| json.ok()) };
     let response = seen.after(&session).respond(written(json::write(&recorded))?);
@@ -207,7 +199,7 @@ fn is_true(headers: &HeaderMap, name: &str) -> Result<bool> {
 }
 
 /// Borrows a session that has seen the same updates as the client.
-async fn begin<S: Service>(
+pub async fn begin<S: Service>(
     api: &Arc<Sessions<S>>,
     rights: &Rights,
     headers: &HeaderMap,
@@ -230,7 +222,7 @@ async fn renew_token<S: Service>(State(api): Api<S>, rights: Rights, headers: He
     let mut session = api.begin(&rights).await?;
     session.learn_period().await?;
     let seen = Seen::of(&headers, &session, api.cluster())?;
-    Ok(seen.after(&session).respond("{}"))
+    Ok(seen.after(&session).respond(written(json::write(&Empty {}))?))
 }
 
 /// Tells which replicas have applied everything that the session has seen.
@@ -243,17 +235,14 @@ async fn replicas<S: Service>(State(api): Api<S>, rights: Rights, headers: Heade
     {
         return Err(error.into());
     }
-    let state = |(replica, status): (usize, &Option<Status>)| match status {
-        None => json!({ "replica": replica, "answers": false, "has_session": false }),
-        Some(status) => {
-            let has_session = status.value_ts.covers(&session.seen());
-            json!({ "replica": replica, "answers": true, "has_session": has_session })
-        }
+    let state = |id: ReplicaId| {
+        let status = statuses.get(id.index())?.as_ref();
+        let has_session = status.is_some_and(|status| status.value_ts.covers(&session.seen()));
+        Some(Replica { replica: id.0, answers: status.is_some(), has_session })
     };
     let known = session.with_session(|session| session.known_replicas());
-    let numbers = known.iter().map(|replica| replica.name.id.index());
-    let all: Vec<_> = numbers.filter_map(|at| Some(state((at, statuses.get(at)?)))).collect();
-    Ok(seen.respond(json!({ "replicas": all }).to_string()))
+    let replicas = known.iter().filter_map(|replica| state(replica.name.id)).collect();
+    Ok(seen.respond(written(json::write(&Replicas { replicas }))?))
 }
 
 pub fn written(json: serde_json::Result<Vec<u8>>) -> Result<Vec<u8>> {

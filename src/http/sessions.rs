@@ -18,7 +18,7 @@ use crate::{
     protocol::{Order, Refusal, ReplicaId, Service},
     session::{ClientError, KnownGroup, Operation, Output},
     telemetry::ApiMetrics,
-    wire::VALUE_BYTES_DEFAULT,
+    wire::{Codec, VALUE_BYTES_DEFAULT},
 };
 use axum::{extract::State, http::StatusCode};
 use std::{
@@ -130,6 +130,11 @@ impl<S: Service> Sessions<S> {
     /// The name of the cluster.
     pub fn cluster(&self) -> &str {
         &self.config.cluster
+    }
+
+    /// The codec of the cluster, which has the limits of updates and answers.
+    pub fn codec(&self) -> Codec {
+        self.config.codec()
     }
 
     /// Maximum size of the body of a request, in bytes. It leaves room for the syntax of JSON.

@@ -47,9 +47,9 @@ pub fn to_store<S: Service, T: Datum>(data: &impl Datum) -> Result<T> {
 }
 
 /// The parameters of a request, or the reason why they are invalid.
-type Parameters<T> = std::result::Result<Query<T>, QueryRejection>;
+pub type Parameters<T> = std::result::Result<Query<T>, QueryRejection>;
 
-fn valid<T>(parameters: Parameters<T>) -> Result<T> {
+pub fn valid<T>(parameters: Parameters<T>) -> Result<T> {
     parameters.map(|Query(all)| all).map_err(|error| Problem::invalid(error.body_text()))
 }
 

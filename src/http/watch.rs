@@ -6,6 +6,7 @@ use crate::{
     http::{
         access::Rights,
         admission::BODY_BYTES_FREE,
+        bodies::{self, Empty},
         budget::Lease,
         json,
         problem::Problem,
@@ -166,19 +167,27 @@ fn is_page(query: &StoreQuery) -> bool {
 
 /// Writes a notification as an event. `page` is its query, if that selects a page of the store.
 fn event<S: Service>(notification: &Notification<S>, page: Option<&StoreQuery>) -> Option<Bytes> {
+    let named =
+        |name| Some(format!("event: {name}\ndata: {}\n\n", serde_json::json!(Empty {})).into());
     match notification.kind {
-        NotificationKind::Isolated => return Some("event: isolated\ndata: {}\n\n".into()),
-        NotificationKind::Connected => return Some("event: connected\ndata: {}\n\n".into()),
+        NotificationKind::Isolated => return named("isolated"),
+        NotificationKind::Connected => return named("connected"),
         NotificationKind::Started
         | NotificationKind::Changed
         | NotificationKind::TooOld
         | NotificationKind::Progress => {}
     }
-    let head = format!("id: {}\ndata: ", notification.position);
-    let data = json::write_data::<S>(notification).ok()?;
     let next_page = || page?.next_page(&to_store::<S, _>(notification.answer.as_ref()?).ok()?);
-    let end = if next_page().is_some() { ",\"more\":true}\n\n" } else { "}\n\n" };
-    Some([head.as_bytes(), data.strip_suffix(b"}")?, end.as_bytes()].concat().into())
+    let update = |seen: &SeenUpdate<S>| bodies::Update { id: seen.id, op: Arc::clone(&seen.op) };
+    let data = bodies::Notification {
+        kind: notification.kind,
+        updates: notification.updates.iter().map(update).collect(),
+        answer: notification.answer.clone(),
+        position: notification.position.to_string(),
+        more: next_page().is_some(),
+    };
+    let head = format!("id: {}\ndata: ", data.position);
+    Some([head.as_bytes(), &json::write_data::<S>(&data).ok()?, b"\n\n"].concat().into())
 }
 
 /// The origin of the notifications for one connection.

@@ -33,9 +33,19 @@ pub(crate) fn json_schemas<S: Service>() -> JsonSchemas {
     JsonSchemas { operation, query, answer, components: walk.components }
 }
 
+/// Returns the schemas of the structs and enums in a body of the API itself, by their plain names.
+#[cfg(feature = "http")]
+pub(crate) fn body_schemas<T: DeserializeOwned>() -> Map<String, Value> {
+    let mut walk = Walk { is_of_api: true, ..Walk::default() };
+    walk.root::<T>();
+    walk.components
+}
+
 /// A search through all places of several types.
 #[derive(Default)]
 struct Walk {
+    /// Whether the types belong to the API, and not to a service.
+    is_of_api: bool,
     components: Map<String, Value>,
     /// The name of each component, by its visitor and its shape.
     names: BTreeMap<(&'static str, String), String>,
@@ -87,7 +97,8 @@ impl Walk {
 
     /// Numbers the types that have the same name, such as the instances of a generic type.
     fn free_name(&self, name: &str) -> String {
-        let name = format!("service.{}", name.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
+        let prefix = if self.is_of_api { "" } else { "service." };
+        let name = format!("{prefix}{}", name.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
         let numbered = (2..).map(|number| format!("{name}{number}"));
         let mut all = std::iter::once(name.clone()).chain(numbered);
         all.find(|name| !self.names.values().any(|used| used == name)).expect("numbers do not end")
@@ -95,6 +106,8 @@ impl Walk {
 
     fn schema(&mut self, shape: Shape, place: &Place) -> Value {
         match shape {
+            // The API has this type only in responses, where it is never text.
+            Shape::Scalar("u16") if self.is_of_api => json!({ "type": "integer", "minimum": 0 }),
             Shape::Scalar(name) => scalar(name),
             Shape::Option => json!({ "anyOf": [self.visit(place.part(0)), { "type": "null" }] }),
             Shape::Newtype => self.visit(place.part(0)),

@@ -32,7 +32,7 @@ impl Files {
         files
     }
 
-    fn write(&self, rights: &[(&str, &str)]) {
+    pub fn write(&self, rights: &[(&str, &str)]) {
         let entry = |(name, read): &(&str, &str)| {
             format!(
                 "[[tokens]]\nname = '{name}'\ntoken = '{name:x<16}'\nread = ['{read}']\nwrite = ['']\n"

@@ -12,6 +12,7 @@ mod panics;
 mod rights;
 mod service;
 mod store;
+mod transfer;
 mod types;
 mod values;
 mod watch;

@@ -88,8 +88,8 @@ fn description_has_every_path_and_method() {
     for (path, described) in paths {
         for method in ["get", "put", "post", "delete"] {
             let path = path.strip_prefix("/v1/").unwrap().replace("{key}", "door");
-            let what = format!("{} {path}", method.to_uppercase());
-            let exists = cluster.ask(0, &what, &[], "").status != 405;
+            let what = format!("{} {}/{path}", method.to_uppercase(), cluster.urls[0]);
+            let exists = super::common::send(&what, &[], b"").status != 405;
             assert_eq!(described.get(method).is_some(), exists, "{what}");
         }
     }
@@ -100,6 +100,35 @@ fn description_has_every_path_and_method() {
         problem["required"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
     let found = cluster.ask(0, "GET nothing", &[], "").body;
     assert!(fields.iter().all(|field| found.get(field).is_some()), "{found}");
+}
+
+#[test]
+fn schemas_of_all_bodies_come_from_the_types() {
+    let written: Value = include_str!("../openapi.json").parse().unwrap();
+
+    let api: Value = crate::http::description::of::<Store>().parse().unwrap();
+
+    assert!(!written["paths"].to_string().contains(r#""properties""#));
+    let schemas = &api["components"]["schemas"];
+    for (name, texts) in written["components"]["schemas"].as_object().unwrap() {
+        for (field, text) in texts["properties"].as_object().unwrap() {
+            let description = &schemas[name]["properties"][field]["description"];
+            assert_eq!(*text, json!({ "description": description }), "{name}.{field}");
+        }
+    }
+    for reference in api.to_string().split("\"$ref\":\"#").skip(1) {
+        let target = reference.split('"').next().unwrap();
+        assert!(api.pointer(target).is_some(), "{target}");
+    }
+    let required =
+        ["Problem", "Recorded", "Notification", "Line"].map(|name| &schemas[name]["required"]);
+    let expected = json!([
+        ["status", "code", "message", "may_take_effect"],
+        ["id"],
+        ["kind", "updates", "position"],
+        ["key", "values"],
+    ]);
+    assert_eq!(json!(required), expected);
 }
 
 #[test]

@@ -1,0 +1,146 @@
+//! Export and import: bad lines, large values, slow clients and revoked tokens.
+
+use super::{
+    common::{Cluster, begin, open_to_all, read_until, send, wait_until},
+    credentials::{Files, bearer},
+};
+use crate::{
+    config::Config,
+    http::{Api, Settings},
+    services::Store,
+};
+use axum::{body::Body, extract::Request, response::Response};
+use futures_util::{StreamExt, stream};
+use hyper::service::Service;
+use hyper_util::service::TowerToHyperService;
+use serde_json::{Value, json};
+use std::{io, sync::atomic::Ordering};
+use tokio::runtime::Runtime;
+
+pub fn line(key: &str, text: &str) -> String {
+    format!("{}\n", json!({ "key": key, "values": [{ "text": text }] }))
+}
+
+fn export(cluster: &Cluster) -> String {
+    let what = format!("GET {}/export", cluster.urls[0]);
+    send(&what, &[("Authorization", &bearer("ann"))], b"").text().into()
+}
+
+/// An API without sockets, so that no buffer lies between a test and a body.
+struct Mounted {
+    api: Api,
+    runtime: Runtime,
+}
+
+impl Mounted {
+    fn new(config: &Config, settings: &Settings) -> Self {
+        let api = Api::new::<Store>(config.clone(), settings, None).unwrap();
+        Self { api, runtime: Runtime::new().unwrap() }
+    }
+
+    fn ask(&self, method: &str, path: &str, body: Body) -> Response {
+        let request = Request::builder().method(method).uri(path);
+        let request = request.header("Authorization", bearer("ann")).body(body).unwrap();
+        self.runtime.block_on(TowerToHyperService::new(self.api.router()).call(request)).unwrap()
+    }
+
+    /// Returns the first three parts of a body as JSON, and an error of the stream as null.
+    fn parts(&self, response: Response) -> Vec<Value> {
+        let parts = response.into_body().into_data_stream().take(3);
+        let parts = parts
+            .map(|part| part.map_or(Value::Null, |part| serde_json::from_slice(&part).unwrap()));
+        self.runtime.block_on(parts.collect())
+    }
+}
+
+#[test]
+fn import_continues_after_a_bad_line() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let lines = ["a", "b", "c"].map(|key| line(key, "new"));
+    let old = cluster.ask(0, "PUT kv/a", &[], "seen").session;
+    cluster.ask(0, "PUT kv/a", &[], "unseen");
+    let bad = [&*lines[0], &lines[1].replace("text", &"x".repeat(9_000)), &lines[2]].concat();
+
+    let failed = cluster.ask(0, "POST import", &[("Chinwag-Session", &old)], &bad);
+    let before = export(&cluster);
+    let rest =
+        cluster.ask(0, "POST import?from_line=2", &[], &lines.concat().replacen("new", "", 1));
+
+    let fields = ["status", "code", "line", "may_take_effect"].map(|name| &failed.body[name]);
+    assert_eq!(json!(fields), json!([400, "invalid_line", "2", true]));
+    assert!(failed.bytes.len() < 1_000 && !failed.session.is_empty());
+    assert_eq!(rest.body, json!({ "keys": "2" }));
+    assert_eq!([before, export(&cluster)], [lines[0].clone(), lines.concat()]);
+}
+
+/// Four concurrent texts fill an answer, and each of their bytes has an escape.
+#[test]
+fn longest_line_of_an_export_can_be_imported() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let text = "\u{1}".repeat(1 << 20);
+    let value = json!({ "text": text }).to_string();
+
+    let longest = format!(r#"{{"key":"a","values":[{}]}}"#, [&*value; 4].join(","));
+    let mut response = begin(&cluster.urls[0], "POST import", "", &longest);
+
+    assert_eq!(read_until(&mut response, "{"), r#"{"keys":"1"}"#);
+    assert!(export(&cluster) == line("a", &text));
+}
+
+#[test]
+fn line_without_room_for_its_elements_is_not_parsed() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+
+    let reply = cluster.ask(0, "POST import", &[], &"{".repeat(300_000));
+
+    assert_eq!((reply.status, &reply.body["line"]), (503, &json!("1")));
+}
+
+#[test]
+fn broken_upload_stores_only_its_complete_lines() {
+    let files = Files::new(&[("ann", "")]);
+    let cluster = Cluster::start::<Store>(1, &files.settings);
+    let api = Mounted::new(&cluster.configs[0], &files.settings);
+    let parts = [Ok(line("a", "") + line("b", "").trim()), Err(io::Error::other("reset"))];
+
+    let response = api.ask("POST", "/v1/import", Body::from_stream(stream::iter(parts)));
+
+    assert_eq!(api.parts(response)[0]["line"], "2");
+    assert_eq!(export(&cluster), line("a", ""));
+}
+
+/// The export reads its second page only when the client wants it, and so after the revocation.
+#[test]
+fn export_of_a_revoked_token_ends_with_an_error() {
+    let files = Files::new(&[("ann", "")]);
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let api = Mounted::new(&cluster.configs[0], &files.settings);
+    cluster.ask(0, "POST import", &[], &(line("a", &"x".repeat(40_000)) + &line("b", "")));
+    let response = api.ask("GET", "/v1/export", Body::empty());
+
+    files.write(&[("bob", "")]);
+    files.settings.reload.store(true, Ordering::Relaxed);
+    wait_until("the token is revoked", || {
+        api.ask("GET", "/v1/session", Body::empty()).status() == 401
+    });
+
+    let parts = api.parts(response);
+    assert_eq!(json!([parts[0]["key"], parts[1]["status"], parts[2]]), json!(["a", 401, null]));
+}
+
+#[test]
+fn unread_exports_fill_only_the_share_of_their_client() {
+    let files = Files::new(&[("ann", "")]);
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let api = Mounted::new(&cluster.configs[0], &files.settings);
+    // Six megabytes in JSON.
+    cluster.ask(0, "PUT kv/a", &[], &"\u{1}".repeat(1 << 20));
+    let export = || api.ask("GET", "/v1/export", Body::empty());
+
+    let unread: Vec<_> =
+        (0..16).map(|_| export()).take_while(|response| response.status() == 200).collect();
+
+    assert_eq!(unread.len(), 14);
+    drop(unread);
+    assert_eq!(export().status(), 200);
+}
