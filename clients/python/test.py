@@ -237,9 +237,16 @@ lines = list(client.export_lines("python/y"))
 assert [json.loads(line).get("continued") for line in lines] == [None, True, True, True, True]
 assert client.import_lines(lines) == 1
 assert [text for page in client.elements("python/y") for _, text in page] == large
+error = raised(ImportFailed, client.import_lines, [*lines, '{"continued": true}'], start_line=5)
+assert (error.line, error.resume_line) == (6, 1), error
+
+# The JSON of this value exceeds the limit of other requests.
+escapes = {"key": "python/y", "values": [{"text": "\x01" * 400_000}]}
+client.import_lines([json.dumps(escapes, indent=1)])
+assert [json.loads(line) for line in client.export_lines("python/y")] == [escapes]
 client.delete("python/y")
 
-# A bad line has its number, whether the client or the store finds it, and the import continues from there.
+# A bad line has its number, and the import continues from there.
 lines = [json.dumps({"key": f"python/z/{n}", "values": [{"text": "ok"}]}) for n in range(1, 7)]
 lines[2] = lines[2].replace('"ok"', "7")
 lines[4] = "{"
@@ -263,7 +270,8 @@ class Scripted(BaseHTTPRequestHandler):
             signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
             requests_after_interruption.append(self.rfile.readline())
             return
-        body = json.dumps({"id": code, "code": code, "message": "", "may_take_effect": False}) if code else "<html>"
+        fields = {"id": code, "code": code, "message": "", "may_take_effect": False, "answer": {"items": []}}
+        body = json.dumps(fields) if code else "<html>"
         self.wfile.write(f"HTTP/1.1 {status} X\r\nChinwag-Session: {token}\r\n".encode())
         self.wfile.write(f"Content-Length: {len(body)}\r\n\r\n{body}".encode())
 
@@ -292,6 +300,10 @@ tokens = []
 script = [(428, "token_expired", "d"), (502, None, ""), (428, "token_expired", "e")]
 assert failure(client.delete, "k") == (428, "token_expired", True)
 assert tokens[1:] == ["d", "d"], tokens
+
+# An import is repeated only while it has had no effect.
+script = [(200, "read", "f"), (503, "overloaded", ""), (502, None, ""), (400, "repeated", "")]
+assert failure(client.import_lines, ["{}"]) == (502, "no_answer", True)
 
 # A lost session is reported once.
 script = [(410, "session_lost", "")]

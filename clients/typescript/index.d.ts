@@ -34,11 +34,13 @@ export class ChinwagError extends Error {
      * @param {string} code The kind of the error, such as `outcome_unknown`.
      * @param {string} message
      * @param {boolean} mayTakeEffect Can the update of this request be in effect, now or later?
+     * @param {number} [line] The line at which an import stopped, counted from 1. Other errors have 0.
      */
-    constructor(status: number, code: string, message: string, mayTakeEffect: boolean);
+    constructor(status: number, code: string, message: string, mayTakeEffect: boolean, line?: number);
     status: number;
     code: string;
     mayTakeEffect: boolean;
+    line: number;
 }
 /** An import stopped at a line. All earlier lines are stored. */
 export class ImportError extends ChinwagError {
@@ -48,7 +50,6 @@ export class ImportError extends ChinwagError {
      * @param {number} resumeLine The `startLine` that continues the import without adding elements twice.
      */
     constructor(cause: ChinwagError, line: number, resumeLine: number);
-    line: number;
     resumeLine: number;
 }
 /**

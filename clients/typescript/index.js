@@ -28,17 +28,14 @@ const LOCK_RETRY = 5_000;
 /** The longest delay of `setTimeout`, in milliseconds. */
 const DELAY_MAX = 2 ** 31 - 1;
 
-/** The most changes in a batch that the store accepts. */
-const CHANGES_MAX = 1_000;
+/** The only path whose requests are not safe to repeat. */
+const IMPORT = "/v1/import";
 
-/** An import collects lines for one batch up to this number of characters. */
-const BATCH_SIZE = 128 << 10;
+/** An import collects lines for one request up to this number of characters. */
+const PART_SIZE = 128 << 10;
 
-/** The greatest amount of one addition. A counter can be greater. */
-const AMOUNT_MAX = 2n ** 63n - 1n;
-
-/** Errors that the content of a single line of an import can cause. */
-const OF_A_LINE = ["forbidden", "invalid_operation", "invalid_request", "request_too_large"];
+/** Marks a line that adds to the earlier lines of its key. Inside a text, the quotes would have escapes. */
+const CONTINUED = /"continued"\s*:\s*true/;
 
 /**
  * A value of the store. It has one property, which names its type.
@@ -82,13 +79,15 @@ export class ChinwagError extends Error {
    * @param {string} code The kind of the error, such as `outcome_unknown`.
    * @param {string} message
    * @param {boolean} mayTakeEffect Can the update of this request be in effect, now or later?
+   * @param {number} [line] The line at which an import stopped, counted from 1. Other errors have 0.
    */
-  constructor(status, code, message, mayTakeEffect) {
+  constructor(status, code, message, mayTakeEffect, line = 0) {
     super(message);
     this.name = "ChinwagError";
     this.status = status;
     this.code = code;
     this.mayTakeEffect = mayTakeEffect;
+    this.line = line;
   }
 }
 
@@ -101,9 +100,8 @@ export class ImportError extends ChinwagError {
    */
   constructor(cause, line, resumeLine) {
     const message = `line ${line}: ${cause.message}. Continue with startLine: ${resumeLine}`;
-    super(cause.status, cause.code, message, cause.mayTakeEffect);
+    super(cause.status, cause.code, message, cause.mayTakeEffect, line);
     this.name = "ImportError";
-    this.line = line;
     this.resumeLine = resumeLine;
   }
 }
@@ -349,6 +347,7 @@ export class Client {
   async *exportLines(prefix = "", options = {}) {
     const { progress } = only(options, "progress");
     let count = 0;
+    // Unlike `/v1/export`, queries can pause, change the server, and advance the session.
     for await (const { key, values, ttlMs } of this.scan(prefix)) {
       let continued;
       for await (const part of values.some((value) => value.too_large) ? partsOf(this, key) : [values]) {
@@ -372,7 +371,24 @@ export class Client {
   async importLines(lines, options = {}) {
     const { startLine = 1, progress } = only(options, "startLine", "progress");
     if (typeof lines === "string") throw new TypeError('expected several lines: use text.split("\\n")');
-    return new Import(this, progress).run(lines, startLine);
+    let keys = 0;
+    let number = Math.max(startLine, 1);
+    for await (const { body, keyLines } of requestsOf(lines, startLine)) {
+      try {
+        await this.#last;
+        // The query finds a server that answers, because an import without a response cannot be repeated.
+        await this.read([]);
+        const timeout = this.#timeout * Math.max(body.length / PART_SIZE, 1);
+        keys += Number((await this.#send("POST", IMPORT, { body, timeout })).keys);
+      } catch (problem) {
+        const error = failure(problem);
+        const index = Math.min(error.line || 1, keyLines.length) - 1;
+        throw new ImportError(error, number + index, keyLines[index]);
+      }
+      number += keyLines.length;
+      progress?.(number - 1);
+    }
+    return keys;
   }
 
   /**
@@ -485,6 +501,7 @@ export class Client {
    */
   #change(operation, replaceAll = false, timeout = Infinity) {
     const body = json(operation);
+    timeout = Math.min(timeout, this.#timeout);
     const run = async () => {
       const mayBeOld = this.#seen.size && Date.now() > this.#answeredAt + TOKEN_TRUSTED;
       if (mayBeOld) await this.#send("GET", "/v1/session", { timeout });
@@ -511,8 +528,7 @@ export class Client {
    * @param {{ body?: string, headers?: Record<string, string>, sent?: string[], timeout?: number }} [request]
    * @returns {Promise<any>}
    */
-  async #send(method, path, { body, headers = {}, sent = [...this.#seen], timeout = Infinity } = {}) {
-    timeout = Math.min(timeout, this.#timeout);
+  async #send(method, path, { body, headers = {}, sent = [...this.#seen], timeout = this.#timeout } = {}) {
     const end = Date.now() + timeout;
     let mayTakeEffect = false;
     for (;;) {
@@ -520,7 +536,8 @@ export class Client {
       let error;
       try {
         // A server that hangs must leave time for the others.
-        const wait = Math.ceil(Math.max(Math.min(end - Date.now(), timeout / this.#urls.length), PAUSE));
+        const share = path === IMPORT ? timeout : timeout / this.#urls.length;
+        const wait = Math.ceil(Math.max(Math.min(end - Date.now(), share, DELAY_MAX), PAUSE));
         return await this.#exchange(url + path, method, body, headers, sent, wait);
       } catch (problem) {
         if (problem instanceof ChinwagError) {
@@ -538,11 +555,11 @@ export class Client {
           if (!PASSING.includes(problem.code)) throw problem;
           error = problem;
         } else {
-          mayTakeEffect ||= "Idempotency-Key" in headers && sent.length > 0;
+          mayTakeEffect ||= canChange(path, headers, sent);
           error = new ChinwagError(0, "no_answer", `${url} does not answer: ${problem}`, mayTakeEffect);
         }
       }
-      if (Date.now() + PAUSE >= end) throw error;
+      if (Date.now() + PAUSE >= end || (path === IMPORT && mayTakeEffect)) throw error;
       await this.#turnFrom(url);
     }
   }
@@ -574,7 +591,7 @@ export class Client {
       this.#answeredAt = Date.now();
     }
     if (response.ok) return await response.json();
-    throw await this.#failure(response, sent, "Idempotency-Key" in own && sent.length > 0);
+    throw await this.#failure(response, sent, canChange(url, own, sent));
   }
 
   /**
@@ -587,9 +604,9 @@ export class Client {
     const { status, url } = response;
     const text = await response.text();
     try {
-      const { code, message, may_take_effect } = JSON.parse(text);
+      const { code, message, may_take_effect, line = 0 } = JSON.parse(text);
       if (code === "session_lost") sent.forEach((old) => this.#seen.delete(old));
-      if (typeof may_take_effect === "boolean") return new ChinwagError(status, code, message, may_take_effect);
+      if (typeof may_take_effect === "boolean") return new ChinwagError(status, code, message, may_take_effect, +line);
     } catch {
       // The page of a proxy is not JSON.
     }
@@ -726,102 +743,42 @@ class Lease {
   }
 }
 
-/** Stores the lines of an export in batches. */
-class Import {
-  #client;
-  #progress;
-  /**
-   * The lines of the next batch, by key. The line `first` deletes the key, so a repetition from there is safe.
-   * @type {Map<string, { number: number, first: number, changes: unknown[] }>}
-   */
-  #pending = new Map();
-  #changes = 0;
-  #size = 0;
-  #hasBegun = false;
+/**
+ * Returns whether a server would change data for a request.
+ * @param {string} path
+ * @param {Record<string, string>} headers
+ * @param {string[]} sent The session tokens.
+ */
+function canChange(path, headers, sent) {
+  return path.endsWith(IMPORT) || ("Idempotency-Key" in headers && sent.length > 0);
+}
 
-  /**
-   * @param {Client} client
-   * @param {(line: number) => void} [progress]
-   */
-  constructor(client, progress) {
-    this.#client = client;
-    this.#progress = progress;
-  }
-
-  /**
-   * @param {Iterable<string> | AsyncIterable<string>} lines
-   * @param {number} startLine
-   */
-  async run(lines, startLine) {
-    let keys = 0;
-    let number = 0;
-    let first = startLine;
-    for await (const text of lines) {
-      if (++number < startLine || !text.trim()) continue;
-      let line;
-      try {
-        line = parseLine(text);
-      } catch (problem) {
-        await this.#flush();
-        const { message } = /** @type {Error} */ (problem);
-        throw new ImportError(new ChinwagError(0, "invalid_line", message, false), number, number);
-      }
-      const { key, continued, changes } = line;
-      const isFull = this.#changes + changes.length > CHANGES_MAX || this.#size + text.length > BATCH_SIZE;
-      if (isFull || this.#pending.has(key)) await this.#flush();
-      if (!continued) {
-        keys += 1;
-        first = number;
-      }
-      this.#pending.set(key, { number, first, changes });
-      this.#changes += changes.length;
-      this.#size += text.length;
+/**
+ * Yields the body of each request of an import, and for each of its lines the number of the line that begins its key.
+ * @param {Iterable<string> | AsyncIterable<string>} lines
+ * @param {number} startLine
+ */
+async function* requestsOf(lines, startLine) {
+  let body = "";
+  /** @type {number[]} */
+  let keyLines = [];
+  let keyLine = 1;
+  let number = 0;
+  for await (const line of lines) {
+    number += 1;
+    const text = line.trimEnd();
+    if (text && !CONTINUED.test(text)) keyLine = number;
+    if (number < startLine) continue;
+    if (body && body.length + text.length > PART_SIZE) {
+      yield { body, keyLines };
+      body = "";
+      keyLines = [];
     }
-    await this.#flush();
-    return keys;
+    // JSON treats both characters alike, and the server counts only the first as the end of a line.
+    body += `${text.replaceAll("\n", "\r")}\n`;
+    keyLines.push(keyLine);
   }
-
-  async #flush() {
-    if (this.#pending.size) await this.#store([...this.#pending.values()]);
-    this.#pending.clear();
-    this.#changes = 0;
-    this.#size = 0;
-  }
-
-  /** @param {{ number: number, first: number, changes: unknown[] }[]} lines */
-  async #store(lines) {
-    try {
-      await this.#send(lines.flatMap((line) => line.changes), lines.length === 1);
-    } catch (problem) {
-      const error = failure(problem);
-      if (lines.length === 1 || !OF_A_LINE.includes(error.code) || error.mayTakeEffect) {
-        throw new ImportError(error, lines[0].number, lines[0].first);
-      }
-      // The refused batch had no effect. Its halves lead to the bad line.
-      for (const half of halves(lines)) await this.#store(half);
-      return;
-    }
-    this.#progress?.(lines[lines.length - 1].number);
-  }
-
-  /**
-   * @param {any[]} changes
-   * @param {boolean} maySplit
-   */
-  async #send(changes, maySplit) {
-    if (changes.length <= CHANGES_MAX) {
-      try {
-        await this.#client.batch(changes, { replaceAll: !this.#hasBegun });
-        this.#hasBegun = true;
-        return;
-      } catch (error) {
-        // The deletion of a key stays with its first value.
-        const isSmallest = changes.length <= (changes[0].delete === undefined ? 1 : 2);
-        if (!maySplit || failure(error).code !== "request_too_large" || isSmallest) throw error;
-      }
-    }
-    for (const half of halves(changes)) await this.#send(half, maySplit);
-  }
+  if (body) yield { body, keyLines };
 }
 
 /**
@@ -833,59 +790,6 @@ async function* partsOf(client, key) {
   for await (const page of client.elements(key)) yield [page];
   const others = (await client.get(key)).filter((value) => !(value.set || value.map || value.list || value.too_large));
   if (others.length) yield others;
-}
-
-/**
- * Returns the key of a line of an export, whether the line continues it, and its changes.
- * @param {string} text
- * @returns {{ key: string, continued: boolean, changes: unknown[] }}
- */
-function parseLine(text) {
-  const { key, values, ttl_ms, continued = false, ...rest } = JSON.parse(text) ?? {};
-  if (typeof key !== "string") throw new Error("a line is an object with a text in `key`");
-  const [unknown] = Object.keys(rest);
-  if (unknown !== undefined) throw new Error(`unknown field \`${unknown}\`: a line has key, values, ttl_ms and continued`);
-  if (!Array.isArray(values) || !values.length || typeof continued !== "boolean") {
-    throw new Error("`values` is a list with at least one value, and `continued` is true or false");
-  }
-  // Of several concurrent values, the last one is stored.
-  const last = changesOf(key, values.at(-1), ttl_ms);
-  return { key, continued, changes: continued ? last : [{ delete: key }, ...last] };
-}
-
-/**
- * Returns the changes that write a value. The store checks the types of the texts.
- * @param {string} key
- * @param {any} value
- * @param {unknown} ttl_ms
- * @returns {unknown[]}
- */
-function changesOf(key, value, ttl_ms) {
-  const fields = Object.entries(value ?? {});
-  const [kind, content] = fields.length === 1 ? fields[0] : [];
-  if (kind === "text" || kind === "bytes") return [{ write: { key, value, ttl_ms } }];
-  if (ttl_ms !== undefined && ttl_ms !== null) throw new Error("only texts and bytes expire: remove `ttl_ms`");
-  if (kind === "set" && Array.isArray(content)) return content.map((element) => ({ insert: { key, element } }));
-  if (kind === "list" && Array.isArray(content)) return content.map((value) => ({ push: { key, value } }));
-  if (kind === "map" && content && typeof content === "object" && !Array.isArray(content)) {
-    return Object.entries(content).map(([field, value]) => ({ set_field: { key, field, value } }));
-  }
-  if (kind === "counter" && (typeof content === "string" ? /^-?\d+$/.test(content) : Number.isSafeInteger(content))) {
-    const total = BigInt(content);
-    const step = total < 0n ? -AMOUNT_MAX : AMOUNT_MAX;
-    const whole = Number(total / step);
-    if (whole < CHANGES_MAX) return [...Array(whole).fill(step), total % step].map((amount) => ({ add: { key, amount } }));
-  }
-  throw new Error(`${json(value).slice(0, 60)} is no valid text, bytes, counter, set, map or list`);
-}
-
-/**
- * @template T
- * @param {T[]} all
- */
-function halves(all) {
-  const middle = Math.ceil(all.length / 2);
-  return [all.slice(0, middle), all.slice(middle)];
 }
 
 /**

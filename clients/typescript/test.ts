@@ -195,9 +195,23 @@ const parts = await all(client.exportLines("js/y"));
 assert.deepEqual(parts.map((line) => JSON.parse(line).continued), [undefined, true, true, true, true]);
 assert.equal(await client.importLines(parts), 1);
 assert((await all(client.elements("js/y"))).flatMap((page) => page.list!.map(([, text]) => text)).join() === large.join());
+await assert.rejects(client.importLines([...parts, '{"continued": true}'], { startLine: 5 }), { line: 6, resumeLine: 1 });
+
+// The JSON of this value exceeds the limit of other requests.
+const escapes = { key: "js/y", values: [{ text: "\x01".repeat(400_000) }] };
+await client.importLines([JSON.stringify(escapes, null, 1)]);
+assert((await all(client.exportLines("js/y"))).join() === `${JSON.stringify(escapes)}\n`);
 await client.delete("js/y");
 
-// A bad line has its number, whether the client or the store finds it, and the import continues from there.
+// An import that may have taken effect is not repeated.
+globalThis.fetch = async (url, request) => {
+  if (!String(url).endsWith("/import")) return realFetch(url, request);
+  globalThis.fetch = realFetch;
+  return new Response("<html>", { status: 502 });
+};
+await assert.rejects(client.importLines(small), { code: "no_answer", mayTakeEffect: true, resumeLine: 1 });
+
+// A bad line has its number, and the import continues from there.
 const lines = [1, 2, 3, 4, 5, 6].map((n) => JSON.stringify({ key: `js/z/${n}`, values: [{ text: n === 3 ? 7 : "ok" }] }));
 lines[4] = "{";
 for (const [startLine, line, stored] of [[1, 3, "12"], [4, 5, "124"]] as const) {

@@ -43,6 +43,9 @@ _ISOLATED_STAY = 10.0
 #: Statuses that a server sends after it has read the whole request, so that the connection stays usable.
 _AFTER_WHOLE_REQUEST = {200, 404, 409, 428}
 
+#: The only path whose requests are not safe to repeat.
+_IMPORT = "/v1/import"
+
 #: The greatest number in an idempotency key.
 _KEY_NUMBER_MAX = 2**30 - 1
 
@@ -270,7 +273,7 @@ class Client:
 
         `progress` gets the number of the last stored line. `ImportFailed` names a bad line and where to continue.
         """
-        return _transfer.Import(self, progress).run(_several(lines) if isinstance(lines, str) else lines, start_line)
+        return _transfer.import_lines(self, _several(lines) if isinstance(lines, str) else lines, start_line, progress)
 
     def watch(
         self,
@@ -410,6 +413,12 @@ class Client:
             reply = self._repeat("POST", "/v1/update", body, headers, sent, timeout)
         return Receipt(reply["id"], int(reply["position"]) if "position" in reply else None, reply.get("outcome"))
 
+    def _import(self, body: bytes, timeouts: float) -> int:
+        # The query finds a server that answers, because an import without a response cannot be repeated.
+        self.read([])
+        with self._local().lock:
+            return int(self._repeat("POST", _IMPORT, body, {}, self._seen.copy(), self._timeout * timeouts)["keys"])
+
     def _local(self) -> _Local:
         process = _process()
         if process not in self._locals:
@@ -432,7 +441,8 @@ class Client:
             url = self._urls[0]
             try:
                 # A server that hangs must leave time for the others.
-                wait = max(min(end - time.monotonic(), timeout / len(self._urls)), _PAUSE)
+                share = timeout if path == _IMPORT else timeout / len(self._urls)
+                wait = max(min(end - time.monotonic(), share), _PAUSE)
                 return self._exchange(url, method, path, body, headers, sent, wait)
             except Error as error:
                 if error.code == "session_required" and not sent and (sent := self._seen.copy()):
@@ -447,7 +457,7 @@ class Client:
                     raise
                 self._local().disconnect()
                 self._turn_from(url)
-                if time.monotonic() + _PAUSE >= end:
+                if time.monotonic() + _PAUSE >= end or (path == _IMPORT and may_take_effect):
                     raise
             time.sleep(_PAUSE)
 
@@ -464,7 +474,7 @@ class Client:
             if not connection.sock:
                 connection.connect()
             connection.sock.settimeout(wait)
-            may_take_effect = "Idempotency-Key" in headers and bool(sent)
+            may_take_effect = path == _IMPORT or ("Idempotency-Key" in headers and bool(sent))
             # A server can refuse a long body and close the connection. Its response still says why.
             with suppress(ConnectionError, ssl.SSLEOFError):
                 connection.request(method, _below(url, path), body, {**headers, "Chinwag-Session": ",".join(sent)})
@@ -532,7 +542,8 @@ def _failure(url: str, response: http.client.HTTPResponse, content: bytes, may_t
     status = response.status
     with suppress(ValueError, KeyError, TypeError):
         problem = json.loads(content)
-        return Error(status, problem["code"], problem["message"], problem["may_take_effect"])
+        line = int(problem["line"]) if "line" in problem else 0
+        return Error(status, problem["code"], problem["message"], problem["may_take_effect"], line)
     message = f"{url} answers with status {status}, which is not an error of chinwag"
     if status >= 500 or status in (408, 429):
         return Error(status, "no_answer", message, may_take_effect)

@@ -9,7 +9,7 @@ PASSING = {"no_answer", "no_cluster", "no_address", "outcome_unknown", "overload
 class Error(Exception):
     """A request failed."""
 
-    def __init__(self, status: int, code: str, message: str, may_take_effect: bool) -> None:
+    def __init__(self, status: int, code: str, message: str, may_take_effect: bool, line: int = 0) -> None:
         super().__init__(message)
         #: The HTTP status, or 0 if the error is not the response of a server.
         self.status = status
@@ -17,6 +17,8 @@ class Error(Exception):
         self.code = code
         #: Can the update of this request be in effect, now or later?
         self.may_take_effect = may_take_effect
+        #: The line at which an import stopped, counted from 1. Other errors have 0.
+        self.line = line
 
 
 class LockLost(Error):
@@ -32,9 +34,7 @@ class ImportFailed(Error):
 
     def __init__(self, cause: Error, line: int, resume_line: int) -> None:
         message = f"line {line}: {cause}. Continue with start_line={resume_line}"
-        super().__init__(cause.status, cause.code, message, cause.may_take_effect)
-        #: The number of the line, counted from 1.
-        self.line = line
-        #: The `start_line` that continues the import. It is the first line of the key if a repetition of `line`
-        #: could add its elements twice.
+        super().__init__(cause.status, cause.code, message, cause.may_take_effect, line)
+        #: The `start_line` that continues the import. It is the first line of the key, because a repetition of
+        #: a later one could add its elements twice.
         self.resume_line = resume_line
