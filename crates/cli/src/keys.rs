@@ -15,7 +15,7 @@ pub const ROTATION: &str =
 Replicas and gateways read the file again on SIGHUP; clients when they start.
 Give clients only the file from `chinwag keys for-clients RING FILE`, because the
 peers' keys would let them gossip.
-Clients with named keys need `chinwag keys issue` again between steps 2 and 3.";
+Between steps 2 and 3, clients need a new file from `for-clients` or `issue`.";
 
 /// Options of `chinwag keygen`.
 #[derive(Args)]
