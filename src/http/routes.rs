@@ -124,6 +124,7 @@ pub async fn change<S: Service>(
     rights.check_update::<S>(&op)?;
     let key = idempotency::key(headers, rights.owner(), &op, source)?;
     let is_ordered = S::order(&op) != Order::Causal;
+    let sent = is_ordered.then(|| op.clone());
     let (session, seen) = begin(api, rights, headers, is_ordered).await?;
     let request = ApiRequest::<S>::Update { op, key, tokens: seen.source() };
     api.prepare(&session, preparation(&request, headers)?).await?;
@@ -148,7 +149,7 @@ pub async fn change<S: Service>(
     };
     api.note_served(&session);
     let position = is_ordered.then(|| done.ts.ordered().to_string());
-    let decision = done.outcome.filter(S::is_decision);
+    let decision = done.outcome.filter(|decided| Some(decided) != sent.as_ref());
     let outcome = decision.map(|op| {
         json::write_data::<S>(&op).and_then(|text| serde_json::from_slice::<Value>(&text))
     });

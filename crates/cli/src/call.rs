@@ -309,7 +309,7 @@ fn send_update(
     let answer = (service.follow_up_query)(&op).and_then(|query| client.query(query).ok());
     let remark = answer.and_then(|answer| (service.warning)(&op, &answer));
     let position = (ErasedService::order(&op) != Order::Causal).then(|| ts.ordered());
-    let outcome = outcome.filter(ErasedService::is_decision);
+    let outcome = outcome.filter(|decided| *decided != op);
     match (as_json, position) {
         (true, _) => {
             let token = client.token();

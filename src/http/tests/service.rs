@@ -1,7 +1,7 @@
 //! Updates and queries of a user-defined service.
 
 use super::common::{Cluster, open_to_all};
-use crate::protocol::{AppliedUpdate, RequestId, Service};
+use crate::protocol::{AppliedUpdate, Order, RequestId, Service};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -15,6 +15,9 @@ enum Op {
     Enter { account: u64, amount: i64 },
 }
 
+/// An account whose entries the leader reduces to 10.
+const LIMITED_ACCOUNT: u64 = 7;
+
 impl Service for Ledger {
     const NAME: &'static str = "ledger";
     type Op = Op;
@@ -24,6 +27,14 @@ impl Service for Ledger {
     fn apply(&mut self, update: AppliedUpdate<'_, Op>) {
         let Op::Enter { account, amount } = update.op;
         self.0.entry(*account).or_default().insert(update.id, *amount);
+    }
+
+    fn order(Op::Enter { account, .. }: &Op) -> Order {
+        if *account == LIMITED_ACCOUNT { Order::Forced } else { Order::Causal }
+    }
+
+    fn decide(&self, _: &[Op], &Op::Enter { account, amount }: &Op) -> Op {
+        Op::Enter { account, amount: amount.min(10) }
     }
 
     fn answer(&self, account: &u64) -> Self::Answer {
@@ -154,6 +165,19 @@ fn update_with_a_key_has_the_time_of_its_client() {
     let expected =
         [(200, "second"), (200, "second"), (422, "second"), (400, "second"), (200, "now")];
     assert_eq!(found, expected.map(|(status, value)| (status, json!(value))));
+}
+
+#[test]
+fn reply_has_a_decision_that_differs_from_the_request() {
+    let cluster = cluster(1);
+    let op =
+        |amount| json!({ "Enter": { "account": LIMITED_ACCOUNT.to_string(), "amount": amount } });
+
+    let replies =
+        ["5", "50"].map(|amount| cluster.ask(0, "POST update", &[], &op(amount).to_string()));
+
+    let found = replies.map(|reply| (reply.status, reply.body.get("outcome").cloned()));
+    assert_eq!(found, [(200, None), (200, Some(op("10")))]);
 }
 
 #[test]
