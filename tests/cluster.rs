@@ -3,7 +3,7 @@
 use crate::mistakes::{Inventory, Op};
 use chinwag::{
     ClientError, ReplicaId, Route,
-    services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
+    services::{Condition, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
     testing::{Cluster, ClusterClient},
 };
 use std::time::Duration;
@@ -67,6 +67,48 @@ fn client_fails_over_and_a_restart_loses_nothing() {
     }
 
     assert_eq!(cluster.value(0), cluster.value(2));
+}
+
+#[test]
+fn each_partition_is_a_side_of_its_own() {
+    let cluster = Cluster::<Store>::new(4);
+    cluster.partition(&[0, 1]);
+    cluster.isolate(2);
+
+    set(&mut cluster.client_at(0), "on");
+    cluster.advance(SECOND * 5);
+
+    let has_update = [0, 1, 2, 3].map(|replica| flag(&mut cluster.client_at(replica)).is_some());
+    assert_eq!(has_update, [true, true, false, false]);
+}
+
+#[test]
+fn delay_holds_back_gossip() {
+    let cluster = Cluster::<Store>::new(2);
+    cluster.set_delay(SECOND * 2);
+    let began = cluster.now();
+
+    set(&mut cluster.client_at(0), "on");
+    cluster.assert_converged();
+
+    assert!(cluster.now() >= began + SECOND * 2);
+}
+
+#[test]
+fn later_ordered_write_wins() {
+    let cluster = Cluster::<Store>::new(3);
+    cluster.isolate(2);
+    set(&mut cluster.client_at(2), "on");
+    cluster.advance(SECOND);
+    let change =
+        StoreOp::SetField { key: "flags".into(), field: "beta".into(), value: "off".into() };
+    let conditions = vec![Condition::Absent("lock".into())];
+
+    cluster.client_at(0).update(StoreOp::Batch { conditions, changes: vec![change] }).unwrap();
+
+    cluster.heal();
+    cluster.assert_converged();
+    assert_eq!(flag(&mut cluster.client()), Some("off".into()));
 }
 
 #[test]
