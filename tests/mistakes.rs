@@ -4,10 +4,10 @@
 //! One inventory has all mistakes behind a switch, because each further service takes seconds to compile.
 
 use chinwag::{
-    AppliedUpdate, MigrateFrom, Migrations, Order, Service,
+    AppliedUpdate, Keys, MigrateFrom, Migrations, Order, Service,
     data::{Data, Expiring, Register, Tick},
     testing::{
-        Completed, Request, Samples, model,
+        Cluster, Completed, Request, Samples, model,
         search::{Failure, Mistake},
     },
 };
@@ -16,6 +16,7 @@ use std::{
     cell::Cell,
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     hash::{BuildHasher, RandomState},
+    panic::{AssertUnwindSafe, catch_unwind},
     time::{Instant, UNIX_EPOCH},
 };
 
@@ -45,6 +46,17 @@ enum Bug {
     RefusalWithEffect,
     WrongConcern,
     DropsTombstone,
+    ReadsLastOfSoFar,
+    CausalReservation,
+    CausalSale,
+    FenceWithEffect,
+    CausalFence,
+    TimeLimit,
+    ClockInLaterOperation,
+    WrongKeys,
+    WrongOldAnswer,
+    LostCache,
+    HiddenAssignment,
     CausalTick,
     SendableTick,
     TickRemovesConcurrent,
@@ -73,6 +85,20 @@ pub struct Inventory {
     refusals: u8,
     #[serde(skip_serializing_if = "is_skipped", default)]
     orders: u32,
+    /// No query shows this field.
+    hidden: u32,
+    #[serde(skip)]
+    cache: Cache,
+}
+
+/// Data that are neither stored nor compared.
+#[derive(Clone, Debug, Default)]
+struct Cache(i64);
+
+impl PartialEq for Cache {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 fn is_skipped(_: &u32) -> bool {
@@ -111,6 +137,10 @@ impl Service for Inventory {
     fn apply(&mut self, update: AppliedUpdate<'_, Op>) {
         let clock = || UNIX_EPOCH.elapsed().unwrap().as_secs();
         match update.op {
+            Op::Restock(pieces) if has(Bug::LostCache) => {
+                self.cache.0 += pieces;
+                self.stock = self.cache.0;
+            }
             Op::Restock(pieces) => {
                 self.stock += pieces;
                 self.orders += 1;
@@ -121,10 +151,13 @@ impl Service for Inventory {
                     self.plain_price = (update.time_ms, *price);
                 }
             }
+            Op::SetPrice(price) if has(Bug::HiddenAssignment) => self.hidden = *price,
             Op::SetPrice(price) => self.price.set(update, *price),
             Op::Weigh(weight) if has(Bug::FloatSum) => self.weight += weight,
             Op::Weigh(weight) => self.weight = self.weight.max(*weight),
             Op::Touch => {
+                self.orders +=
+                    u32::from(has(Bug::TimeLimit) && self.touched < update.time_ms + 86_400_000);
                 self.touched = self.touched.max(match BUG.get() {
                     Bug::ClockInSeconds => clock() % 1_000,
                     Bug::ClockInDays => clock() / 86_400,
@@ -141,6 +174,7 @@ impl Service for Inventory {
             Op::Use(item) if has(Bug::ExpectAfterRemoval) => {
                 *self.items.get_mut(item).expect("it exists") += 1
             }
+            Op::Use(_) if has(Bug::ClockInLaterOperation) => self.touched = clock() / 86_400,
             Op::Use(item) => drop(self.items.entry(item.clone()).and_modify(|uses| *uses += 1)),
             Op::Remove(item) => {
                 self.items.remove(item);
@@ -154,7 +188,8 @@ impl Service for Inventory {
             Op::Reserved(seat, guest) => drop(self.seats.insert(*seat, guest.clone())),
             Op::Release(seat) => drop(self.seats.remove(seat)),
             Op::SoldOut => self.refusals += u8::from(has(Bug::RefusalWithEffect)),
-            Op::Create(_) | Op::Reserve(_) | Op::Nothing => {}
+            Op::Nothing => self.refusals += u8::from(has(Bug::FenceWithEffect)),
+            Op::Create(_) | Op::Reserve(_) => {}
         }
     }
 
@@ -170,6 +205,8 @@ impl Service for Inventory {
 
     fn order(op: &Op) -> Order {
         match op {
+            Op::Reserve(_) if has(Bug::CausalReservation) => Order::Causal,
+            Op::Nothing if has(Bug::CausalFence) => Order::Causal,
             Op::Reset if !has(Bug::ForcedReset) => Order::Immediate,
             Op::Reset | Op::Reserve(_) | Op::Release(_) | Op::Nothing => Order::Forced,
             _ => Order::Causal,
@@ -177,7 +214,12 @@ impl Service for Inventory {
     }
 
     fn decide(&self, so_far: &[Op], op: &Op) -> Op {
+        if has(Bug::CausalSale) && matches!(op, Op::Restock(pieces) if self.stock + pieces < 0) {
+            return Op::SoldOut;
+        }
         let Op::Reserve(guest) = op else { return op.clone() };
+        let skipped = if has(Bug::ReadsLastOfSoFar) { so_far.len().saturating_sub(1) } else { 0 };
+        let so_far = &so_far[skipped..];
         let is_taken = |seat: &u8| {
             let is_given = |op: &Op| matches!(op, Op::Reserved(given, _) if given == seat);
             self.seats.contains_key(seat) || so_far.iter().any(is_given) && !has(Bug::IgnoresSoFar)
@@ -199,6 +241,10 @@ impl Service for Inventory {
 
     fn fence() -> Option<Op> {
         Some(Op::Nothing)
+    }
+
+    fn keys_of_update(_: &Op) -> Vec<Keys<'_>> {
+        if has(Bug::WrongKeys) { Vec::new() } else { vec![Keys::ALL] }
     }
 
     fn concerns(op: &Op, (): &()) -> Option<bool> {
@@ -257,6 +303,14 @@ impl MigrateFrom<Dozens> for Inventory {
     fn migrate_op(dozens: i64) -> Op {
         Op::Restock(if has(Bug::MigrationFactor) { dozens } else { dozens * 12 })
     }
+
+    fn migrate_query((): ()) -> Option<()> {
+        Some(())
+    }
+
+    fn migrate_answer((numbers, ..): Self::Answer) -> Option<i64> {
+        Some(if has(Bug::WrongOldAnswer) { numbers[0] } else { numbers[0] / 12 })
+    }
 }
 
 type Operations = fn(&Inventory) -> Vec<Op>;
@@ -306,7 +360,7 @@ fn mistake_in(samples: Samples<Inventory>) -> Mistake {
 
 #[test]
 fn each_mistake_is_found_and_named() {
-    let cases: [(Bug, Operations, Mistake); 22] = [
+    let cases: [(Bug, Operations, Mistake); 30] = [
         (Bug::Assignment, prices, Mistake::Commutativity),
         (Bug::FloatSum, weights, Mistake::Commutativity),
         (Bug::ClockInSeconds, numbers, Mistake::Determinism),
@@ -329,6 +383,14 @@ fn each_mistake_is_found_and_named() {
         (Bug::RefusalWithEffect, seats, Mistake::DeclinedEffect),
         (Bug::WrongConcern, numbers, Mistake::Subscription),
         (Bug::DropsTombstone, items, Mistake::Settled),
+        (Bug::ReadsLastOfSoFar, seats, Mistake::EarlierDecisions),
+        (Bug::CausalReservation, seats, Mistake::UnusedDecision),
+        (Bug::CausalSale, |_| vec![Op::Restock(-1), Op::Restock(1)], Mistake::UnusedDecision),
+        (Bug::FenceWithEffect, prices, Mistake::DeclinedEffect),
+        (Bug::TimeLimit, numbers, Mistake::Commutativity),
+        (Bug::WrongKeys, prices, Mistake::Subscription),
+        (Bug::WrongOldAnswer, prices, Mistake::Migration),
+        (Bug::LostCache, |_| vec![Op::Restock(1)], Mistake::Storage),
     ];
 
     let found = cases.map(|(bug, operations, _)| {
@@ -344,6 +406,97 @@ fn correct_service_with_hash_maps_and_floats_passes() {
     for operations in [numbers, prices, weights, items, tags, seats] {
         assert_eq!(samples(operations).check().notes, Vec::<String>::new());
     }
+}
+
+#[test]
+fn clock_is_found_among_many_operations() {
+    let operations =
+        |inventory: &Inventory| (0..12).map(Op::Count).chain(items(inventory)).collect();
+    BUG.set(Bug::ClockInLaterOperation);
+
+    assert_eq!(mistake_in(samples(operations).updates(2)), Mistake::Clock);
+}
+
+#[test]
+fn counterexample_names_a_pause_that_matters() {
+    BUG.set(Bug::TimeLimit);
+
+    let why = samples(|_| vec![Op::Touch]).find_mistake().unwrap_err().to_string();
+
+    assert!(why.contains("b is made 1000 days after a."), "{why}");
+}
+
+#[test]
+fn causal_fence_is_refused() {
+    BUG.set(Bug::CausalFence);
+
+    let why = samples(prices).find_mistake().unwrap_err().to_string();
+
+    assert!(why.contains("the fence Nothing is causal"), "{why}");
+}
+
+#[test]
+fn difference_that_no_query_shows_is_noted() {
+    BUG.set(Bug::HiddenAssignment);
+
+    let coverage =
+        samples(|_| vec![Op::SetPrice(1), Op::SetPrice(2), Op::Touch]).updates(2).check();
+
+    assert!(coverage.notes.concat().contains("audits would raise an alarm"), "{coverage}");
+}
+
+#[test]
+fn cluster_reports_replicas_that_differ() {
+    for (bug, expected) in [(Bug::Assignment, "rm0 answers"), (Bug::HiddenAssignment, "rm0 has")] {
+        BUG.set(bug);
+        let cluster = Cluster::<Inventory>::new(2);
+        cluster.isolate(0);
+        for replica in 0..2 {
+            cluster.client_at(replica).update(Op::SetPrice(replica.into())).unwrap();
+        }
+        cluster.heal();
+
+        let panic = catch_unwind(AssertUnwindSafe(|| cluster.assert_converged())).unwrap_err();
+
+        let why = panic.downcast::<String>().unwrap();
+        assert!(why.contains(expected), "{why}");
+    }
+}
+
+/// The first client of each replica has the number of this replica.
+#[test]
+fn scripts_have_clients_at_three_replicas() {
+    samples(prices)
+        .operations_of(|_, client| vec![Op::SetPrice(client as u32)])
+        .sometimes("three writes are concurrent", |inventory| {
+            inventory.price.values().eq(&[0, 1, 2])
+        })
+        .check();
+}
+
+#[test]
+fn model_has_its_properties_and_those_of_the_samples() {
+    let restock = || model("restock").client([Request::Update(Op::Restock(1))]);
+    let is_empty = |inventory: &Inventory| inventory.stock == 0;
+    let is_full = |inventory: &Inventory| inventory.stock > 1;
+
+    let found = [
+        Inventory::samples().model(restock()).always("is empty", is_empty),
+        Inventory::samples().model(restock().sometimes("is full", is_full)),
+    ];
+
+    assert_eq!(found.map(mistake_in), [Mistake::Always, Mistake::Sometimes]);
+}
+
+#[test]
+fn update_of_a_model_depends_on_an_earlier_query() {
+    model("reader")
+        .client([Op::SetPrice(1), Op::Count(1)].map(Request::Update))
+        .client([Request::Query(()), Request::Update(Op::SetPrice(2))])
+        .sometimes("the first price is replaced", |inventory: &Inventory| {
+            inventory.small == 1 && inventory.price.values().eq(&[2])
+        })
+        .check();
 }
 
 #[test]

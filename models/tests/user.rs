@@ -207,6 +207,9 @@ impl Service for Witness {
     type Answer = BTreeSet<(String, BTreeSet<String>)>;
 
     fn apply(&mut self, update: AppliedUpdate<'_, String>) {
+        if Self::fence().as_ref() == Some(update.op) {
+            return;
+        }
         let is_immediate = Self::order(update.op) == Order::Immediate;
         let seen =
             self.0.values().filter(|other| is_immediate || other.stamps.seen_by(update.prev));

@@ -4,6 +4,7 @@ use super::{
     Failure,
     history::{History, Record},
     replay::{Event, Subject, Trouble, first_difference, is_same},
+    surroundings::changed,
     values::Variant,
 };
 use crate::{
@@ -49,6 +50,8 @@ pub enum Mistake {
     Panic,
     /// `decide` ignores the earlier decisions of its proposal.
     EarlierDecisions,
+    /// `decide` has a rule for a causal operation.
+    UnusedDecision,
     /// A client could send a decision.
     SendableDecision,
     /// Every ordered update is declined.
@@ -154,6 +157,11 @@ impl Mistake {
                 "`decide` ignores the earlier decisions in `so_far`",
                 "The leader decides several updates before it applies them. Count the operations in `so_far` \
                  as if the value had them.",
+            ),
+            Self::UnusedDecision => (
+                "`decide` is never called for a causal operation",
+                "Return `Order::Forced` for this operation from `Service::order`. If it needs no decision, \
+                 return it unchanged from `decide`.",
             ),
             Self::SendableDecision => (
                 "a client can send a decision as an operation",
@@ -290,6 +298,9 @@ impl Counterexample {
             seen.push(format!("{who} {}.", names.story(events)));
             seen.push(format!("  {query} answers {}", short(&answers[place])));
         }
+        if matches!(mistake, Mistake::Commutativity | Mistake::ForcedCommutativity) {
+            seen.extend(decisive_pause(subject, runs, &names));
+        }
         Self::new(mistake, &runs[0].0, seen).into()
     }
 }
@@ -340,6 +351,22 @@ fn without_needless_events(subject: &Subject, (mut events, answers): Run) -> Run
         }
     }
     (events, answers)
+}
+
+/// Describes the days between the updates of two runs, if the runs have equal answers without these days.
+fn decisive_pause(subject: &Subject, runs: &[Run; 2], names: &Names) -> Option<String> {
+    const DAY_MS: u64 = 86_400_000;
+    let timed = || names.0.iter().filter(|record| record.time_ms > 0);
+    let first = timed().min_by_key(|record| record.time_ms)?;
+    let last = timed().max_by_key(|record| record.time_ms)?;
+    let days_of = |record: &Record| record.time_ms.saturating_sub(first.time_ms) / DAY_MS;
+    let [one, other] = runs.each_ref().map(|(events, _)| {
+        let events = changed(events, 0, |record| record.time_ms -= days_of(record) * DAY_MS);
+        subject.replay(&events).and_then(|value| subject.answers(&value)).ok()
+    });
+    first_difference(&one?, &other?).is_none().then(|| {
+        format!("{} is made {} days after {}.", names.name(last), days_of(last), names.name(first))
+    })
 }
 
 fn applied(run: &Run) -> Vec<&Rc<Record>> {

@@ -72,10 +72,7 @@ impl Operation {
         let bytes = encoding::encode_sorted::<ErasedService, _>(&op)?;
         let of_old = old.as_ref().map(encoding::encode_sorted::<ErasedService, _>).transpose()?;
         let hash = mix(xxh3_64(&bytes), of_old.map_or(0, |bytes| xxh3_64(&bytes)));
-        let text = format!("{op:?}");
-        let is_named = text.starts_with(char::is_uppercase);
-        let kind =
-            text.chars().take_while(|c| is_named && (c.is_alphanumeric() || *c == '_')).collect();
+        let kind = kind_of(&format!("{op:?}"));
         Ok(Self { op, old, order, kind, bytes, hash })
     }
 }
@@ -234,6 +231,17 @@ impl History {
     }
 }
 
+/// Returns the names of the nested variants at the start of an operation, such as `Hall::Reserved`.
+fn kind_of(mut text: &str) -> String {
+    let mut names = Vec::new();
+    while text.starts_with(char::is_uppercase) {
+        let rest = text.trim_start_matches(|c: char| c.is_alphanumeric() || c == '_');
+        names.push(&text[..text.len() - rest.len()]);
+        text = rest.strip_prefix('(').unwrap_or_default();
+    }
+    names.join("::")
+}
+
 /// Returns the least timestamp that covers both.
 pub fn merged(one: &Timestamp, other: &Timestamp) -> Timestamp {
     let mut both = one.clone();
@@ -247,4 +255,14 @@ fn mix(hash: u64, number: u64) -> u64 {
     mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^ mixed >> 31
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn kind_has_the_names_of_nested_variants() {
+        let texts = ["Hall(Reserved { seat: 1 })", "Add(\"Milk\")", "Reset", "(1, Red)"];
+
+        assert_eq!(texts.map(super::kind_of), ["Hall::Reserved", "Add", "Reset", ""]);
+    }
 }

@@ -33,7 +33,7 @@ use crate::{
         check_request,
         erased::{ErasedService, Migration, ServiceTable, erase_samples},
     },
-    types::{Model, Property, Samples, Service},
+    types::{Model, Order, Property, Samples, Service, validate},
 };
 use quickcheck::Gen;
 use std::{
@@ -426,6 +426,16 @@ fn problem_of(samples: &Samples<ErasedService>) -> Option<String> {
         return Some(
             "the samples have no query, so no values can be compared. Add `.queries([…])`".into(),
         );
+    }
+    if let Some(fence) = ErasedService::fence() {
+        if let Err(why) = validate::<ErasedService>(&fence) {
+            return Some(format!("no client can send the fence {fence:?}: {why}"));
+        }
+        if ErasedService::order(&fence) == Order::Causal {
+            return Some(format!(
+                "the fence {fence:?} is causal. Return `Order::Forced` for it from `Service::order`"
+            ));
+        }
     }
     samples.queries.iter().find_map(|query| {
         let why = check_request::<ErasedService, _>(query).err()?;

@@ -13,16 +13,26 @@ use crate::{
         self,
         erased::{ErasedOp, ErasedService},
     },
-    types::{Model, Order, ReplicaId, Request, RequestId, Samples, Service, Timestamp, validate},
+    types::{
+        Model, Order, ReplicaId, Request, RequestId, Samples, Service, ServicePanic, Timestamp,
+        reason_to_decline, validate,
+    },
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     rc::Rc,
 };
 
-/// The time of the first record of each replica, in the year 2001. Further ones follow each second. So two
-/// updates can have the same time, and an update can be older than its dependencies.
+/// The time of the first record of each replica, in the year 2001. So two updates can have the same time, and
+/// an update can be older than its dependencies.
 const FIRST_TIME_MS: u64 = 1_000_000_000_000;
+
+/// The pauses between the generated records of a replica, in turn. The second one has 1,000 days, so that
+/// even a short script has updates on both sides of a time limit of the service.
+const PAUSES_MS: [u64; 4] = [1_000, 86_400_000_000, 1, 3_600_000];
+
+/// The pause between two requests of a client in a model.
+const MODEL_PAUSE_MS: u64 = 1_000;
 
 /// The client of a generated ordered update has this number plus the position.
 const ORDERED_CLIENTS: u64 = 100;
@@ -38,6 +48,8 @@ pub struct Scripts {
     /// Maximum number of repetitions in a history.
     pub repetitions_max: usize,
     pub decisions: Decisions,
+    /// The kinds of causal operations that `decide` has accepted unchanged.
+    accepted_causal: BTreeSet<String>,
 }
 
 enum Source {
@@ -83,13 +95,11 @@ impl Scripts {
         old: Option<Samples<ErasedService>>,
     ) -> Self {
         let source = Source::Generated(samples, old.map(Box::new));
-        Self { values, source, repetitions_max: 1, decisions: Decisions::default() }
+        Self::new(values, source)
     }
 
     pub fn fixed(values: Values, model: &Model<ErasedService>) -> Result<Self, Failure> {
-        let source = Source::Fixed(Vec::new());
-        let mut scripts =
-            Self { values, source, repetitions_max: 1, decisions: Decisions::default() };
+        let mut scripts = Self::new(values, Source::Fixed(Vec::new()));
         let mut clients = Vec::new();
         for (client, requests) in (0..).zip(&model.clients) {
             let mut updates = Vec::new();
@@ -108,6 +118,11 @@ impl Scripts {
         }
         scripts.source = Source::Fixed(clients);
         Ok(scripts)
+    }
+
+    fn new(values: Values, source: Source) -> Self {
+        let decisions = Decisions::default();
+        Self { values, source, repetitions_max: 1, decisions, accepted_causal: BTreeSet::new() }
     }
 
     /// Returns the number of updates in a model.
@@ -142,8 +157,8 @@ impl Scripts {
                     }
                 }
                 for (id, prev, operation) in &next {
-                    let sent =
-                        Sent { id: *id, time_ms: time_ms(id.serial.number), prev, operation };
+                    let time_ms = FIRST_TIME_MS + MODEL_PAUSE_MS * id.serial.number;
+                    let sent = Sent { id: *id, time_ms, prev, operation };
                     if operation.order == Order::Causal {
                         records.extend(history.origins().map(|at| causal(history, at, &sent)));
                     } else {
@@ -211,7 +226,11 @@ impl Scripts {
             operations.push(self.sendable(path, self.migrated(path, &op)?, Some(op))?);
         }
         for op in new {
-            operations.push(self.sendable(path, op, None)?);
+            let operation = self.sendable(path, op, None)?;
+            if operation.order == Order::Causal {
+                self.test_causal(&node.variants[0], &operation)?;
+            }
+            operations.push(operation);
         }
         let operations: Rc<[_]> = operations.into();
         node.operations.borrow_mut().insert(client, Rc::clone(&operations));
@@ -260,6 +279,29 @@ impl Scripts {
     }
 
     // ---- ordered updates ----
+
+    /// Fails if `decide` has a rule for a causal operation, because no replica would use this rule. It may
+    /// panic for such an operation or always decline it, as the last arm of a `match` does.
+    fn test_causal(&mut self, seen: &Variant, operation: &Operation) -> Result<(), Failure> {
+        let Operation { op, kind, .. } = operation;
+        let Ok(decided) = ServicePanic::catch("decide", op, || seen.value.decide(&[], op)) else {
+            return Ok(());
+        };
+        if is_same(&decided, op) {
+            self.accepted_causal.insert(kind.clone());
+            return Ok(());
+        }
+        let has_rule = if reason_to_decline::<ErasedService>(&decided).is_some() {
+            self.accepted_causal.contains(kind)
+        } else {
+            validate::<ErasedService>(&decided).is_err()
+        };
+        if !has_rule {
+            return Ok(());
+        }
+        let lines = vec![format!("{op:?} is causal, but `decide` would turn it into {decided:?}.")];
+        Err(Counterexample::new(Mistake::UnusedDecision, &seen.path.events(), lines).into())
+    }
 
     /// Adds the record of an ordered update for each value by which a leader can decide it.
     fn add_ordered(
@@ -424,29 +466,26 @@ impl Scripts {
         let together = &record.decided.op;
         let after = history.view_from(record.prev.clone());
         let apart = self.decide(history, &after, &[], sent)?.decided;
-        // With several earlier updates, one can undo another.
-        let [earlier] = proposal else { return Ok(()) };
-        let is_given_twice = earlier.sent.bytes == record.sent.bytes
-            && earlier.decided.bytes == record.decided.bytes;
-        let is_harmful = is_given_twice || ErasedService::refusal(&apart.op).is_some();
-        if !is_harmful || is_same(&apart.op, together) || ErasedService::refusal(together).is_some()
-        {
+        if is_same(&apart.op, together) || ErasedService::refusal(together).is_some() {
             return Ok(());
         }
         let alone = self.values.node(history, leader.set)?;
         let Variant { value, path, .. } = &alone.variants[0];
         let op = &sent.operation.op;
-        if !is_same(&self.values.call(path, "decide", op, || value.decide(&[], op))?, together) {
+        // With several earlier updates, one can undo another.
+        let is_given_twice = proposal.len() == 1
+            && proposal[0].sent.bytes == record.sent.bytes
+            && proposal[0].decided.bytes == record.decided.bytes
+            && is_same(&self.values.call(path, "decide", op, || value.decide(&[], op))?, together);
+        if !is_given_twice && ErasedService::refusal(&apart.op).is_none() {
             return Ok(());
         }
         let mut events = path.events();
-        events.push(Event::Apply(Rc::clone(earlier)));
+        events.extend(proposal.iter().map(|earlier| Event::Apply(Rc::clone(earlier))));
         events.push(Event::Apply(Rc::new(record.clone())));
         let seen = vec![
-            format!(
-                "If the earlier decision is in `so_far`, the last update becomes {together:?}."
-            ),
-            format!("If it is in the value, the last update becomes {:?}.", apart.op),
+            format!("With earlier decisions in `so_far`, the last update becomes {together:?}."),
+            format!("With all of them in the value, the last update becomes {:?}.", apart.op),
         ];
         Err(Counterexample::new(Mistake::EarlierDecisions, &events, seen).into())
     }
@@ -498,5 +537,5 @@ fn dependencies_of(update: &Planned, history: &History, views: &[View]) -> Vec<T
 }
 
 fn time_ms(earlier_records: u64) -> u64 {
-    FIRST_TIME_MS + 1_000 * earlier_records
+    FIRST_TIME_MS + PAUSES_MS.iter().cycle().take(earlier_records as usize).sum::<u64>()
 }

@@ -110,7 +110,7 @@ fn stored_length(
 }
 
 /// Returns the same events with changed records, from the event `first` on.
-fn changed(events: &[Event], first: usize, change: impl Fn(&mut Record)) -> Vec<Event> {
+pub fn changed(events: &[Event], first: usize, change: impl Fn(&mut Record)) -> Vec<Event> {
     let mut events = events.to_vec();
     for event in &mut events[first..] {
         if let Event::Apply(record) | Event::Repeat(record) = event {

@@ -15,7 +15,10 @@ use crate::{
         self, DigestComparison, ValueDigest,
         erased::{ErasedAnswer, ErasedQuery, ErasedService},
     },
-    types::{Property, Service, ServicePanic, Timestamp, reason_to_decline},
+    types::{
+        ClientId, Order, Property, ReplicaId, RequestId, Service, ServicePanic, Timestamp,
+        reason_to_decline,
+    },
 };
 use std::{
     cell::RefCell,
@@ -80,6 +83,9 @@ pub struct Findings {
     /// Whether any update has changed an answer.
     pub has_seen_effect: bool,
     pub early: Vec<(Path, Vec<ErasedAnswer>)>,
+    /// The sequences of kinds of operations in the sets with the slow tests. `early` has a value for each,
+    /// because the first values lack an operation that needs an earlier one.
+    early_kinds: BTreeSet<Vec<String>>,
     pub notes: BTreeSet<&'static str>,
 }
 
@@ -220,8 +226,11 @@ impl Values {
         }
         if is_thorough {
             self.test_thoroughly(history, set, &mut node)?;
+            self.test_fence(history, set, &node)?;
         }
-        if self.findings.early.len() < EARLY_VALUES {
+        let kinds = history.members(set).map(|(_, record)| record.decided.kind.clone());
+        let has_new_kinds = is_thorough && self.findings.early_kinds.insert(kinds.collect());
+        if has_new_kinds || self.findings.early.len() < EARLY_VALUES {
             self.findings.early.push((node.variants[0].path.clone(), node.answers.clone()));
         }
         let has_one_value = self.is_exhaustive && node.variants.len() == 1 && node.old.is_empty();
@@ -418,6 +427,31 @@ impl Values {
             );
         }
         Ok(())
+    }
+
+    /// Tests that the fence changes no answer. Fresh reads and leaders send it, so the samples lack it.
+    fn test_fence(&self, history: &History, set: Set, node: &Node) -> Result<(), Failure> {
+        let Some(fence) = ErasedService::fence() else { return Ok(()) };
+        let first = &node.variants[0];
+        let fence = Operation::new(fence, None, Order::Forced);
+        let fence = Rc::new(fence.map_err(|why| self.failure(&first.path, why.into()))?);
+        let prev = history.timestamp_of(set);
+        let record = Rc::new(Record {
+            id: RequestId::in_model(ClientId::LEADER.0, 0),
+            origin: ReplicaId::SEQUENCER,
+            ts: prev.with(ReplicaId::SEQUENCER, prev.ordered() + 1),
+            prev,
+            time_ms: 0,
+            sent: Rc::clone(&fence),
+            decided: fence,
+        });
+        let next = self.after(first, Event::Apply(Rc::clone(&record)), Form::Original)?;
+        let answers =
+            self.subject.answers(&next.value).map_err(|why| self.failure(&next.path, why))?;
+        self.test_effect(node, &record, &answers).map_err(|failure| {
+            let run = (first.path.events(), node.answers.clone());
+            Counterexample::of_chance(&self.subject, &run).unwrap_or(failure)
+        })
     }
 
     /// Tests the promises about the answers that an update cannot change.
