@@ -649,3 +649,51 @@ fn mistakes_with_ticks_are_found() {
     let why = found(Bug::TickRemovesConcurrent).unwrap_err();
     assert!(why.contains(Mistake::ForcedCommutativity.title()), "{why}");
 }
+
+/// Remembers the order of its updates, but shows it only when a particular order is complete.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Keypad(Vec<u8>);
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Panel {
+    digits: usize,
+    is_open: bool,
+    #[serde(skip)]
+    has_zero: bool,
+}
+
+impl Service for Keypad {
+    type Op = u8;
+    type Query = ();
+    type Answer = Panel;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, u8>) {
+        self.0.push(*update.op);
+    }
+
+    fn answer(&self, (): &()) -> Panel {
+        let is_open = self.0 == [3, 1, 5, 2, 4];
+        Panel { digits: self.0.len(), is_open, has_zero: self.0.contains(&0) }
+    }
+}
+
+/// Returns the report on one client for each of these digits.
+fn report_on_keypad(digits: &[u8]) -> String {
+    let clients = digits.iter().map(|digit| [Request::Update(*digit), Request::Query(())]);
+    let model = clients.fold(model("digits"), |model, client| model.client(client));
+    Samples::<Keypad>::new().model(model).find_mistake().unwrap_err().to_string()
+}
+
+#[test]
+fn one_wrong_order_of_five_updates_is_found() {
+    let report = report_on_keypad(&[1, 2, 3, 4, 5]);
+
+    assert!(report.contains(Mistake::Commutativity.title()), "{report}");
+}
+
+#[test]
+fn answer_that_changes_in_a_message_is_found() {
+    let report = report_on_keypad(&[0]);
+
+    assert!(report.contains(Mistake::Storage.title()), "{report}");
+}

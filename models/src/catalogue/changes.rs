@@ -300,6 +300,6 @@ pub const RECOVER_AND_JOIN: Model = Model {
     changes: Changes::of(&[Recover(&[1]).at(1), Join.at(1).after(1), Join.at(1).after(2)])
         .with_gossip(&[(1, 2)])
         .with_prompt_votes(),
-    expected_size: (1, 1),
+    expected_size: (1_193, 25),
     ..DEFAULTS
 };
