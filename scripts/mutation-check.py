@@ -152,6 +152,8 @@ def write_sources(copy, functions, sample):
                 continue
             # Two closures never have the same type.
             tail = ".collect::<Vec<_>>().into_iter()" if re.search(r"-> impl \w*Iterator", signature) else ""
+            if "-> Option<impl Iterator" in signature:
+                tail = ".map(|items| items.collect::<Vec<_>>().into_iter())"
             result += text[done:start]
             for number, mutant in sample.items():
                 if (mutant["file"], mutant["function"]) == (path, function):
