@@ -153,14 +153,16 @@ where
         let ends = (ConnectInfo(canonical(from)), LocalAddress(canonical(to)));
         let memory = Arc::clone(&self.memory);
         let mut socket = Socket::new(stream, Arc::clone(&connection), memory, self.send_timeout);
-        if let Some(tls) = self.credentials.as_ref().and_then(|credentials| credentials.tls()) {
-            if let Ok(Ok(mut stream)) = timeout(HANDSHAKE_TIMEOUT, tls.accept(socket)).await {
-                stream.get_mut().1.set_buffer_limit(Some(TLS_BUFFER_BYTES));
-                self.serve_requests(stream, ends, &connection).await;
-            }
-            return;
-        }
-        if self.serve_requests(&mut socket, ends, &connection).await {
+        let tls = self.credentials.as_ref().and_then(|credentials| credentials.tls());
+        let has_responded = if let Some(tls) = tls {
+            let handshake = timeout(HANDSHAKE_TIMEOUT, tls.accept(&mut socket));
+            let Ok(Ok(mut stream)) = handshake.await else { return };
+            stream.get_mut().1.set_buffer_limit(Some(TLS_BUFFER_BYTES));
+            self.serve_requests(stream, ends, &connection).await
+        } else {
+            self.serve_requests(&mut socket, ends, &connection).await
+        };
+        if has_responded {
             let _ = timeout(self.linger, socket.drain()).await;
         }
     }

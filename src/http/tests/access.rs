@@ -91,9 +91,9 @@ fn other_machines_need_tokens() {
     assert!(serve(Settings { tokens: Some(tokens), ..everywhere }).is_ok());
 }
 
-#[test]
+/// Starts a replica with a certificate, and connects to its API.
 #[expect(deprecated, reason = "the server has the same provider")]
-fn connection_can_be_encrypted() {
+fn encrypted() -> (Cluster, StreamOwned<ClientConnection, TcpStream>) {
     let directory = tempfile::tempdir().unwrap();
     let [certificate, private_key] =
         ["cert.pem", "key.pem"].map(|name| directory.path().join(name));
@@ -116,7 +116,25 @@ fn connection_can_be_encrypted() {
         .with_root_certificates(roots)
         .with_no_client_auth();
     let tls = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
-    let mut stream = StreamOwned::new(tls, TcpStream::connect(address).unwrap());
+    let stream = StreamOwned::new(tls, TcpStream::connect(address).unwrap());
+    (cluster, stream)
+}
+
+/// Closing a socket with unread input resets the connection, so that the client fails before it reads.
+#[test]
+fn early_error_reaches_a_client_with_tls() {
+    let (_cluster, mut stream) = encrypted();
+    let body = "bad\n".repeat(2 << 20);
+    let head = "POST /v1/import HTTP/1.1\r\nHost: localhost\r\nContent-Length";
+
+    write!(stream, "{head}: {}\r\n\r\n{body}", body.len()).unwrap();
+
+    assert_eq!(BufReader::new(stream).lines().next().unwrap().unwrap(), "HTTP/1.1 400 Bad Request");
+}
+
+#[test]
+fn connection_can_be_encrypted() {
+    let (_cluster, mut stream) = encrypted();
     let request = "GET /v1/kv HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
     stream.write_all(request.as_bytes()).unwrap();
     let mut start = [0; 15];
