@@ -214,6 +214,11 @@ impl<P: From<ImportProblem>> Import<P> {
                 self.text.extend_from_slice(part);
                 return part.len();
             }
+            // The last byte is enough to find the end of the line.
+            Ok(Some(part)) if self.is_skipping() => {
+                self.text = Vec::from_iter(part.last().copied());
+                return part.len();
+            }
             Ok(Some(_)) => format!("the line has more than {bytes_max} bytes: divide it"),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return 0,
             Err(error) => format!("cannot read: {error}"),
@@ -240,13 +245,18 @@ impl<P: From<ImportProblem>> Import<P> {
         self.text.last().is_some_and(|last| *last == b'\n' || self.is_input_over)
     }
 
+    /// Returns whether the line that is being read comes before the first line to import.
+    pub fn is_skipping(&self) -> bool {
+        self.number < self.first_line
+    }
+
     fn take_line(&mut self, admit: impl Fn(&str) -> Result<(), P>) -> Result<(), P> {
         let text = mem::take(&mut self.text);
         let text = text.trim_ascii_end();
         if text.is_empty() {
             return Ok(());
         }
-        if self.number < self.first_line {
+        if self.is_skipping() {
             if !serde_json::from_slice(text).is_ok_and(|Skipped { continued }| continued) {
                 self.key_line = self.number;
             }
@@ -436,5 +446,33 @@ mod tests {
 
             assert_eq!(result, (vec![(1, put.clone())], Err(2)));
         }
+    }
+
+    #[test]
+    fn overlong_line_can_be_skipped() {
+        let put = StoreOp::Put { key: "k".into(), value: "ok".into() };
+
+        let result = run(&["x".repeat(700_000), line(json!({ "text": "ok" }))], 2);
+
+        assert_eq!(result, (vec![(2, put)], Ok(1)));
+    }
+
+    #[test]
+    fn failed_batch_continues_at_its_first_key() {
+        let (updates, _) = run(&["a", "b"].map(|text| line(json!({ "text": text }))), 1);
+
+        assert_eq!(Vec::from_iter(updates.iter().map(|(line, _)| *line)), [1]);
+    }
+
+    #[test]
+    fn time_to_live_is_kept_or_refused() {
+        let timed = |value| [line(value).replacen('{', r#"{"ttl_ms":5,"#, 1)];
+        let write =
+            StoreOp::Write { key: "k".into(), value: Blob::Bytes(vec![0]), ttl_ms: Some(5) };
+
+        let results = [json!({ "bytes": "AA==" }), json!({ "counter": 1 })]
+            .map(|value| run(&timed(value), 1));
+
+        assert_eq!(results, [(vec![(1, write)], Ok(1)), (Vec::new(), Err(1))]);
     }
 }

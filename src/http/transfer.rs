@@ -28,7 +28,7 @@ use crate::{
 use axum::{
     body::{Body, BodyDataStream, Bytes},
     extract::{Request, State},
-    http::{HeaderMap, StatusCode},
+    http::{HeaderMap, StatusCode, Version},
     response::IntoResponse,
 };
 use bytes::Buf;
@@ -60,8 +60,15 @@ pub async fn export<S: Service>(
     State(api): Api<S>,
     rights: Rights,
     selection: Parameters<Selection>,
+    version: Version,
     headers: HeaderMap,
 ) -> Result {
+    if version < Version::HTTP_11 {
+        return Err(Problem::invalid(
+            "an export needs HTTP/1.1, because a broken response looks complete in HTTP/1.0. For nginx, set \
+             `proxy_http_version 1.1`",
+        ));
+    }
     let export = Export::new(&valid(selection)?.prefix);
     let query = export.query().expect("an export begins with a query");
     let mut download = Box::new(Download { api, rights, headers, export });
@@ -199,9 +206,12 @@ impl Upload {
             self.leased_bytes = 0;
         }
         self.fill().await?;
+        // Otherwise a revoked token could keep its connection and its memory by sending lines without a key.
+        present(api, rights)?;
         let taken = import.on_input(Ok(&self.unread));
         self.unread.advance(taken);
-        let structure = if import.has_line() { json::tree_bytes(import.text()) } else { 0 };
+        let is_parsed = import.has_line() && !import.is_skipping();
+        let structure = if is_parsed { json::tree_bytes(import.text()) } else { 0 };
         let missing =
             (LINE_COPIES * import.text().len() + structure).saturating_sub(self.leased_bytes);
         if missing > BODY_BYTES_FREE {

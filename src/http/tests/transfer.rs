@@ -9,13 +9,18 @@ use crate::{
     http::{Api, Settings},
     services::Store,
 };
-use axum::{body::Body, extract::Request, response::Response};
+use axum::{
+    body::Body,
+    extract::Request,
+    http::{Version, request::Builder},
+    response::Response,
+};
 use futures_util::{StreamExt, stream};
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use serde_json::{Value, json};
-use std::{io, sync::atomic::Ordering};
-use tokio::runtime::Runtime;
+use std::{io, sync::atomic::Ordering, thread};
+use tokio::{runtime::Runtime, sync::oneshot};
 
 pub fn line(key: &str, text: &str) -> String {
     format!("{}\n", json!({ "key": key, "values": [{ "text": text }] }))
@@ -39,9 +44,21 @@ impl Mounted {
     }
 
     fn ask(&self, method: &str, path: &str, body: Body) -> Response {
-        let request = Request::builder().method(method).uri(path);
+        self.send(Request::builder().method(method).uri(path), body)
+    }
+
+    fn send(&self, request: Builder, body: Body) -> Response {
         let request = request.header("Authorization", bearer("ann")).body(body).unwrap();
         self.runtime.block_on(TowerToHyperService::new(self.api.router()).call(request)).unwrap()
+    }
+
+    /// Replaces all tokens, so that Ann can no longer read everything.
+    fn change_rights(&self, files: &Files, token: (&str, &str)) {
+        files.write(&[token]);
+        files.settings.reload.store(true, Ordering::Relaxed);
+        wait_until("the rights have changed", || {
+            self.ask("GET", "/v1/kv", Body::empty()).status().is_client_error()
+        });
     }
 
     /// Returns the first three parts of a body as JSON, and an error of the stream as null.
@@ -92,8 +109,10 @@ fn line_without_room_for_its_elements_is_not_parsed() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
 
     let reply = cluster.ask(0, "POST import", &[], &"{".repeat(300_000));
+    let skipped = cluster.ask(0, "POST import?from_line=2", &[], &"{".repeat(300_000));
 
     assert_eq!((reply.status, &reply.body["line"]), (503, &json!("1")));
+    assert_eq!(skipped.status, 200);
 }
 
 #[test]
@@ -118,11 +137,7 @@ fn export_of_a_revoked_token_ends_with_an_error() {
     cluster.ask(0, "POST import", &[], &(line("a", &"x".repeat(40_000)) + &line("b", "")));
     let response = api.ask("GET", "/v1/export", Body::empty());
 
-    files.write(&[("bob", "")]);
-    files.settings.reload.store(true, Ordering::Relaxed);
-    wait_until("the token is revoked", || {
-        api.ask("GET", "/v1/session", Body::empty()).status() == 401
-    });
+    api.change_rights(&files, ("bob", ""));
 
     let parts = api.parts(response);
     assert_eq!(json!([parts[0]["key"], parts[1]["status"], parts[2]]), json!(["a", 401, null]));
@@ -143,4 +158,66 @@ fn unread_exports_fill_only_the_share_of_their_client() {
     assert_eq!(unread.len(), 14);
     drop(unread);
     assert_eq!(export().status(), 200);
+}
+
+#[test]
+fn revoked_token_cannot_keep_an_import_open() {
+    let files = Files::new(&[("ann", "")]);
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let api = Mounted::new(&cluster.configs[0], &files.settings);
+    let (begin, begun) = oneshot::channel();
+    let (part, sent) = oneshot::channel::<&str>();
+    let body = Body::from_stream(stream::once(async move {
+        begin.send(()).unwrap();
+        sent.await
+    }));
+
+    let status = thread::scope(|scope| {
+        let import = scope.spawn(|| api.ask("POST", "/v1/import", body).status());
+        begun.blocking_recv().unwrap();
+        api.change_rights(&files, ("bob", ""));
+        part.send("\n").unwrap();
+        import.join().unwrap()
+    });
+
+    assert_eq!(status, 401);
+}
+
+#[test]
+fn export_ends_when_its_token_loses_the_prefix() {
+    let files = Files::new(&[("ann", "")]);
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let api = Mounted::new(&cluster.configs[0], &files.settings);
+    cluster.ask(0, "POST import", &[], &(line("a", &"x".repeat(40_000)) + &line("b", "")));
+    let response = api.ask("GET", "/v1/export", Body::empty());
+
+    api.change_rights(&files, ("ann", "other"));
+
+    assert_eq!(api.parts(response)[1]["status"], 403);
+}
+
+#[test]
+fn export_needs_a_protocol_that_marks_its_end() {
+    let files = Files::new(&[("ann", "")]);
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let api = Mounted::new(&cluster.configs[0], &files.settings);
+
+    let statuses = [Version::HTTP_10, Version::HTTP_11].map(|version| {
+        api.send(Request::builder().uri("/v1/export").version(version), Body::empty()).status()
+    });
+
+    assert_eq!(statuses, [400, 200]);
+}
+
+/// Each line fills an update.
+#[test]
+fn later_update_of_an_import_replaces_an_earlier_one() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let lines = ["x", "y"].map(|letter| line("a", &letter.repeat(40_000)));
+    // A session that has seen nothing would catch up before each update.
+    cluster.ask(0, "PUT kv/a", &[], "old");
+
+    cluster.ask(0, "POST import", &[], &lines.concat());
+
+    assert!(export(&cluster) == lines[1]);
 }
