@@ -153,6 +153,35 @@ fn tick_starts_only_the_values_that_its_leader_had() {
 }
 
 #[test]
+fn concurrent_values_keep_their_own_deadlines() {
+    let mut store = after(&[put_for("door", "open", 10)]);
+    let first = store.tick(0).unwrap();
+    apply(&mut store, &first, [1, 0], [2, 0]);
+    apply(&mut store, &put_for("door", "shut", 10), [0, 0], [0, 1]);
+
+    let left = [2, 3, 4].map(|number| {
+        let tick = store.tick(5).unwrap();
+        apply(&mut store, &tick, [number, 1], [number + 1, 1]);
+        texts(&store, "door")
+    });
+
+    assert_eq!(left[1..], [vec!["shut"], vec![]]);
+}
+
+#[test]
+fn key_with_concurrent_texts_equals_neither() {
+    let mut store = after(&[put("door", "open")]);
+    apply(&mut store, &put("door", "shut"), [0, 0], [0, 1]);
+
+    for text in ["open", "shut"] {
+        let equals = Condition::Equals { key: "door".into(), value: text.into() };
+        let decided = store.decide(&[], &only_if(equals, put("door", "ajar")));
+
+        assert_eq!(decided, StoreOp::Unexpected("door".into()));
+    }
+}
+
+#[test]
 fn many_keys_expire_in_small_ticks_without_a_pause() {
     let cluster = Cluster::<Store>::new(1);
     let mut client = cluster.client();

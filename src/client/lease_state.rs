@@ -235,17 +235,53 @@ impl Terms {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::{RequestId, Service, Timestamp};
+
+    const HOUR: Duration = Duration::from_secs(3_600);
+
+    fn holding() -> Holding {
+        Holding::new(Acquisition::new("k", HOUR, None).unwrap().terms, 1, Instant::now())
+    }
 
     #[test]
     fn renewal_counts_from_its_sending() {
-        let ttl = Duration::from_secs(3_600);
-        let holding =
-            Holding::new(Acquisition::new("k", ttl, None).unwrap().terms, 1, Instant::now());
+        let holding = holding();
         let Renewal { sent, .. } = holding.renewal().unwrap();
 
         while Instant::now() == sent {}
         holding.on_renewal(sent, Ok(()));
 
-        assert_eq!(holding.validity().end, Some(sent + ttl));
+        assert_eq!(holding.validity().end, Some(sent + HOUR));
+    }
+
+    #[test]
+    fn first_lease_counts_from_its_sending() {
+        let mut acquisition = Acquisition::new("k", HOUR, None).unwrap();
+        let ts = Timestamp::from_iter([0]);
+        let done = Acknowledged { id: RequestId::in_model(0, 1), ts, outcome: None };
+
+        while Instant::now() == acquisition.sent {}
+        let Ok(Next::Hold(holding)) = acquisition.on_reply(Ok(done)) else { panic!("not held") };
+
+        assert_eq!(holding.validity().end, Some(acquisition.sent + HOUR));
+    }
+
+    #[test]
+    fn late_renewal_does_not_revive_a_lease() {
+        let holding = holding();
+        holding.validity().end = Some(Instant::now());
+
+        holding.on_renewal(Instant::now(), Ok(()));
+
+        assert!(!holding.is_held());
+    }
+
+    #[test]
+    fn release_spares_the_lock_of_another_holder() {
+        let taken = Acquisition::new("k", HOUR, None).unwrap().attempt();
+
+        let decided = Store::default().decide(&[taken], &holding().release());
+
+        assert_eq!(decided, StoreOp::Unexpected("k".into()));
     }
 }
