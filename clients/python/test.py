@@ -217,6 +217,22 @@ def lose_reply(*arguments, **options):
 client._change = lose_reply
 client.lock("python/lock", ttl=3600).release()
 
+# A lease counts from the sending of its request, however late the reply is.
+delays = []
+
+
+def reply_late(*arguments, **options):
+    del client._change
+    delays.append(100)
+    return real_change(*arguments, **options)
+
+
+client._change = reply_late
+with mock.patch("chinwag._lock.time", monotonic=lambda: time.monotonic() + sum(delays)):
+    lock = client.lock("python/late", ttl=3600)
+    delays.append(3500)
+    raised(LockLost, lock.release)
+
 # An import restores an export, with every kind of value and a collection that exceeds one answer.
 small = [
     {"key": "python/x/bytes", "values": [{"bytes": "AP8="}], "ttl_ms": "3600000"},
@@ -303,7 +319,9 @@ assert tokens[1:] == ["d", "d"], tokens
 
 # An import is repeated only while it has had no effect.
 script = [(200, "read", "f"), (503, "overloaded", ""), (502, None, ""), (400, "repeated", "")]
-assert failure(client.import_lines, ["{}"]) == (502, "no_answer", True)
+error = raised(ImportFailed, client.import_lines, ["{}"])
+assert (error.status, error.code, error.may_take_effect) == (502, "no_answer", True)
+assert "when all replicas answer" in str(error), error
 
 # A lost session is reported once.
 script = [(410, "session_lost", "")]

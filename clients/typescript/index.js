@@ -99,7 +99,10 @@ export class ImportError extends ChinwagError {
    * @param {number} resumeLine The `startLine` that continues the import without adding elements twice.
    */
   constructor(cause, line, resumeLine) {
-    const message = `line ${line}: ${cause.message}. Continue with startLine: ${resumeLine}`;
+    let message = `line ${line}: ${cause.message}. Continue with startLine: ${resumeLine}`;
+    if (cause.mayTakeEffect && ["no_answer", "outcome_unknown"].includes(cause.code)) {
+      message += " when all replicas answer, because otherwise a key can get its content twice";
+    }
     super(cause.status, cause.code, message, cause.mayTakeEffect, line);
     this.name = "ImportError";
     this.resumeLine = resumeLine;

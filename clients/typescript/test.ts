@@ -1,7 +1,7 @@
 // Tests the TypeScript client with a running cluster of the store, whose URLs are the arguments.
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
-import { ChinwagError, Client, type Value } from "chinwag";
+import { ChinwagError, Client, ImportError, type Value } from "chinwag";
 
 const [first, second, third] = process.argv.slice(2) as [string, string, string];
 // A wait that never ends fails the test.
@@ -219,6 +219,7 @@ for (const [startLine, line, stored] of [[1, 3, "12"], [4, 5, "124"]] as const) 
   assert.equal((await all(client.scan("js/z/"))).map(({ key }) => key.at(-1)).join(""), stored);
 }
 assert.equal(await client.importLines(lines, { startLine: 6 }), 1);
+assert.match(new ImportError(new ChinwagError(0, "no_answer", "", true), 1, 1).message, /when all replicas answer/);
 
 // A watcher leaves an isolated server, although its connection stays open.
 globalThis.fetch = async () => {

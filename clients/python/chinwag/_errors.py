@@ -34,6 +34,8 @@ class ImportFailed(Error):
 
     def __init__(self, cause: Error, line: int, resume_line: int) -> None:
         message = f"line {line}: {cause}. Continue with start_line={resume_line}"
+        if cause.may_take_effect and cause.code in ("no_answer", "outcome_unknown"):
+            message += " when all replicas answer, because otherwise a key can get its content twice"
         super().__init__(cause.status, cause.code, message, cause.may_take_effect, line)
         #: The `start_line` that continues the import. It is the first line of the key, because a repetition of
         #: a later one could add its elements twice.

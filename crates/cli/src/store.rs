@@ -2,7 +2,8 @@
 
 use crate::{CliError, call::to_cli_error, config_with, progress::Bar, stop_flag};
 use chinwag::{
-    Client, Config, ExportError, ImportProblem, Lease, LeaseError, Service, services::Store,
+    Client, ClientError, Config, ExportError, ImportProblem, Lease, LeaseError, Service,
+    services::Store,
 };
 use clap::Args;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
@@ -154,6 +155,10 @@ pub fn import(args: &ImportArgs) -> Result<(), CliError> {
     bar.clear();
     let keys = result.map_err(|error| {
         let (code, remedy) = match &error.problem {
+            ImportProblem::Request(cause @ ClientError::OutcomeUnknown { .. }) => (
+                to_cli_error(cause).code,
+                "A key could get its content twice, so wait until all replicas answer. Then continue",
+            ),
             ImportProblem::Request(cause) => (to_cli_error(cause).code, "Continue"),
             _ => (2, "Correct the line, and continue"),
         };

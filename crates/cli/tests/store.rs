@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde::Deserialize;
 use std::{
     fs,
-    io::Read,
+    io::{Read, Write},
     process::{Output, Stdio},
     thread,
     time::Duration,
@@ -317,4 +317,22 @@ fn collection_beyond_one_answer_is_exported_in_several_lines() {
     };
     assert!(exported.lines().count() > 1);
     assert_eq!([elements(&exported), elements(&again)], [items.clone(), items]);
+}
+
+/// Each line fills an update.
+#[test]
+fn import_with_an_unknown_outcome_warns_of_duplicates() {
+    let mut cluster = Cluster::start::<Store>(1, 0);
+    let line = serde_json::json!({ "key": "a", "values": [{ "text": "x".repeat(40_000) }] });
+    let mut command = cluster.command(&["import", "-"]);
+    let import = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut input = import.stdin.as_ref().unwrap();
+    writeln!(input, "{line}").unwrap();
+    wait_until("the first line is stored", || text(&run(&cluster, "query keys")) == "a");
+
+    cluster.kill(0);
+    writeln!(input, "{line}").unwrap();
+
+    let (code, why) = error(&import.wait_with_output().unwrap());
+    assert!(code == Some(3) && why.contains("until all replicas answer"), "{why}");
 }
