@@ -23,6 +23,7 @@ commands are listed, and nothing is run.
 """
 
 import difflib
+import functools
 import os
 import re
 import shutil
@@ -152,7 +153,7 @@ def write(root, commands, printed):
 
 
 def check_inline(texts, complain):
-    """Commands within a sentence: the subcommand exists, and has the options."""
+    """Commands within a sentence: the subcommand exists, and has the options and the quoted names."""
     helps = {}
 
     def help_of(words):
@@ -173,6 +174,16 @@ def check_inline(texts, complain):
         for option in re.findall(r"--[a-z][a-z-]*", " ".join(words[1:]).split(" -- ")[0]):
             if option not in text:
                 complain(f"{place}: `{' '.join(words)}`: {' '.join(known)} has no {option}")
+        if words[0] == "check":
+            for name in re.findall(r'"([^"]+)"', " ".join(words)):
+                if name not in names_of_check():
+                    complain(f"{place}: `{' '.join(words)}`: `check --list` has no {name!r}")
+
+
+@functools.cache
+def names_of_check():
+    """The list of all models, properties and seeded bugs."""
+    return subprocess.check_output([os.path.join(RELEASE, "check"), "--list"], text=True)
 
 
 def pages_of(root):
