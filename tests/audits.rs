@@ -6,9 +6,9 @@ use crate::common::{
     rm,
 };
 use chinwag::{
-    AppliedUpdate, Encoding, ReplicaId, Service,
+    AppliedUpdate, Encoding, Order, ReplicaId, Service,
     host::{FIRST_AUDIT_AFTER, Host, HostConfig, Input, Observer},
-    protocol::{ClientId, Membership, Message, Sender},
+    protocol::{ClientId, Membership, Message, Sender, Sequencing},
     storage::MemoryStorage,
     wire::{
         AuditMessage, ChunkRequest, Divergence, GroupReply, GroupRequest, NoDigest, Packet,
@@ -18,6 +18,8 @@ use chinwag::{
 use serde::{Deserialize, Serialize};
 use std::{cell::Cell, collections::BTreeMap, time::Duration};
 
+mod votes;
+
 /// The time that each message takes, and the time between two updates at each member.
 const DELAY: Duration = Duration::from_millis(20);
 const SECOND: Duration = Duration::from_secs(1);
@@ -26,6 +28,12 @@ const SECOND: Duration = Duration::from_secs(1);
 const CLIENT: u16 = 9;
 
 const NOBODY: [u16; 0] = [];
+
+/// The only forced operation.
+const FORCED: i64 = 0;
+
+/// A value from this amount on has deadlines.
+const TICKING: i64 = 1 << 40;
 
 thread_local! {
     /// The next call of `apply` adds this amount by mistake.
@@ -47,6 +55,14 @@ impl Service for Fragile {
 
     fn answer(&self, (): &()) -> i64 {
         self.0
+    }
+
+    fn order(op: &i64) -> Order {
+        if *op == FORCED { Order::Forced } else { Order::Causal }
+    }
+
+    fn tick(&self, _: u64) -> Option<i64> {
+        (self.0 >= TICKING).then_some(FORCED)
     }
 }
 
@@ -81,6 +97,8 @@ struct Network {
     refused: u64,
     /// The messages about audits so far, each with its sender and its receiver.
     audit_messages: Vec<(u16, u16, AuditMessage)>,
+    /// The sender of each proposal so far.
+    proposers: Vec<u16>,
     /// The packets to clients in the last step.
     replies: Vec<Packet<Fragile>>,
 }
@@ -100,6 +118,7 @@ impl Network {
             updates: 0,
             refused: 0,
             audit_messages: Vec::new(),
+            proposers: Vec::new(),
             replies: Vec::new(),
         };
         for id in 0..members {
@@ -168,8 +187,12 @@ impl Network {
                     self.delayed.push((*from, to, bytes));
                 } else if !(self.loses)(*from, to, &packet) {
                     self.travelling.push((*from, to, bytes));
-                    if let Packet::Audit(message) = packet {
-                        self.audit_messages.push((*from, to, message));
+                    match packet {
+                        Packet::Audit(message) => self.audit_messages.push((*from, to, message)),
+                        Packet::Message(Message::Sequencing(Sequencing::Propose(_))) => {
+                            self.proposers.push(*from);
+                        }
+                        _ => {}
                     }
                 }
             }

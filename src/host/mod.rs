@@ -1195,6 +1195,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         {
             self.drop_command_at = now + COMMAND_KEPT_FOR;
         }
+        self.machine.set_deputies(self.audits.outvoted_by());
         self.machine.set_window(self.window_for(now, &input));
         // The checker of a trace repeats each step with the standard limits.
         let may_discard =

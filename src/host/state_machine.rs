@@ -110,6 +110,11 @@ impl<S: Service> StateMachine<S> {
         self.node.window = window;
     }
 
+    /// Lets these members lead in the place of this one. With none, it can lead again.
+    pub fn set_deputies(&mut self, deputies: &[ReplicaId]) {
+        deputies.clone_into(&mut self.node.deputies);
+    }
+
     /// Lets the following steps discard records, or postpones that.
     pub fn allow_discarding(&mut self, is_allowed: bool) {
         self.node.limits.discard_records = if is_allowed { self.discard_records } else { 0 };

@@ -57,8 +57,8 @@ pub(super) struct Audits<S: Service> {
     round: u32,
     /// The members that had another value when they were last compared with this one.
     differing: BTreeSet<ReplicaId>,
-    /// Whether a majority has agreed on another value, and `differing` is still a majority.
-    is_outvoted: bool,
+    /// The members of a majority that has agreed on another value, while `differing` is still a majority.
+    outvoted_by: Vec<ReplicaId>,
 }
 
 impl<S: Service> Audits<S> {
@@ -77,7 +77,7 @@ impl<S: Service> Audits<S> {
             // Replies to an earlier process must not count.
             round: u32::from(config.process_id) << 16,
             differing: BTreeSet::new(),
-            is_outvoted: false,
+            outvoted_by: Vec::new(),
         };
         audits.due_at = audits.turn(now, FIRST_AUDIT_AFTER);
         audits
@@ -99,7 +99,8 @@ impl<S: Service> Audits<S> {
     /// Ends the alarm about former members.
     pub fn on_group(&mut self, rules: &Rules, membership: Membership) {
         self.differing.retain(|peer| membership.is_member(*peer));
-        self.is_outvoted &= rules.is_majority(self.differing.len(), membership.members().count());
+        let is_majority = rules.is_majority(self.differing.len(), membership.members().count());
+        self.outvoted_by.retain(|peer| is_majority && self.differing.contains(peer));
     }
 
     /// Begins an audit at once, because the value has been replaced. Only an audit ends an alarm.
@@ -110,12 +111,16 @@ impl<S: Service> Audits<S> {
     }
 
     pub fn is_outvoted(&self) -> bool {
-        self.is_outvoted
+        !self.outvoted_by.is_empty()
+    }
+
+    pub fn outvoted_by(&self) -> &[ReplicaId] {
+        &self.outvoted_by
     }
 
     pub fn divergence(&self) -> Option<Divergence> {
         let peers: Vec<_> = self.differing.iter().copied().collect();
-        (!peers.is_empty()).then_some(Divergence { peers, is_outvoted: self.is_outvoted })
+        (!peers.is_empty()).then_some(Divergence { peers, is_outvoted: self.is_outvoted() })
     }
 
     /// Returns whether a digest is being computed in the background.
@@ -246,8 +251,11 @@ impl<S: Service> Audits<S> {
                 DigestComparison::Equal => drop(self.differing.remove(peer)),
                 DigestComparison::Different => {
                     self.differing.insert(*peer);
-                    let agreeing = digests.iter().filter(|(_, other)| other == digest).count();
-                    self.is_outvoted |= rules.is_majority(agreeing, membership.members().count());
+                    let agreeing = digests.iter().filter(|(_, other)| other == digest);
+                    let agreeing: Vec<_> = agreeing.map(|(id, _)| *id).collect();
+                    if rules.is_majority(agreeing.len(), membership.members().count()) {
+                        self.outvoted_by = agreeing;
+                    }
                 }
                 DigestComparison::Reordered => continue,
             }

@@ -54,6 +54,9 @@ pub struct ReplicaManager {
     pub limits: Limits,
     /// Further limits for the gossip of the next step, which the runtime sets from the state of its link.
     pub window: Option<GossipWindow>,
+    /// The members that lead the vote in the place of this one. Empty, unless the runtime has found that they
+    /// agree on another value.
+    pub deputies: Vec<ReplicaId>,
     rules: &'static Rules,
 }
 
@@ -139,6 +142,7 @@ impl ReplicaManager {
             relays: false,
             limits,
             window: None,
+            deputies: Vec::new(),
             rules,
         }
     }

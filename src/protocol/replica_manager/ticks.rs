@@ -20,7 +20,7 @@ impl ReplicaManager {
     /// Returns whether the host must call [`ReplicaManager::on_clock`], because the value has deadlines.
     pub fn needs_clock<S: Service>(&self, state: &ManagerState<S>) -> bool {
         state.sequencer.stopwatch.is_some()
-            || self.is_voter(&state.replica) && tick_of(&state.replica, 0) != Ok(None)
+            || self.may_tick(&state.replica) && tick_of(&state.replica, 0) != Ok(None)
     }
 
     /// Handles the monotonic time since the last call, in milliseconds.
@@ -30,7 +30,7 @@ impl ReplicaManager {
         elapsed_ms: u64,
         fx: &mut Effects<S>,
     ) {
-        if !self.is_voter(&state.replica) || !self.needs_clock(state) {
+        if !self.may_tick(&state.replica) || !self.needs_clock(state) {
             state.sequencer.stopwatch = None;
             return;
         }
@@ -55,6 +55,11 @@ impl ReplicaManager {
         if let Some(stopwatch) = &mut state.sequencer.stopwatch {
             stopwatch.is_running = true;
         }
+    }
+
+    /// A wrong value can have deadlines that no leader knows. Its replica would replace each leader for them.
+    fn may_tick<S: Service>(&self, replica: &Replica<S>) -> bool {
+        self.is_voter(replica) && self.deputies.is_empty()
     }
 
     /// Returns whether the next position should be a tick.
