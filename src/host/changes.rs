@@ -4,7 +4,8 @@
 use super::{HostError, state_machine::StateMachine};
 use crate::{
     protocol::{
-        Gossip, GroupAction, GroupCommand, Message, Objection, Replica, ReplicaId, Service,
+        Gossip, GroupAction, GroupCommand, Message, Objection, Phase, Replica, ReplicaId,
+        ReplicaManager, Service,
     },
     wire::Packet,
 };
@@ -14,13 +15,37 @@ use std::{collections::BTreeSet, time::Duration};
 /// could take effect days later, when the member that it removes is back.
 pub const COMMAND_KEPT_FOR: Duration = Duration::from_secs(10);
 
-/// The members that have told this replica of its removal.
+/// How often a leaving member sends its request to the leader.
+const LEAVE_REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The progress of a member towards its end.
 #[derive(Debug, Default)]
 pub(super) struct Departure {
+    /// The members that have told this replica of its removal.
     told_by: BTreeSet<ReplicaId>,
+    repeat_at: Option<Duration>,
 }
 
 impl Departure {
+    /// Returns the request of this member to leave, if it is time to repeat it.
+    ///
+    /// The first request can be lost, and the operator's command can have ended. The timeout for the leader
+    /// does not help then, because each proposal of an ordered update restarts it.
+    pub fn next_request<S: Service>(
+        &mut self,
+        now: Duration,
+        machine: &StateMachine<S>,
+    ) -> Option<GroupCommand> {
+        let state = machine.state();
+        let leave = state.replica.leave()?;
+        // Each command would extend the time for which another one is kept.
+        if state.sequencer.phase != Phase::Follower || ReplicaManager::keeps_change(state) {
+            return None;
+        }
+        self.repeat_at.get_or_insert(now + LEAVE_REPEAT_INTERVAL);
+        self.repeat_at.take_if(|at| now >= *at).map(|_| leave.clone())
+    }
+
     /// Handles the notice of one of this number of members, which has `kept` records of this replica and
     /// knows this number of `changes`. Errors:
     /// the replica must end now.

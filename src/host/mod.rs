@@ -864,14 +864,15 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         self.step(now, NodeInput::Message(me, Message::Sequencing(Sequencing::Command(command))))
     }
 
-    /// Trims a long log by one step, and asks for a renewal if there is a reason.
+    /// Trims a long log by one step, and asks for a group record if there is a reason.
     fn keep_up(&mut self, now: Duration) -> Result<(), HostError> {
         let Self { upkeep, machine, peers, admission, .. } = self;
         let is_present = |peer| peers.answers(peer, now) && !peers.is_silent(peer, now);
         let around = Surroundings { log_room: admission.log_room(), is_present };
         let trim = upkeep.next_trim(now, machine, &around);
-        let renewal = upkeep.next_renewal(now, machine, &around);
-        if trim.is_none() && renewal.is_none() {
+        let leave = self.departure.next_request(now, machine);
+        let command = leave.or_else(|| upkeep.next_renewal(now, machine, &around));
+        if trim.is_none() && command.is_none() {
             return Ok(());
         }
         if !self.journal.reserve_for_step(now, self.machine.state(), 2 * GROUP_BYTES_MAX)? {
@@ -881,7 +882,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if let Some(wanted) = trim {
             self.step(now, NodeInput::Trim(wanted))?;
         }
-        renewal.map_or(Ok(()), |command| self.submit(now, command))
+        command.map_or(Ok(()), |command| self.submit(now, command))
     }
 
     /// Lets all parts follow the group of the replica. After `is_copy`, its epoch can be an earlier one.

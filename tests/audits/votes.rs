@@ -110,3 +110,16 @@ fn outvoted_survivor_leads_its_recovery() {
     network.run_until(|network| network.unready() == NOBODY);
     network.order(0);
 }
+
+#[test]
+fn interrupted_leave_ends_under_ordered_load() {
+    let mut network = Network::with_leader();
+    network.loses = |from, _, _| from == 2;
+    network.leave(2);
+
+    for _ in 0..200 {
+        network.order(0);
+    }
+
+    assert_eq!(network.hosts[&0].group().members().count(), 2);
+}
