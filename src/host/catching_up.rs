@@ -196,3 +196,28 @@ impl<S: Service> CatchingUp<S> {
         self.stalled = None;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::fixtures::{MEMBERS, PEER, Parts, config};
+
+    /// The first source can refuse for good, because it is outvoted.
+    #[test]
+    fn other_source_comes_first_after_a_failed_copy() {
+        let machine = Parts::new(&config()).machine;
+        let theirs = MEMBERS.zero().with(PEER, 5);
+        let sender = machine.replica().standing();
+        let report = GroupReport { sender, record: None, trimmed: Some(theirs.clone()) };
+        let other = ReplicaId(2);
+        let mut catching_up = CatchingUp::new(0);
+        catching_up.begin(Duration::ZERO, PEER);
+
+        catching_up.give_up(Duration::ZERO);
+        for (now, peer) in [(Duration::ZERO, PEER), (PATIENCE, PEER), (PATIENCE, other)] {
+            catching_up.on_gossip((now, Duration::ZERO), (peer, &theirs, &report), &machine);
+        }
+
+        assert_eq!(catching_up.copy.map(|copy| copy.source), Some(other));
+    }
+}

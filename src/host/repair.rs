@@ -75,3 +75,23 @@ impl Repair {
         is_permitted
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::Counter;
+
+    #[test]
+    fn permission_is_for_one_member_and_expires() {
+        let [source, member, other] = [0, 1, 2].map(ReplicaId);
+        let mut repair = Repair::default();
+        let request = RepairRequest { member, source, ticket: 1 };
+        let place = (source, Membership::of(3));
+
+        repair.on_request(Duration::ZERO, request, place, &mut CatchingUp::<Counter>::new(0));
+
+        let permits = |(halves, peer)| repair.permits(SNAPSHOT_IDLE_TIMEOUT / 2 * halves, peer);
+        let requests = [(0, other), (1, member), (2, member), (4, member)];
+        assert_eq!(requests.map(permits), [false, true, true, false]);
+    }
+}

@@ -247,3 +247,66 @@ impl Upkeep {
         Some(needless)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        host::fixtures::{MEMBERS, MS, PEER, Parts, SECOND, config, update},
+        services::Counter,
+    };
+
+    const ME: ReplicaId = ReplicaId(0);
+    const RETENTION: Retention = Retention {
+        backlog_records_max: 2,
+        retry_window: Duration::from_secs(60),
+        period_updates_min: 2,
+    };
+
+    /// Returns a replica with this number of records, all of which its peer lacks.
+    fn with_records(count: u64) -> (Upkeep, StateMachine<Counter>) {
+        let mut parts = Parts::new(&config());
+        for client in 1..=count {
+            parts.record(update(client, 0));
+        }
+        (Upkeep::new(Some(RETENTION), 0, Duration::ZERO), parts.machine)
+    }
+
+    fn among(present: &[ReplicaId]) -> Surroundings<impl Fn(ReplicaId) -> bool> {
+        Surroundings { log_room: u64::MAX, is_present: move |peer| present.contains(&peer) }
+    }
+
+    #[test]
+    fn records_after_a_copy_stay_for_its_receiver() {
+        let (mut upkeep, machine) = with_records(3);
+
+        for (now, held) in [(Duration::ZERO, 1), (SECOND, 2)] {
+            upkeep.on_copy_request(now, PEER, [1; _], &MEMBERS.zero().with(ME, held));
+        }
+
+        let end = KEPT_AFTER_COPY_FOR + 3 * SECOND;
+        let needless = |now| upkeep.needless(now, &machine, &among(&[])).unwrap().get(ME);
+        assert_eq!([end - MS, end].map(needless), [1, 3]);
+    }
+
+    #[test]
+    fn lagging_member_gets_a_longer_backlog() {
+        let limit = RETENTION.backlog_records_max * SLOW_FACTOR;
+
+        let needless = [limit - 1, limit].map(with_records).map(|(mut upkeep, machine)| {
+            upkeep.needless(MS, &machine, &among(&[PEER])).unwrap().get(ME)
+        });
+
+        assert_eq!(needless, [0, limit]);
+    }
+
+    #[test]
+    fn period_lasts_for_the_retry_window() {
+        let (mut upkeep, machine) = with_records(RETENTION.period_updates_min);
+
+        let actions = [RETENTION.retry_window - MS, RETENTION.retry_window]
+            .map(|now| Some(upkeep.next_renewal(now, &machine, &among(&[PEER]))?.action));
+
+        assert_eq!(actions, [None, Some(GroupAction::Renew { epoch: 0, ends_period: true })]);
+    }
+}

@@ -473,3 +473,23 @@ fn literal(address: &str) -> Option<SocketAddr> {
 fn differ(a: Option<Issuer>, b: Option<Issuer>) -> bool {
     a.zip(b).is_some_and(|(a, b)| a != b)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn earlier_group_never_replaces_a_later_one() {
+        let mut roster = Roster::new(Membership::of(1), 1, &[]);
+        let mut shared = None;
+
+        for epoch in [1, 3, 2] {
+            let group = Arc::new(Group { epoch, ..Group::founding(Membership::of(1), &[]) });
+            let known = KnownGroup { issuer: None, group };
+            roster.adopt(&known);
+            known.share(&mut shared);
+        }
+
+        assert_eq!([roster.known, shared].map(|known| known.unwrap().group.epoch), [3, 3]);
+    }
+}

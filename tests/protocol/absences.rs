@@ -182,6 +182,7 @@ fn copy_of_another_restore_is_refused() {
     assert_eq!(members.install(&restored), Err(CopyRefusal::OtherHistory));
 }
 
+/// camunda/camunda#6092: a late copy must not take a record from its receiver.
 #[test]
 fn copy_without_a_discarded_record_is_refused() {
     let mut members = Members::three(&STANDARD);

@@ -239,6 +239,23 @@ fn lost_member_is_removed_only_after_consent() {
     assert_eq!(fields(&members, "waits_for")[4], "[rm3]");
 }
 
+/// After its restart, rm0 does not know whether rm1 has the removal.
+#[test]
+fn removal_succeeds_only_when_a_majority_confirms_it() {
+    let mut cluster = Cluster::start::<Counter>(3, 0);
+    text(&cluster.call(&["remove", "rm2"]));
+    cluster.exit(2);
+    cluster.kill(1);
+    cluster.kill(0);
+    cluster.run(0, false);
+    cluster.wait_for::<Counter>(0);
+
+    let words = ["remove", "rm2", "--wait-s", "0", "--timeout-ms", "5000"];
+    let (code, said) = failure(&cluster.call(&words));
+
+    assert!(code == Some(3) && said.contains("to confirm the removal: rm1"), "{said}");
+}
+
 #[test]
 fn one_of_two_concurrent_operators_is_refused() {
     let cluster = Cluster::start::<Counter>(2, 0);

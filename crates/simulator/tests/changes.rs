@@ -83,6 +83,34 @@ fn wrong_address_leaves_a_group_of_one_unchanged() {
 }
 
 #[test]
+fn replica_that_a_minority_reaches_does_not_join() {
+    let mut world = cluster(3);
+
+    world.act(Action::Join);
+    for member in [1, 2] {
+        world.act(Action::Cut(member, 3, LIMIT_MS));
+    }
+    wait(&mut world, |world| world.processes[3].state == ProcessState::Ended);
+
+    assert!(matches!(world.processes[3].error, Some(HostError::Unreached { .. })));
+    assert_eq!(world.group().epoch, 0);
+}
+
+/// Otherwise the next restart of this member would remove it.
+#[test]
+fn successor_of_a_healthy_member_gives_up() {
+    let mut world = cluster(3);
+
+    world.act(Action::Replace(2));
+    world.pass(LIMIT_MS / 2);
+    wait(&mut world, |world| world.processes[3].state == ProcessState::Ended);
+
+    assert!(matches!(world.processes[3].error, Some(HostError::NotLost(_))));
+    assert_eq!(world.group().epoch, 0);
+}
+
+/// etcd-io/etcd#3505.
+#[test]
 fn loss_during_the_copy_leaves_the_group_unchanged() {
     let mut world = cluster(1);
     world.act(Action::Join);
@@ -109,6 +137,7 @@ fn removed_member_with_its_old_directory_ends() {
     finish(&mut world);
 }
 
+/// akkadotnet/akka.net#4200.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn hundred_replacements_keep_the_sum_and_four_entries() {
@@ -141,6 +170,7 @@ fn hundred_losses_reuse_three_entries() {
     assert_eq!((world.members().len(), world.group().entries.len()), (3, 3));
 }
 
+/// akka/akka-core#21647 and #22130.
 #[test]
 fn member_returns_after_all_others_were_replaced() {
     let mut world = cluster(3);
