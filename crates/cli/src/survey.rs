@@ -106,7 +106,7 @@ impl Survey {
         survey.ok_or_else(|| {
             let silence = format!(
                 "no replica answers at {}. Check that `replicas` names a present member, and that this \
-                 command has the right key ring",
+                 command has the right key ring. For slow replicas or links, raise --timeout-ms",
                 Vec::from_iter(asked).join(", ")
             );
             CliError::new(1, problem.unwrap_or(silence))
