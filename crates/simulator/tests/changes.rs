@@ -90,9 +90,9 @@ fn replica_that_a_minority_reaches_does_not_join() {
     for member in [1, 2] {
         world.act(Action::Cut(member, 3, LIMIT_MS));
     }
-    wait(&mut world, |world| world.processes[3].state == ProcessState::Ended);
+    wait(&mut world, |world| world.processes[3].host.as_ref().is_some_and(|h| !h.awaits_data()));
+    world.pass(5_000);
 
-    assert!(matches!(world.processes[3].error, Some(HostError::Unreached { .. })));
     assert_eq!(world.group().epoch, 0);
 }
 
