@@ -313,6 +313,7 @@ pub const CATALOGUE: &[Model] = &[
     absences::ABSENCE,
     absences::REPAIR,
     absences::REPAIR_IMMEDIATE,
+    absences::OUTVOTED,
     absences::PERIODS,
     absences::PERIODS_DUPLICATES,
     absences::PERIODS_FORCED,

@@ -53,6 +53,8 @@ pub struct Changes {
     pub trims: &'static [u16],
     /// The members that can ask once for a copy that they do not need, each with a source.
     pub repairs: &'static [(u16, u16)],
+    /// The member that counts as outvoted by an audit from the moment at which it holds an ordered update.
+    pub outvoted: Option<u16>,
 }
 
 impl GroupChange {
@@ -95,6 +97,7 @@ impl Changes {
             early_end: false,
             trims: &[],
             repairs: &[],
+            outvoted: None,
         }
     }
 
@@ -121,6 +124,11 @@ impl Changes {
     /// Sets [`Changes::repairs`].
     pub const fn with_repairs(self, repairs: &'static [(u16, u16)]) -> Self {
         Self { repairs, ..self }
+    }
+
+    /// Sets [`Changes::outvoted`].
+    pub const fn with_outvoted(self, member: u16) -> Self {
+        Self { outvoted: Some(member), ..self }
     }
 
     /// Returns these changes with further requests, whose memory is never freed.
@@ -190,6 +198,9 @@ impl fmt::Display for Changes {
         }
         for (member, source) in self.repairs {
             write!(f, "; rm{member} can take a copy of rm{source}")?;
+        }
+        if let Some(member) = self.outvoted {
+            write!(f, "; rm{member} is outvoted after the first ordered update")?;
         }
         if let Some(links) = self.early_gossip {
             let links: Vec<_> = links.iter().map(|(a, b)| format!("rm{a} to rm{b}")).collect();

@@ -320,6 +320,8 @@ pub const BUGS: &[Bug] = bugs! {
         { replays_log: || false } => killed("absence", "only a lost member loses records");
     "takes over the votes in a copy", "the copy replaces the whole state",
         { keeps_own_votes: || false } => killed("repair-immediate", "an immediate update has one place among all updates");
+    "leads although it is outvoted", "the others only apply its decisions",
+        { hands_over_lead: || false } => killed("outvoted", "a new leader completes the newest proposal of a majority");
 
     // ---- periods ----
     "records updates of old periods", "an unknown identifier is new",

@@ -105,6 +105,7 @@ const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["periods-duplicates"], &[EXPIRED, RECORDED_TWICE]),
     (&["reader", "reader-crash"], &[COPIED, OWN_WRITES, QUERY_WAITS]),
     (&["reader-sent-twice"], &[COPIED, RECORDED_TWICE]),
+    (&["outvoted"], &[ORDERED]),
     (&["reader-vote"], &[COPIED, ORDERED]),
     (&["handshake"], &[OWN_WRITES, DISCARDED]),
     (&["old-copy"], &["an update is applied at two replicas"]),

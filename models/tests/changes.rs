@@ -170,6 +170,7 @@ impl Walk {
         let mut model = random_model(&mut random);
         if mix == Mix::Absences {
             add_absences(&mut model, &mut random);
+            model.changes.outvoted = seed.is_multiple_of(3).then_some(0);
         }
         let survivors = (mix == Mix::Recovery).then(|| add_recovery(&mut model, &mut random));
         if model.copies > 1 || random.random() {

@@ -487,6 +487,9 @@ rules! {
     /// A survivor votes only for a recovery that keeps all of its ordered updates.
     fn may_vote_for_gaps(holds_lost: bool) -> bool { !holds_lost }
 
+    /// A member that an audit has outvoted does not lead, because its wrong value would decide for all.
+    fn hands_over_lead() -> bool { true }
+
     /// A recovery skips many epochs. Otherwise the survivors would follow a newer group of the lost members.
     fn epochs_of_recovery() -> u64 { RECOVERY_EPOCHS }
 

@@ -107,3 +107,15 @@ pub const PERIODS_FORCED: Model = Model {
     expected_size: (4_440, 16),
     ..PERIODS_DUPLICATES
 };
+
+/// The outvoted member names a view for its peer, which can begin the same view at the same time.
+pub const OUTVOTED: Model = Model {
+    name: "outvoted",
+    purpose: "a member that hands over the lead between three withdrawals, during a renewal",
+    scripts: &["uu", "u"],
+    replica_choice: ReplicaChoice::Home(&[0, 1]),
+    service: ServiceKind::Bank("w"),
+    changes: Changes::of(&[Renew.at(0)]).with_outvoted(0).with_gossip(&[]),
+    expected_size: (38_180, 33),
+    ..DEFAULTS
+};

@@ -151,16 +151,19 @@ impl ChangeRole {
 }
 
 impl ReplicaNode {
-    /// Returns this node with the entry that it has in this state.
+    /// Returns this node with the entry and the deputies that it has in this state.
     pub(crate) fn in_state(&self, local: &ReplicaNodeState) -> Cow<'_, Self> {
-        match &local.changes {
-            Some(state) if state.id != self.node.id => {
-                let mut member = self.clone();
-                member.node.id = state.id;
-                Cow::Owned(member)
-            }
-            Some(_) | None => Cow::Borrowed(self),
+        let mut this = Cow::Borrowed(self);
+        let (Some(role), Some(state)) = (&self.changes, &local.changes) else { return this };
+        if state.id != self.node.id {
+            this.to_mut().node.id = state.id;
         }
+        let replica = &local.state.replica;
+        if role.changes.outvoted == Some(role.place) && replica.replica_ts().ordered() > 0 {
+            let peers = self.node.members(replica).members().filter(|id| *id != state.id);
+            this.to_mut().node.deputies = peers.collect();
+        }
+        this
     }
 
     /// Returns the possible events of the changes, before or after the last fault.

@@ -4,7 +4,7 @@
 //! A model submits only a few commands, and trims without a limit. Further inputs are therefore tried on a
 //! copy of the state, which adds no states to the search.
 
-use super::{ReplicaNodeState, violation};
+use super::{ReplicaNodeState, violation, vote_step::open};
 use crate::application::Application;
 use chinwag::{
     ReplicaId, Timestamp,
@@ -34,6 +34,11 @@ impl GroupStep<'_> {
             (!has_new_command || self.keeps_its_command(), violation::COMMAND),
             (!has_entered || self.trims_in_steps(), violation::COPY),
             (!has_entered || self.continues_to_lead(), violation::PROGRESS),
+            (self.node.deputies.is_empty() || self.decides_nothing(), violation::PROPOSAL),
+            (
+                after.replica.group().is_none_or(|group| group.period == after.replica.period()),
+                violation::MALFORMED,
+            ),
         ];
         properties.iter().filter(|(holds, _)| !holds).fold(0, |found, (_, bit)| found | bit)
     }
@@ -57,8 +62,19 @@ impl GroupStep<'_> {
     /// The last leader begins a view of the new epoch, so that no request waits for a timeout.
     fn continues_to_lead(&self) -> bool {
         !matches!(self.before.state.sequencer.phase, Phase::Leader { .. })
+            || !self.node.deputies.is_empty()
             || self.node.is_removed(&self.after.state.replica)
             || self.after.state.sequencer.phase != Phase::Follower
+    }
+
+    /// An outvoted member only finishes the vote that it has begun.
+    fn decides_nothing(&self) -> bool {
+        let before = &self.before.state;
+        let is_candidate =
+            |state: &ManagerState<_>| matches!(state.sequencer.phase, Phase::Candidate { .. });
+        let after = &self.after.state;
+        is_candidate(before)
+            || !is_candidate(after) && open(after).is_none_or(|now| open(before) == Some(now))
     }
 
     fn ignores_invalid_commands(&self) -> bool {

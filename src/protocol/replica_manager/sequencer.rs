@@ -212,7 +212,8 @@ impl ReplicaManager {
     /// be absent. A recovery has none, because only this replica knows its survivors.
     pub(super) fn deputy<S: Service>(&self, state: &ManagerState<S>) -> Option<ReplicaId> {
         let turn = state.replica.votes().view.round.checked_rem(self.deputies.len() as u64)?;
-        Self::survivors(state).is_none().then(|| self.deputies[turn as usize])
+        let hands_over = self.rules.hands_over_lead() && Self::survivors(state).is_none();
+        hands_over.then(|| self.deputies[turn as usize])
     }
 
     fn on_new_view<S: Service>(
