@@ -1,8 +1,7 @@
 //! The timestamps of an update, for services that distinguish concurrent updates from ordered ones.
 
 use crate::protocol::Timestamp;
-use serde::{Deserialize, Deserializer, Serialize};
-use smallvec::{SmallVec, smallvec};
+use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 
 /// The timestamps of one applied update, as far as this replica has received them.
@@ -29,15 +28,12 @@ use std::cmp::Ordering;
 /// Invariant: ascending by [`Timestamp::total_cmp`], no duplicates, at least one, at most one for each
 /// writable replica. Replicas that applied the same records have equal `Stamps`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Stamps(#[serde(deserialize_with = "read_as_list")] Timestamps);
-
-/// Almost every update has one timestamp, which needs no allocation in this form.
-type Timestamps = SmallVec<[Timestamp; 1]>;
+pub struct Stamps(Vec<Timestamp>);
 
 impl Stamps {
     /// Creates the stamps of an update that is being applied.
     pub fn of(ts: &Timestamp) -> Self {
-        Self(smallvec![ts.clone()])
+        Self(vec![ts.clone()])
     }
 
     /// Adds a further timestamp of the update.
@@ -66,9 +62,4 @@ impl PartialOrd for Stamps {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
-}
-
-/// Reads through a `Vec`, because a `SmallVec` reserves memory for any length that its input claims.
-fn read_as_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Timestamps, D::Error> {
-    Vec::deserialize(deserializer).map(Timestamps::from_iter)
 }
