@@ -296,6 +296,7 @@ pub const CATALOGUE: &[Model] = &[
     changes::LEAVE_FOUR,
     changes::LEAVE_ONLY_COPY,
     changes::REMOVE,
+    changes::REMOVE_SUBSCRIBERS,
     changes::REMOVE_THREE,
     changes::REMOVE_FOUR,
     changes::REMOVE_FRAGMENTS,

@@ -296,6 +296,8 @@ pub const BUGS: &[Bug] = bugs! {
         { inherits_barrier: |_, _| false } => killed("leave-immediate", "every change of the members is finished");
     "recovers into the next epoch", "a recovery is one more group record",
         { epochs_of_recovery: || 1 } => killed("recover-split", "each epoch has one group");
+    "lets a subscriber keep a lost update", "the value timestamp covers its position",
+        { must_start_over: |_| false } => killed("remove-subscribers", "a subscriber gets every update once and in order");
     "skips only a million numbers", "a lost member stops soon",
         { end_of_gap: |last| last + 1_000_000 } => killed("remove", "a group record makes one change");
     "carries out commands for a later group", "the sender knows more",

@@ -128,7 +128,6 @@ const EXCLUSIVE: &[(&[&str], &str)] = &[
     (&["one-replica", "three-replicas", "ring", "outage"], "both set the number of replicas"),
     (&["handshake", "old-copy"], "both set the questions after a start"),
     (&["leave", "remove", "recover"], "both set the members"),
-    (&["leave", "remove", "recover", "subscribers"], "only the runtime follows a feed over a gap"),
     (&["join", "recover"], "a recovery names its survivors: see the model recover-and-join"),
     (&["copy", "one-replica"], "a copy needs a second member"),
     (&["leave", "remove", "recover", "one-replica"], "a cluster needs one member at least"),

@@ -88,7 +88,14 @@ const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["leave-forced"], &[REMOVED, ORDERED]),
     (&["leave-immediate"], &[REMOVED, UPDATE_WAITS]),
     (
-        &["remove-twice", "recover-four", "recover-split", "recover-forced", "recover-and-join"],
+        &[
+            "remove-twice",
+            "remove-subscribers",
+            "recover-four",
+            "recover-split",
+            "recover-forced",
+            "recover-and-join",
+        ],
         &[REMOVED],
     ),
     (&["remove", "recover"], &[REMOVED, "an update is applied without its lost dependency"]),

@@ -340,8 +340,8 @@ impl Walk {
 
     fn deliver(&mut self, node: usize, envelope: &Envelope<Message>) -> bool {
         let Envelope { src, message, .. } = envelope;
-        // The survivors can decide a lost update again. A second reply then takes the session past the gap, and
-        // hides its other lost updates: see `docs/members.md#lost-majority`.
+        // The survivors can decide a lost update again. A second reply then takes the session past the gap,
+        // and hides its other lost updates: see `docs/members.md#lost-majority`.
         if let (Mix::Recovery, NodeState::Client(client), Message::UpdateReply { id, .. }) =
             (self.mix, &self.locals[node], message)
             && !client.state.in_flight.contains_key(&id.serial.number)

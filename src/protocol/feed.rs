@@ -13,7 +13,7 @@
 //! - The merged timestamp of two positions covers records that neither replica had processed. So the
 //!   timestamp of a session is no position.
 
-use super::{ProcessedRecord, RecordKey, RequestId, Rules, Service, Timestamp};
+use super::{Gap, ProcessedRecord, RecordKey, RequestId, Rules, Service, Timestamp};
 use crate::{encoding, protocol::Hashable};
 use derive_where::derive_where;
 use std::{collections::VecDeque, marker::PhantomData};
@@ -33,6 +33,8 @@ pub struct Feed<S: Service> {
     floor: Timestamp,
     /// The merged timestamps of all processed records: the value timestamp.
     reached: Timestamp,
+    /// The gaps of the replica, if it has passed one since the feed began.
+    gaps: Vec<Gap>,
     service: PhantomData<fn() -> S>,
 }
 
@@ -53,7 +55,7 @@ struct Recent {
 pub enum Unseen<S: Service> {
     /// The subscriber has seen updates that this replica has not applied yet. It must wait.
     NotYet,
-    /// Some of the updates may be gone. The subscriber gets the current state instead.
+    /// Some of the updates may be gone, or the subscriber has seen a lost one. It gets the current state.
     TooOld,
     /// Exactly these updates, in causal order.
     Updates(Vec<(RequestId, S::Op)>),
@@ -63,8 +65,8 @@ impl<S: Service> Feed<S> {
     /// Starts the feed of a replica with this value timestamp, whose earlier updates are not known.
     pub fn starting_at(rules: &Rules, value_ts: &Timestamp) -> Self {
         let floor = rules.feed_floor_at_start(value_ts);
-        let (recent, ops) = Default::default();
-        Self { recent, ops, floor, reached: value_ts.clone(), service: PhantomData }
+        let (recent, ops, gaps) = Default::default();
+        Self { recent, ops, floor, reached: value_ts.clone(), gaps, service: PhantomData }
     }
 
     /// Adds processed records, and forgets the oldest ones beyond the limit of memory.
@@ -100,8 +102,9 @@ impl<S: Service> Feed<S> {
     }
 
     /// Follows the value timestamp over gaps, after [`Feed::note`] has got the records of the same step.
-    pub fn reach(&mut self, value_ts: &Timestamp) {
+    pub fn reach(&mut self, value_ts: &Timestamp, gaps: Vec<Gap>) {
         self.reached.merge(value_ts);
+        self.gaps = gaps;
     }
 
     /// Appends an operation to `ops`, and returns its size in bytes.
@@ -134,7 +137,8 @@ impl<S: Service> Feed<S> {
         if !rules.may_continue(position, &self.reached) {
             return Unseen::NotYet;
         }
-        if !rules.may_resume(position, &self.floor) {
+        let has_seen_lost = self.gaps.iter().any(|gap| gap.has_lost(position));
+        if !rules.may_resume(position, &self.floor) || rules.must_start_over(has_seen_lost) {
             return Unseen::TooOld;
         }
         let newest_first = self.recent.iter().rev();

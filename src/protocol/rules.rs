@@ -476,6 +476,9 @@ rules! {
     /// A request that depends on a lost update is refused.
     fn refuses_lost() -> bool { true }
 
+    /// A subscriber that has waited for a lost update gets the whole state, because no update undoes it.
+    fn must_start_over(has_seen_lost: bool) -> bool { has_seen_lost }
+
     /// In a recovery, all survivors together take the place of a majority. So two recoveries with a survivor
     /// in common cannot both succeed.
     fn is_unanimous(silent_survivors: usize) -> bool { silent_survivors == 0 }

@@ -46,7 +46,7 @@ pub(crate) fn replay<S: Service>(
             Digests::add(&mut replica, changes);
             Digests::discard(&mut replica);
             feed.note_within_limit(rules, &processed);
-            feed.reach(replica.value_ts());
+            feed.reach(replica.value_ts(), replica.gaps().to_vec());
         };
         for batch in &saved.batches {
             commit(&read_batch(node.membership, S::version(), batch)?);

@@ -165,6 +165,17 @@ pub const REMOVE: Model = Model {
     ..DEFAULTS
 };
 
+/// The gap takes the feed of the remaining member past a position that only the removed one has reached.
+pub const REMOVE_SUBSCRIBERS: Model = Model {
+    name: "remove-subscribers",
+    purpose: "subscribers that have seen an update of a removed member",
+    scripts: &["u"],
+    replica_choice: ReplicaChoice::Home(&[0]),
+    subscribers: true,
+    expected_size: (106, 13),
+    ..REMOVE
+};
+
 /// Only one of the two remaining members has the record, and its gossip can be late.
 pub const REMOVE_THREE: Model = Model {
     name: "remove-three",

@@ -44,6 +44,9 @@ impl FeedState {
         replica: &Replica<Application>,
     ) {
         self.feed.note(processed);
+        if !replica.gaps().is_empty() {
+            self.feed.reach(replica.value_ts(), replica.gaps().to_vec());
+        }
         let position = (self.feed.reached().clone(), Tags::of(&replica.value().order));
         if !self.positions.contains(&position) {
             self.positions.push(position);

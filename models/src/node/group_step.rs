@@ -14,6 +14,9 @@ use chinwag::{
     },
 };
 
+/// An entry that no model uses.
+const STRANGER: ReplicaId = ReplicaId(MEMBERS_MAX - 1);
+
 /// One step of a replica.
 pub(super) struct GroupStep<'a> {
     pub node: &'a ReplicaManager,
@@ -35,10 +38,7 @@ impl GroupStep<'_> {
             (!has_entered || self.trims_in_steps(), violation::COPY),
             (!has_entered || self.continues_to_lead(), violation::PROGRESS),
             (self.node.deputies.is_empty() || self.decides_nothing(), violation::PROPOSAL),
-            (
-                after.replica.group().is_none_or(|group| group.period == after.replica.period()),
-                violation::MALFORMED,
-            ),
+            (!has_entered || self.follows_its_group(), violation::MALFORMED),
         ];
         properties.iter().filter(|(holds, _)| !holds).fold(0, |found, (_, bit)| found | bit)
     }
@@ -57,6 +57,15 @@ impl GroupStep<'_> {
             }),
             _ => true,
         })
+    }
+
+    /// A replica has the period of its group. Only after a recovery, an update of an unknown entry is lost.
+    fn follows_its_group(&self) -> bool {
+        let replica = &self.after.state.replica;
+        let group = self.node.group(replica);
+        let is_lost = |count| replica.has_lost(&Timestamp::zero(1).with(STRANGER, count));
+        group.period == replica.period()
+            && [0, 1, group.floor].map(is_lost) == [false, group.floor > 0, false]
     }
 
     /// The last leader begins a view of the new epoch, so that no request waits for a timeout.
@@ -81,12 +90,11 @@ impl GroupStep<'_> {
         let state = &self.after.state;
         let group = self.node.group(&state.replica);
         let me = self.node.id;
-        let nobody = ReplicaId(MEMBERS_MAX - 1);
         let recover = |survivors| GroupAction::Recover { survivors, floor: 0 };
         let mut invalid = vec![
-            (me, GroupAction::RemoveLost { id: nobody }),
+            (me, GroupAction::RemoveLost { id: STRANGER }),
             (me, GroupAction::Renew { epoch: group.epoch - 1, ends_period: true }),
-            (me, recover(vec![me, nobody])),
+            (me, recover(vec![me, STRANGER])),
         ];
         if let Some((_, member)) = group.members().last() {
             let address = member.address.clone();

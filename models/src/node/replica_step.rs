@@ -51,6 +51,7 @@ impl ReplicaStep<'_> {
             (self.gossip_is_exact(), violation::GOSSIP),
             (self.accepts_gossip(), violation::GOSSIP_ACCEPTED),
             (self.reports_loss(), violation::LOSS),
+            (self.expects_known_records(), violation::STATE_LOST),
             (self.pulls_missing_updates(), violation::PULL),
             (self.sends_full_batches(), violation::BATCH),
             (self.discards_all_it_can(), violation::COLLECTED),
@@ -163,6 +164,15 @@ impl ReplicaStep<'_> {
                 replica.waiting_of(client).count() == blocked.count()
                     && replica.watermarks().any(|mark| mark == (client, replica.finished(client)))
             })
+    }
+
+    /// A starting peer must have the records that it has confirmed, and those that it has made itself.
+    fn expects_known_records(&self) -> bool {
+        self.peers().all(|peer| {
+            let expected = self.after.expected_at(peer);
+            expected.covers(&self.after.known_by_peer[peer.index()])
+                && expected.get(peer) >= self.after.replica.count_of(peer)
+        })
     }
 
     /// A step without a durable change writes nothing, because each entry of the journal costs a sync.

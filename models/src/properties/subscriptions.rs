@@ -35,7 +35,9 @@ fn first_wrong_poll(here: &ReplicaNodeState, other: &ReplicaNodeState) -> Option
         let mut short = feed.clone();
         short.forget_while(rules, |feed| feed.len() > kept);
         for (position, seen) in own.positions.iter().chain(&foreign.positions) {
-            let is_complete = kept == feed.len() && position.covers(started_at);
+            let is_complete = kept == feed.len()
+                && position.covers(started_at)
+                && !here.state.replica.has_lost(position);
             let result = short.unseen(rules, position);
             let is_right = match &result {
                 Unseen::NotYet => !value_ts.covers(position),

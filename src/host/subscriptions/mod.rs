@@ -15,7 +15,9 @@ pub use polls::POLLS_MAX;
 
 use super::{DropReason, Envelope, Observer, lifecycle::Lifecycle, outbox::Outbox};
 use crate::{
-    protocol::{Event, Feed, ProcessedRecord, Replica, Rules, Service, ServicePanic, Timestamp},
+    protocol::{
+        Event, Feed, Gap, ProcessedRecord, Replica, Rules, Service, ServicePanic, Timestamp,
+    },
     wire::{Codec, Cursor, PROGRESS_INTERVAL_MIN, Poll},
 };
 use builder::{Due, NotificationBuilder};
@@ -60,8 +62,8 @@ pub(super) struct Subscribers<S: Service> {
     panics: Vec<ServicePanic>,
     /// Whether the last call of [`Subscribers::publish`] has left notifications that are due.
     has_backlog: bool,
-    /// The value timestamp after a gap, until the feed has it.
-    after_gap: Option<Timestamp>,
+    /// The value timestamp after a gap and all gaps, until the feed has them.
+    after_gap: Option<(Timestamp, Vec<Gap>)>,
 }
 
 type GroupId = u64;
@@ -128,7 +130,7 @@ impl<S: Service> Subscribers<S> {
 
     /// Notes that the value timestamp has passed a gap, which no record shows.
     pub fn on_gap(&mut self, replica: &Replica<S>) {
-        self.after_gap = Some(replica.value_ts().clone());
+        self.after_gap = Some((replica.value_ts().clone(), replica.gaps().to_vec()));
         self.set_issuer(replica);
     }
 
@@ -185,10 +187,10 @@ impl<S: Service> Subscribers<S> {
     /// Adds the processed records to the feed, because they are durable now, and sends notifications.
     pub fn publish(&mut self, now: Duration, rules: &Rules, codec: Codec, value: &S) {
         self.extend_feed(rules);
-        if let Some(value_ts) = self.after_gap.take() {
+        if let Some((value_ts, gaps)) = self.after_gap.take() {
             self.groups.wake_all(self.feed.reached());
             self.polls.wake_all(self.feed.reached());
-            self.feed.reach(&value_ts);
+            self.feed.reach(&value_ts, gaps);
         }
         let mut builder = NotificationBuilder::new(&self.feed, rules, codec, value);
         self.polls.reply(now, self.queue.is_isolated(), &mut builder);

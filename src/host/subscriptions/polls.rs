@@ -250,7 +250,7 @@ mod tests {
         super::tests::{CALLS, Counted, Replica as Harness},
         *,
     };
-    use crate::protocol::{Sender, Serial};
+    use crate::protocol::{Change, Gap, ReplicaId, Sender, Serial, rules::STANDARD};
     use std::net::SocketAddr;
 
     /// Sends the poll of a client that watches its own number, and has seen this many updates.
@@ -307,6 +307,21 @@ mod tests {
 
         assert_eq!(seen_before, []);
         assert_eq!(replies(&mut replica), [(7, NotificationKind::Changed)]);
+    }
+
+    #[test]
+    fn poll_that_waits_for_a_lost_update_starts_over() {
+        let mut replica = Harness::new();
+        poll(&mut replica, 7, 1);
+        poll(&mut replica, 8, 0);
+
+        let mut state = Replica::empty(1);
+        let gap = Gap { origin: ReplicaId(0), last: 0, end: 100 };
+        state.commit(&STANDARD, &Change::PassGap { gap });
+        replica.subscribers.on_gap(&state);
+        replica.publish();
+
+        assert_eq!(replies(&mut replica), [(7, NotificationKind::TooOld)]);
     }
 
     #[test]
