@@ -444,7 +444,7 @@ fn random_changes_find_their_seeded_bugs() {
     let bugs = [
         ("discards before a lost entry is closed", "a late duplicate is never recorded again"),
         ("enters an epoch without its cut", "replica state is well-formed"),
-        ("counts votes of other epochs", "each epoch has one group"),
+        ("counts votes of other epochs", "a group record makes one change"),
         (
             "becomes a member before it has caught up",
             "a log record is discarded only after every replica has it",
