@@ -4,14 +4,13 @@ use crate::common::processes::{Cluster, TIMEOUT, wait_until};
 use chinwag::{
     Client, ReplicaId, Route, Service,
     host::{Observer, Step, StepInput},
-    protocol::{Message, Sender, Timer},
+    protocol::Timer,
     services::{Blob, Counter, OrSet, OrSetOp, READY_MADE, Store, StoreOp, StoreQuery},
-    telemetry::{Recorder, TraceHeader, TraceInput, TraceStep},
+    telemetry::{Recorder, TraceHeader, TraceStep},
     wire::ClusterId,
 };
-use chinwag_models::trace::{self, Boot, Conformance, End, Instrumented, Summary, Trace};
+use chinwag_models::trace::{self, Conformance, End, Instrumented, Summary, Trace};
 use std::{
-    collections::BTreeMap,
     fs,
     path::PathBuf,
     thread,
@@ -103,203 +102,8 @@ fn recording_with_ticks_conforms_to_the_model() {
     assert_eq!((summary.missing, summary.forged_requests), (Vec::new(), 0));
 }
 
-/// Records three processes, one of which is killed, with some updates and queries. The recording is short
-/// enough to try all alterations.
-fn small() -> Trace<Instrumented<OrSet>> {
-    let mut cluster = start::<OrSet>(300, true);
-    let mut client = cluster.client::<OrSet>(TIMEOUT);
-    client.set_route(Route::Only(ReplicaId(0)));
-    client.update(OrSetOp::Add("milk".into())).unwrap();
-    cluster.kill(0);
-    client.set_route(Route::Only(ReplicaId(1)));
-    cluster.run(0, false);
-    // The replica is silent until then. Repeated messages of its peers meanwhile would make some alterations
-    // harmless.
-    cluster.wait_until_ready::<OrSet>(0);
-    client.update(OrSetOp::Remove("milk".into())).unwrap();
-    client.set_route(Route::Only(ReplicaId(2)));
-    client.query(()).unwrap();
-    let path = settle_and_stop::<OrSet>(&mut cluster);
-    Trace::read(&path).unwrap()
-}
-
 type Small = Trace<Instrumented<OrSet>>;
 type SmallStep = TraceStep<Instrumented<OrSet>>;
-
-/// Renumbers the steps, so that the checker can find an alteration only by the content of the steps.
-fn renumber(trace: &mut Small, boot: usize) {
-    let steps = &mut trace.boots[boot].steps;
-    let mut last = steps.first().map_or(0, |step| step.commit);
-    let mut commit = 0;
-    for (seq, step) in (0..).zip(steps) {
-        commit += u64::from(step.commit != last);
-        last = step.commit;
-        step.seq = seq;
-        step.commit = commit;
-    }
-    let Boot { steps, end, .. } = &mut trace.boots[boot];
-    if let End::Stopped { steps: count } = end {
-        *count = steps.len() as u64;
-    }
-}
-
-fn is_refused(trace: &Small) -> bool {
-    trace::check(trace).map_or(true, |verdict| verdict.is_refused())
-}
-
-/// Returns whether the step leaves the state unchanged.
-fn is_idle(trace: &Small, boot: usize, step: usize) -> bool {
-    let steps = &trace.boots[boot].steps;
-    step > 0 && steps[step].after == steps[step - 1].after && steps[step].journal.is_empty()
-}
-
-/// Returns whether this step is gossip that asks for an acknowledgement, and restores the state before the
-/// previous step.
-fn asks_for_the_receipt_just_given(trace: &Small, boot: usize, step: usize) -> bool {
-    let [.., start, gives, asks] = &trace.boots[boot].steps[..=step] else { return false };
-    let is_question = matches!(&asks.input, TraceInput::Message { message: Message::Gossip(gossip), .. }
-        if gossip.asks);
-    let is_timer = matches!(gives.input, TraceInput::Timer(Timer::Gossip { .. }));
-    is_timer && is_question && asks.after == start.after && asks.journal.is_empty()
-}
-
-fn places(trace: &Small) -> Vec<(usize, usize)> {
-    let steps = |boot: usize| (0..trace.boots[boot].steps.len()).map(move |step| (boot, step));
-    (0..trace.boots.len()).flat_map(steps).collect()
-}
-
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn altered_trace_is_rejected() {
-    let whole = small();
-    let summary = accepted(trace::check(&whole).unwrap());
-    assert!(summary.missing.is_empty() && summary.all_properties && summary.quiescent);
-    let mut table: BTreeMap<&str, [usize; 2]> = BTreeMap::new();
-    let mut count = |what: &'static str, refused: bool| {
-        table.entry(what).or_default()[usize::from(!refused)] += 1;
-    };
-
-    for (boot, step) in places(&whole) {
-        let last = step + 1 == whole.boots[boot].steps.len();
-        let mut numbered = whole.clone();
-        renumber(&mut numbered, boot);
-        type Manipulate = fn(&mut Vec<SmallStep>, usize);
-        let manipulations: [(&str, Manipulate); 3] = [
-            ("dropped", |steps: &mut Vec<SmallStep>, at: usize| drop(steps.remove(at))),
-            ("doubled", |steps: &mut Vec<SmallStep>, at: usize| {
-                steps.insert(at, steps[at].clone())
-            }),
-            ("swapped", |steps: &mut Vec<SmallStep>, at: usize| {
-                steps.swap(at, at + 1);
-                let commit = steps[at].commit;
-                steps[at].commit = steps[at + 1].commit;
-                steps[at + 1].commit = commit;
-            }),
-        ];
-        for (what, manipulate) in manipulations {
-            if what == "swapped" && last {
-                continue;
-            }
-            let mut other = whole.clone();
-            manipulate(&mut other.boots[boot].steps, step);
-            let cut = what == "dropped" && last && whole.boots[boot].end == End::Cut;
-            assert!(cut || is_refused(&other), "{what}, and the numbers say so: {boot} {step}");
-            renumber(&mut other, boot);
-            if other == numbered {
-                // The two exchanged steps are equal except for their numbers, so the trace is unchanged.
-                assert!(what == "swapped" && !is_refused(&other));
-                continue;
-            }
-            let refused = is_refused(&other);
-            count(what, refused);
-            // A step without effect may be missing, occur twice, or occur later.
-            let harmless = is_idle(&whole, boot, step)
-                && (what != "swapped" || is_idle(&whole, boot, step + 1))
-                || what == "doubled" && whole.boots[boot].steps[step].journal.is_empty()
-                // An acknowledgement and the next request for it have crossed, which can also happen in a
-                // real run.
-                || what == "swapped" && asks_for_the_receipt_just_given(&whole, boot, step + 1)
-                // Only the number of steps tells whether the last step of a log is missing.
-                || what == "dropped" && last;
-            let shown = &whole.boots[boot].steps[step.saturating_sub(1)..];
-            let shown = &shown[..shown.len().min(3)];
-            assert!(refused || harmless, "{what}: {boot} {step}: {shown:#?}");
-        }
-        for (path, altered) in alterations(&whole.boots[boot].steps[step]) {
-            let refused = altered.is_none_or(|altered| {
-                let mut other = whole.clone();
-                other.boots[boot].steps[step] = altered;
-                is_refused(&other)
-            });
-            let idle = is_idle(&whole, boot, step);
-            let shown = &whole.boots[boot].steps[step];
-            let class = if refused { Some("altered") } else { harmless(&path, shown, idle) };
-            let class = class.unwrap_or_else(|| panic!("{path}: {boot} {step}: {shown:?}"));
-            count(class, refused);
-        }
-    }
-    eprintln!("{} steps; refused and accepted: {table:?}", places(&whole).len());
-    for what in ["dropped", "doubled", "swapped", "altered"] {
-        assert!(table[what][0] > 0, "none {what} was refused");
-    }
-}
-
-/// Returns the reason why this alteration may lead to another valid execution, if there is one.
-fn harmless(path: &str, step: &SmallStep, is_idle: bool) -> Option<&'static str> {
-    match &step.input {
-        _ if path == "/commit" => Some("the end of a batch, which matters only to a crash"),
-        _ if !path.starts_with("/input/") => None,
-        TraceInput::Message { from: Sender::FrontEnd(_), .. } => {
-            Some("a request, which a client chooses freely")
-        }
-        TraceInput::Message { .. } if is_idle => {
-            Some("another message of that peer, as much without effect")
-        }
-        TraceInput::Timer(Timer::Gossip { .. }) if is_idle && step.sends.is_empty() => {
-            Some("another timer, as much without effect")
-        }
-        _ => None,
-    }
-}
-
-/// Returns the step with each of its numbers, words and truth values altered. `None` means that the altered
-/// step cannot be decoded.
-fn alterations(step: &SmallStep) -> Vec<(String, Option<SmallStep>)> {
-    fn walk(value: &serde_json::Value, path: &str, found: &mut Vec<String>) {
-        match value {
-            serde_json::Value::Array(all) => {
-                for (i, inner) in all.iter().enumerate() {
-                    walk(inner, &format!("{path}/{i}"), found);
-                }
-            }
-            serde_json::Value::Object(all) => {
-                for (key, inner) in all.iter() {
-                    walk(inner, &format!("{path}/{key}"), found);
-                }
-            }
-            serde_json::Value::Null => {}
-            _ => found.push(path.into()),
-        }
-    }
-    let whole = serde_json::to_value(step).unwrap();
-    let mut paths = Vec::new();
-    walk(&whole, "", &mut paths);
-    let alter = |path: &String| {
-        let mut other = whole.clone();
-        let leaf = other.pointer_mut(path).unwrap();
-        *leaf = match &*leaf {
-            serde_json::Value::Number(n) => (n.as_u64().unwrap() ^ 1).into(),
-            serde_json::Value::Bool(truth) => (!truth).into(),
-            serde_json::Value::String(text) => {
-                let end = if text.ends_with('0') { "1" } else { "0" };
-                format!("{}{end}", &text[..text.len() - 1]).into()
-            }
-            other => panic!("{other} in a step"),
-        };
-        (path.clone(), serde_json::from_value(other).ok())
-    };
-    paths.iter().map(alter).collect()
-}
 
 #[test]
 fn incomplete_recording_is_marked() {

@@ -3,6 +3,7 @@
 mod support;
 
 mod absences;
+mod altered_traces;
 mod blocked;
 mod changes;
 mod client;

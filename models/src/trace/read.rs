@@ -81,6 +81,23 @@ impl TraceError {
     }
 }
 
+impl<S: Service> Boot<S> {
+    /// Numbers the steps and batches anew, so that only the content of the steps can reveal an alteration.
+    pub fn renumber(&mut self) {
+        let mut last = self.steps.first().map_or(0, |step| step.commit);
+        let mut commit = 0;
+        for (seq, step) in (0..).zip(&mut self.steps) {
+            commit += u64::from(step.commit != last);
+            last = step.commit;
+            step.seq = seq;
+            step.commit = commit;
+        }
+        if let End::Stopped { steps } = &mut self.end {
+            *steps = self.steps.len() as u64;
+        }
+    }
+}
+
 impl<S: Service> Trace<S> {
     /// Reads every trace file of a directory.
     ///

@@ -1,6 +1,6 @@
 //! Recordings with changes of the members, and with copies.
 
-use super::{Small, SmallStep, accepted, renumber, settle_and_stop, start};
+use super::{Small, SmallStep, accepted, settle_and_stop, start};
 use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, text, wait_until};
 use chinwag::{
     Config, ReplicaId, Route, Timestamp, net,
@@ -272,7 +272,7 @@ fn crash_before_install(trace: &mut Small) {
     let pull = Message::Pull { replica_ts: start.after.replica_ts.clone() };
     start.sends = [0, 1].map(|peer| (Destination::Replica(ReplicaId(peer)), pull.clone())).into();
     trace.boots.push(next);
-    renumber(trace, last + 1);
+    trace.boots[last + 1].renumber();
 }
 
 /// A replay finds an altered step first, so these properties get their steps directly.
@@ -319,9 +319,9 @@ fn alter_first(trace: &mut Small, alter: fn(ReplicaId, &mut SmallStep) -> Option
 }
 
 fn remove_steps(trace: &mut Small, is_removed: fn(ReplicaId, &SmallStep) -> bool) {
-    for boot in 0..trace.boots.len() {
-        let node = ReplicaId(trace.boots[boot].header.node);
-        trace.boots[boot].steps.retain(|step| !is_removed(node, step));
-        renumber(trace, boot);
+    for boot in &mut trace.boots {
+        let node = ReplicaId(boot.header.node);
+        boot.steps.retain(|step| !is_removed(node, step));
+        boot.renumber();
     }
 }
