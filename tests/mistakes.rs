@@ -4,7 +4,7 @@
 //! One inventory has all mistakes behind a switch, because each further service takes seconds to compile.
 
 use chinwag::{
-    AppliedUpdate, Keys, MigrateFrom, Migrations, Order, Service,
+    AppliedUpdate, Keys, MigrateFrom, Migrations, Order, ReplicaId, Service,
     data::{Data, Expiring, Register, Tick},
     testing::{
         Cluster, Completed, Request, Samples, model,
@@ -527,12 +527,35 @@ fn random_histories_find_a_longer_mistake() {
     samples.random_histories = None;
     BUG.set(Bug::SeatByCount);
 
-    let found = samples.find_mistake();
+    let Err(Failure::Mistake(found)) = samples.find_mistake() else {
+        panic!("no mistake is found")
+    };
 
-    assert!(
-        matches!(&found, Err(Failure::Mistake(found)) if found.mistake == Mistake::Finally),
-        "{found:?}"
-    );
+    assert_eq!((found.mistake, found.updates.len()), (Mistake::Finally, 4), "{found}");
+}
+
+/// `ExpectAfterRemoval` needs operations that the scripts of one update never meet.
+#[test]
+fn random_history_shrinks_to_the_shortest_script() {
+    let operations = |inventory: &Inventory| {
+        [numbers, prices, items, seats].iter().flat_map(|list| list(inventory)).collect()
+    };
+    let cases = [
+        (Bug::Assignment, 2),
+        (Bug::NoMergeDuplicate, 3),
+        (Bug::ExpectAfterRemoval, 3),
+        (Bug::ForcedReset, 2),
+    ];
+
+    let lengths = cases.map(|(bug, _)| {
+        BUG.set(bug);
+        let found = samples(operations).updates(1).random_histories(300).find_mistake();
+        let Err(Failure::Mistake(found)) = found else { panic!("{bug:?}: {found:?}") };
+        eprintln!("{found}");
+        (bug, found.updates.len())
+    });
+
+    assert_eq!(lengths, cases);
 }
 
 #[test]
@@ -650,9 +673,10 @@ fn mistakes_with_ticks_are_found() {
     assert!(why.contains(Mistake::ForcedCommutativity.title()), "{why}");
 }
 
-/// Remembers the order of its updates, but shows it only when a particular order is complete.
+/// Remembers the order of its updates, but shows it only when a particular order is complete. That order
+/// differs from the one in which rm0 has recorded them, which the search always tries first.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Keypad(Vec<u8>);
+struct Keypad(Vec<(u8, u64)>);
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Panel {
@@ -668,12 +692,16 @@ impl Service for Keypad {
     type Answer = Panel;
 
     fn apply(&mut self, update: AppliedUpdate<'_, u8>) {
-        self.0.push(*update.op);
+        self.0.push((*update.op, update.ts.get(ReplicaId(0))));
     }
 
     fn answer(&self, (): &()) -> Panel {
-        let is_open = self.0 == [3, 1, 5, 2, 4];
-        Panel { digits: self.0.len(), is_open, has_zero: self.0.contains(&0) }
+        let is_open = self.0 == [(3, 3), (1, 1), (5, 5), (2, 2), (4, 4)];
+        Panel {
+            digits: self.0.len(),
+            is_open,
+            has_zero: self.0.iter().any(|(digit, _)| *digit == 0),
+        }
     }
 }
 

@@ -11,12 +11,14 @@
 //! | `values` | the values after each set of records, and their comparison |
 //! | `replay` | the calls of the service |
 //! | `surroundings` | tests with a later clock and a larger cluster |
+//! | `shrink` | a shorter history with the mistake of a random one |
 //! | `counterexample` | the kind of a mistake, and its description |
 
 mod counterexample;
 mod history;
 mod replay;
 mod scripts;
+mod shrink;
 mod surroundings;
 mod values;
 
@@ -26,7 +28,7 @@ use self::{
     history::{History, RECORDS_MAX, Record, View, merged},
     replay::Subject,
     scripts::{Decisions, Scripts},
-    values::{Findings, Values},
+    values::{Findings, Mode, Values},
 };
 use crate::{
     encoding::{
@@ -117,6 +119,12 @@ pub struct Options<'a> {
     pub deadline: Option<Instant>,
     /// The receiver of the progress.
     pub on_searched: Option<Progress<'a>>,
+}
+
+impl Options<'_> {
+    fn is_time_over(&self) -> bool {
+        self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
+    }
 }
 
 impl From<Counterexample> for Failure {
@@ -317,27 +325,27 @@ impl Check<'_> {
     /// Searches some orders of longer histories. They are the same in every check.
     fn search_some(&mut self, mut scripts: Scripts, histories: u64) -> Result<(), Failure> {
         let began = Instant::now();
-        scripts.values.is_exhaustive = false;
+        scripts.values.restart(Mode::Random);
         scripts.repetitions_max = RANDOM_REPETITIONS_MAX;
         let name = "random histories";
         let mut random = Gen::from_size_and_seed(RANDOM_RECORDS, 0);
         let all_kinds: Vec<_> = self.decisions.sent_kinds.iter().cloned().collect();
         for number in 0..histories {
             self.check_limits(name, 0)?;
-            let mut kinds = BTreeSet::from_iter(&all_kinds);
+            // A kind that only a long history allows is not known yet, and so is never avoided.
+            let mut avoided = BTreeSet::new();
             let mut length = RANDOM_RECORDS;
             if number % ALL_KINDS_ONE_IN != 0 {
-                kinds = (0..3).filter_map(|_| random.choose(&all_kinds)).collect();
+                let chosen: Vec<_> = (0..3).filter_map(|_| random.choose(&all_kinds)).collect();
+                avoided.extend(all_kinds.iter().filter(|kind| !chosen.contains(kind)));
                 length = FEW_KINDS_RECORDS;
             }
             let mut history = History::new(REPLICAS);
-            for _ in 0..length {
-                let records = scripts.next_records(&history, &some_views(&history, &mut random))?;
-                let Some(record) = any_record(&history, records, &kinds, &mut random) else {
-                    break;
-                };
-                history = history.with(record);
-                scripts.values.judge(&history, true)?;
+            match extend_randomly(&mut history, length, &avoided, &mut scripts, &mut random) {
+                Err(Failure::Mistake(found)) => {
+                    return Err(shrink::shrink(&mut scripts, history, found, &self.options).into());
+                }
+                result => result?,
             }
         }
         self.finish(name, scripts, (RANDOM_RECORDS, histories), began);
@@ -345,7 +353,7 @@ impl Check<'_> {
     }
 
     fn check_limits(&self, name: &str, kept: usize) -> Result<(), Failure> {
-        let limit = if self.options.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+        let limit = if self.options.is_time_over() {
             "the time is over".to_owned()
         } else if kept > KEPT_HISTORIES_MAX {
             format!("it has more than {KEPT_HISTORIES_MAX} histories of one length")
@@ -456,12 +464,29 @@ fn require_reached(
     Ok(())
 }
 
-/// Chooses the next record of a random history: sometimes a repetition, and otherwise an operation of one of
-/// these kinds, if there is any.
+/// Adds random records to a history until it has this length, and judges it after each one.
+fn extend_randomly(
+    history: &mut History,
+    length: usize,
+    avoided: &BTreeSet<&String>,
+    scripts: &mut Scripts,
+    random: &mut Gen,
+) -> Result<(), Failure> {
+    while history.len() < length {
+        let records = scripts.next_records(history, &some_views(history, random))?;
+        let Some(record) = any_record(history, records, avoided, random) else { break };
+        *history = history.with(record);
+        scripts.values.judge(history, true)?;
+    }
+    Ok(())
+}
+
+/// Chooses the next record of a random history: sometimes a repetition, and otherwise an operation whose
+/// kind is not avoided, if there is any.
 fn any_record(
     history: &History,
     records: Vec<Record>,
-    kinds: &BTreeSet<&String>,
+    avoided: &BTreeSet<&String>,
     random: &mut Gen,
 ) -> Option<Record> {
     let (repeated, new): (Vec<_>, Vec<_>) =
@@ -470,7 +495,7 @@ fn any_record(
         return random.choose(&repeated).copied().cloned();
     }
     let possible: BTreeSet<_> = new.iter().map(|record| &record.sent.kind).collect();
-    let mut wanted: Vec<_> = possible.intersection(kinds).collect();
+    let mut wanted: Vec<_> = possible.difference(avoided).collect();
     if wanted.is_empty() {
         wanted.extend(&possible);
     }

@@ -60,8 +60,7 @@ pub struct Values {
     properties: Vec<Named>,
     /// The queries of the earlier version.
     pub old_queries: Vec<ErasedQuery>,
-    /// Whether all orders are tried. Otherwise each history gets a few.
-    pub is_exhaustive: bool,
+    mode: Mode,
     nodes: HashMap<u64, Rc<Node>>,
     /// The sets for which all orders have led to the same value. One order is enough to compute it again.
     confluent: HashSet<u64>,
@@ -70,6 +69,17 @@ pub struct Values {
     /// Whether [`Service::settled`] has ever changed a value. Otherwise large sets do not call it.
     settles: bool,
     pub findings: Findings,
+}
+
+/// The orders that a search tries, and the sets that get the slow tests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// All orders, and the slow tests for small sets.
+    Exhaustive,
+    /// A few orders of each history, and the slow tests for its whole set.
+    Random,
+    /// All orders of each history, and the slow tests for its whole set.
+    Shrinking,
 }
 
 /// The knowledge from a search that is no mistake yet.
@@ -133,13 +143,21 @@ impl Values {
             subject,
             properties,
             old_queries: Vec::new(),
-            is_exhaustive: true,
+            mode: Mode::Exhaustive,
             nodes: HashMap::new(),
             confluent: HashSet::new(),
             recent: HashMap::new(),
             settles: false,
             findings: Findings::default(),
         }
+    }
+
+    /// Forgets all values, and continues in this mode.
+    pub fn restart(&mut self, mode: Mode) {
+        self.mode = mode;
+        self.nodes.clear();
+        self.confluent.clear();
+        self.recent.clear();
     }
 
     /// Judges the values after all records of a history, and after each part of them.
@@ -199,7 +217,8 @@ impl Values {
     /// Computes and compares the values of a set, with each record that can be its last one.
     fn in_all_orders(&mut self, history: &History, set: Set, key: u64) -> Result<Node, Failure> {
         let is_small = set.count_ones() <= THOROUGH_RECORDS_MAX;
-        let is_thorough = if self.is_exhaustive {
+        let is_exhaustive = self.mode == Mode::Exhaustive;
+        let is_thorough = if is_exhaustive {
             is_small && self.findings.thorough_nodes < THOROUGH_NODES_MAX
         } else {
             set == history.all()
@@ -233,7 +252,7 @@ impl Values {
         if has_new_kinds || self.findings.early.len() < EARLY_VALUES {
             self.findings.early.push((node.variants[0].path.clone(), node.answers.clone()));
         }
-        let has_one_value = self.is_exhaustive && node.variants.len() == 1 && node.old.is_empty();
+        let has_one_value = is_exhaustive && node.variants.len() == 1 && node.old.is_empty();
         if has_one_value && set != 0 && !is_thorough && self.confluent.len() < CONFLUENT_MAX {
             self.confluent.insert(key);
         }
@@ -257,7 +276,7 @@ impl Values {
 
     fn last_ones(&self, history: &History, set: Set, key: u64) -> Set {
         let all = history.last_ones(set);
-        if self.is_exhaustive || set == history.all() || all == 0 {
+        if self.mode != Mode::Random || set == history.all() || all == 0 {
             return all;
         }
         let chosen = key % u64::from(all.count_ones());
@@ -355,10 +374,11 @@ impl Values {
                 Property::Always(_) | Property::Sometimes(_) | Property::Finally(_) => {}
             }
         }
-        let variants_max = if self.is_exhaustive { VARIANTS_MAX } else { RANDOM_VARIANTS_MAX };
+        let variants_max =
+            if self.mode == Mode::Random { RANDOM_VARIANTS_MAX } else { VARIANTS_MAX };
         if node.variants.len() < variants_max {
             node.variants.push(variant);
-        } else if self.is_exhaustive {
+        } else if self.mode == Mode::Exhaustive {
             self.findings.notes.insert(
                 "Some updates lead to more than 64 unequal values with equal answers. Further updates were \
                  tried only on 64 of them.",
