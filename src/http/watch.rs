@@ -254,6 +254,17 @@ impl From<String> for End {
     }
 }
 
+/// A client with a lost session gets its error as the status of its next attempt.
+impl From<ClientError> for End {
+    fn from(error: ClientError) -> Self {
+        if matches!(error, ClientError::Refused(Refusal::ServiceFailed)) {
+            Self::Failed
+        } else {
+            Self::Interrupted(error.to_string())
+        }
+    }
+}
+
 /// The subscription of one connection.
 struct Watcher<S: Service> {
     source: Source<S>,
@@ -306,14 +317,13 @@ impl<S: Service> Watcher<S> {
     /// Returns the next event with its position. Dropping the future loses no event.
     async fn receive(&mut self) -> Result<(Bytes, Since), End> {
         let next = match &mut self.source {
-            Source::Replica(subscription, _) => match subscription.next().await {
-                None if subscription.has_failed() => return Err(End::Failed),
-                next => next,
-            },
-            Source::Cluster(client) => match client.next_notification().await {
-                Err(ClientError::Refused(Refusal::ServiceFailed)) => return Err(End::Failed),
-                next => next.map_err(|error| error.to_string())?.map(Arc::new),
-            },
+            Source::Replica(subscription, _) => {
+                match (subscription.next().await, subscription.failure()) {
+                    (None, Some(reason)) => return Err(ClientError::Refused(reason).into()),
+                    (next, _) => next,
+                }
+            }
+            Source::Cluster(client) => client.next_notification().await?.map(Arc::new),
         };
         let next = self.readable(next.ok_or_else(|| "the replica has stopped".to_owned())?);
         if matches!(next.kind, NotificationKind::Isolated | NotificationKind::Connected) {

@@ -466,6 +466,12 @@ impl Group {
             ))
             .then_with(|| self.cut.total_cmp(&other.cut))
     }
+
+    /// Returns whether a timestamp counts updates in an entry that the lost members added before a recovery,
+    /// and that no survivor knows.
+    pub fn has_lost_entry(&self, ts: &Timestamp) -> bool {
+        ts.counts().skip(self.entries.len()).any(|count| 0 < count && count < self.floor)
+    }
 }
 
 /// Compares optional records in an arbitrary total order, for sorting only.

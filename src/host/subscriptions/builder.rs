@@ -1,7 +1,8 @@
 //! Finds the changes that a subscriber must get, and writes the notification.
 
+use super::local::SubscriberQueue;
 use crate::{
-    protocol::{Feed, Rules, Service, ServicePanic, Timestamp, Unseen},
+    protocol::{Feed, Refusal, Rules, Service, ServicePanic, Timestamp, Unseen},
     wire::{
         Codec, Cursor, Notification, NotificationKind, Position, ResumePoint, SeenUpdate, digest,
     },
@@ -23,6 +24,7 @@ const UPDATE_BYTES: usize = 24;
 /// Writes notifications in one state of the replica.
 pub(super) struct NotificationBuilder<'a, S: Service> {
     pub feed: &'a Feed<S>,
+    queue: &'a SubscriberQueue<S>,
     rules: &'a Rules,
     pub codec: Codec,
     value: &'a S,
@@ -58,13 +60,29 @@ pub(super) enum Due<S: Service> {
     Nothing(ResumePoint),
     /// This notification.
     Notify(SizedNotification<S>, ResumePoint),
-    /// The subscription ends, because the service has panicked on its query.
-    Failed,
+    /// The subscription ends for this reason.
+    Failed(Refusal),
 }
 
 impl<'a, S: Service> NotificationBuilder<'a, S> {
-    pub fn new(feed: &'a Feed<S>, rules: &'a Rules, codec: Codec, value: &'a S) -> Self {
-        Self { feed, rules, codec, value, answers: 0, work: 0, after: None, panics: Vec::new() }
+    pub fn new(
+        feed: &'a Feed<S>,
+        queue: &'a SubscriberQueue<S>,
+        rules: &'a Rules,
+        codec: Codec,
+        value: &'a S,
+    ) -> Self {
+        Self {
+            feed,
+            queue,
+            rules,
+            codec,
+            value,
+            answers: 0,
+            work: 0,
+            after: None,
+            panics: Vec::new(),
+        }
     }
 
     /// Returns whether the replica must handle requests before it writes further notifications.
@@ -79,13 +97,17 @@ impl<'a, S: Service> NotificationBuilder<'a, S> {
             |panic| {
                 self.answers += 1;
                 self.panics.push(panic);
-                Due::Failed
+                Due::Failed(Refusal::ServiceFailed)
             },
         )
     }
 
     fn find_due(&mut self, query: &S::Query, from: &Cursor) -> Due<S> {
         let place = match from {
+            // The update can have been lost after the subscriber began to wait for it.
+            Cursor::Session(ts) if self.queue.has_lost(ts) => {
+                return Due::Failed(Refusal::Restored);
+            }
             Cursor::Session(ts) if !self.rules.may_continue(ts, self.feed.reached()) => {
                 return Due::Wait;
             }

@@ -3,7 +3,7 @@
 
 use crate::{
     encoding::encode_checked,
-    protocol::{ClusterSecret, Gap, Replica, Restore, Service, Timestamp},
+    protocol::{ClusterSecret, Gap, Group, Refusal, Replica, Restore, Service, Timestamp},
     wire::{
         Claim, Codec, Cursor, Notification, Position, SUBSCRIBERS_MAX, SessionError, Since,
         SubscribeError,
@@ -130,6 +130,11 @@ impl<S: Service> SubscriberQueue<S> {
         *self.issuer.lock().unwrap_or_else(PoisonError::into_inner) = Issuer::of(replica);
     }
 
+    /// Returns whether a timestamp counts an update that a restore or the loss of a member has removed.
+    pub fn has_lost(&self, ts: &Timestamp) -> bool {
+        self.issuer.lock().unwrap_or_else(PoisonError::into_inner).check_kept(ts).is_err()
+    }
+
     fn arrived(&self) -> MutexGuard<'_, Option<Vec<PendingSubscriber<S>>>> {
         self.arrived.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -229,14 +234,15 @@ impl<S: Service> Subscriptions<S> {
 
 impl<S: Service> Subscription<S> {
     /// Waits for the next notification. Returns `None` when the replica has stopped or the subscription
-    /// [has failed](Subscription::has_failed). Works with every asynchronous runtime.
+    /// [has failed](Subscription::failure). Works with every asynchronous runtime.
     pub async fn next(&mut self) -> Option<Arc<Notification<S>>> {
         poll_fn(|context| self.poll_next(context)).await
     }
 
-    /// Returns whether the subscription has ended because the service panicked on its query.
-    pub fn has_failed(&self) -> bool {
-        self.mailbox.lock().has_failed
+    /// Returns the reason if the replica has ended the subscription: [`Refusal::ServiceFailed`] after a panic
+    /// of the service on its query, or [`Refusal::Restored`] if its session has waited for a lost update.
+    pub fn failure(&self) -> Option<Refusal> {
+        self.mailbox.lock().failure
     }
 
     /// Returns the next notification, or arranges that the task is woken when there is one.
@@ -317,7 +323,7 @@ struct Inner<S: Service> {
     waker: Option<Waker>,
     /// The subscriber or the replica is gone.
     is_closed: bool,
-    has_failed: bool,
+    failure: Option<Refusal>,
 }
 
 impl<S: Service> Default for Mailbox<S> {
@@ -326,7 +332,7 @@ impl<S: Service> Default for Mailbox<S> {
             entries: VecDeque::new(),
             waker: None,
             is_closed: false,
-            has_failed: false,
+            failure: None,
         }))
     }
 }
@@ -368,9 +374,9 @@ impl<S: Service> Mailbox<S> {
         }
     }
 
-    /// Tells the subscriber that the service has panicked on its query.
-    pub fn fail(&self) {
-        self.lock().has_failed = true;
+    /// Ends the subscription for this reason.
+    pub fn fail(&self, reason: Refusal) {
+        self.lock().failure = Some(reason);
         self.close();
     }
 
@@ -390,6 +396,7 @@ struct Issuer {
     secret: Option<ClusterSecret>,
     restores: Vec<Restore>,
     gaps: Vec<Gap>,
+    group: Option<Arc<Group>>,
 }
 
 impl Issuer {
@@ -398,6 +405,7 @@ impl Issuer {
             secret: replica.lineage.secret,
             restores: replica.restores().to_vec(),
             gaps: replica.gaps().to_vec(),
+            group: replica.group().cloned(),
         }
     }
 
@@ -429,6 +437,7 @@ impl Issuer {
     fn check_kept(&self, ts: &Timestamp) -> Result<(), SessionError> {
         if self.restores.iter().any(|restore| restore.lacks(ts))
             || self.gaps.iter().any(|gap| gap.has_lost(ts))
+            || self.group.as_ref().is_some_and(|group| group.has_lost_entry(ts))
         {
             Err(SessionError::Lost)
         } else {
@@ -454,7 +463,7 @@ mod tests {
         let claims = [6, 1_001].map(|count| Claim::new(secret, &Timestamp::from_iter([count])));
         let since = Since::Session(SessionToken::of(codec.cluster, &claims));
 
-        let opened = Issuer { secret, restores, gaps: Vec::new() }.open(&since, codec);
+        let opened = Issuer { secret, restores, ..Issuer::default() }.open(&since, codec);
 
         assert!(matches!(opened, Err(SessionError::Lost)));
     }

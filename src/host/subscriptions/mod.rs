@@ -192,7 +192,7 @@ impl<S: Service> Subscribers<S> {
             self.polls.wake_all(self.feed.reached());
             self.feed.reach(&value_ts, gaps);
         }
-        let mut builder = NotificationBuilder::new(&self.feed, rules, codec, value);
+        let mut builder = NotificationBuilder::new(&self.feed, &self.queue, rules, codec, value);
         self.polls.reply(now, self.queue.is_isolated(), &mut builder);
         self.panics.append(&mut builder.panics);
         self.pending.extend(self.queue.take());
@@ -261,7 +261,7 @@ impl<S: Service> Subscribers<S> {
 
     /// Serves the queued groups, until the replica must handle requests.
     fn serve_groups(&mut self, rules: &Rules, codec: Codec, value: &S) {
-        let mut builder = NotificationBuilder::new(&self.feed, rules, codec, value);
+        let mut builder = NotificationBuilder::new(&self.feed, &self.queue, rules, codec, value);
         while self.groups.has_queued() && !builder.must_pause() {
             self.groups.serve_next(|group, from| {
                 let state = group.notify(from, &mut builder, &self.queue, self.applied);
@@ -278,7 +278,7 @@ impl<S: Service> Subscribers<S> {
     /// Sends new subscribers their first notification, and adds them to their groups. They have their own
     /// allowance of work, because busy groups would starve them.
     fn serve_pending(&mut self, rules: &Rules, codec: Codec, value: &S) {
-        let mut builder = NotificationBuilder::new(&self.feed, rules, codec, value);
+        let mut builder = NotificationBuilder::new(&self.feed, &self.queue, rules, codec, value);
         for _ in 0..self.pending.len() {
             if builder.must_pause() {
                 self.has_backlog = true;
@@ -294,8 +294,8 @@ impl<S: Service> Subscribers<S> {
                     self.pending.push_back(subscriber);
                     continue;
                 }
-                Due::Failed => {
-                    subscriber.mailbox.fail();
+                Due::Failed(reason) => {
+                    subscriber.mailbox.fail(reason);
                     continue;
                 }
                 Due::Nothing(place) => place,
@@ -360,9 +360,9 @@ impl<S: Service> QueryGroup<S> {
     ) -> State {
         let (built, place) = match builder.due(&self.query, from) {
             Due::Wait => return State::Ahead,
-            Due::Failed => {
+            Due::Failed(reason) => {
                 for mailbox in self.mailboxes.drain(..) {
-                    mailbox.fail();
+                    mailbox.fail(reason);
                 }
                 return State::Queued;
             }
@@ -402,11 +402,11 @@ mod tests {
     use super::*;
     use crate::{
         protocol::{
-            AppliedUpdate, ClientId, LogRecord, ReplicaId, RequestId, Serial, Timestamp, Update,
-            rules::STANDARD,
+            AppliedUpdate, Change, ClientId, ClusterSecret, LogRecord, Refusal, ReplicaId,
+            RequestId, Serial, Timestamp, Update, rules::STANDARD,
         },
         services::StoreOp,
-        wire::{ClusterId, NotificationKind, Since},
+        wire::{Claim, ClusterId, NotificationKind, SessionToken, Since},
     };
     use serde::{Deserialize, Serialize};
     use std::cell::Cell;
@@ -590,6 +590,31 @@ mod tests {
         replica.publish();
 
         assert_eq!(kinds(&mut idle), [NotificationKind::TooOld]);
+    }
+
+    #[test]
+    fn session_that_waits_for_a_lost_update_fails() {
+        for is_copy in [false, true] {
+            let mut replica = Replica::new();
+            let mut state = crate::protocol::Replica::empty(1);
+            state.lineage.secret = Some(ClusterSecret::new([1; 24]));
+            replica.subscribers.set_issuer(&state);
+            let claim = Claim::new(state.lineage.secret, &Timestamp::from_iter([1]));
+            let since = Since::Session(SessionToken::of(replica.codec.cluster, &[claim]));
+            let mut waiting = replica.queue.subscribe(String::new(), since).unwrap();
+            replica.publish();
+
+            let gap = Gap { origin: ReplicaId(0), last: 0, end: 100 };
+            state.commit(&STANDARD, &Change::PassGap { gap });
+            if is_copy {
+                replica.subscribers.follow(&STANDARD, &state);
+            } else {
+                replica.subscribers.on_gap(&state);
+            }
+            replica.publish();
+
+            assert_eq!((kinds(&mut waiting), waiting.failure()), (vec![], Some(Refusal::Restored)));
+        }
     }
 
     #[test]

@@ -189,7 +189,7 @@ impl<S: Service> Polls<S> {
                         Some(encode(result, &builder.progress(&place).notification, limit))
                     }
                     Due::Notify(built, _) => Some(encode(result, &built.notification, limit)),
-                    Due::Failed => Some(encode_error(PollError::Refused(Refusal::ServiceFailed))),
+                    Due::Failed(reason) => Some(encode_error(PollError::Refused(reason))),
                 };
                 self.replies.extend(reply.map(|reply| (held.address, held.id, reply)));
                 self.shares.release(&(held.address.machine(), held.address), 1);

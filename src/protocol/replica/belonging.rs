@@ -92,11 +92,8 @@ impl<S: Service> Replica<S> {
 
     /// Returns whether a timestamp counts an update that was lost with a member.
     pub fn has_lost_with_member(&self, ts: &Timestamp) -> bool {
-        // Before a recovery, the lost members can have added entries that no survivor knows.
-        let is_unknown = |group: &Arc<Group>| {
-            ts.counts().skip(group.entries.len()).any(|count| 0 < count && count < group.floor)
-        };
-        self.gaps().iter().any(|gap| gap.has_lost(ts)) || self.group().is_some_and(is_unknown)
+        self.gaps().iter().any(|gap| gap.has_lost(ts))
+            || self.group().is_some_and(|group| group.has_lost_entry(ts))
     }
 
     /// Returns the number after which the next record of this origin follows the number `seq`.
