@@ -20,6 +20,12 @@ pub enum ExportError {
     /// A query has failed.
     #[error(transparent)]
     Request(#[from] ClientError),
+    /// The concurrent texts or bytes of this key together exceed the size of an answer.
+    #[error(
+        "the concurrent values of key {0:?} do not fit into one answer. Replace them with a write from a \
+         new session, or raise `value_bytes_max`"
+    )]
+    KeyTooLarge(String),
     /// The output cannot be written.
     #[error("cannot write the export: {0}")]
     Output(#[from] io::Error),
@@ -33,7 +39,8 @@ impl Client<Store> {
     pub fn export(&mut self, prefix: &str, mut output: impl Write) -> Result<u64, ExportError> {
         let mut export = Export::new(prefix);
         while let Some(query) = export.query() {
-            output.write_all(&export.on_answer(self.query(query)?))?;
+            let answer = self.query(query).map_err(|error| export.explain(error))?;
+            output.write_all(&export.on_answer(answer))?;
         }
         output.flush()?;
         Ok(export.keys)
@@ -53,7 +60,8 @@ impl super::AsyncClient<Store> {
         let mut output = pin!(output);
         let mut export = Export::new(prefix);
         while let Some(query) = export.query() {
-            let lines = export.on_answer(self.query(query).await?);
+            let answer = self.query(query).await.map_err(|error| export.explain(error))?;
+            let lines = export.on_answer(answer);
             let mut rest = &lines[..];
             while !rest.is_empty() {
                 match poll_fn(|context| output.as_mut().poll_write(context, rest)).await? {
@@ -103,6 +111,19 @@ impl Export {
     /// Returns the next query, or `None` at the end.
     pub fn query(&self) -> Option<StoreQuery> {
         self.large.as_ref().map(|large| &large.query).or(self.scan.as_ref()).cloned()
+    }
+
+    /// Returns the key if [`Export::query`] reads a single one.
+    pub fn key(&self) -> Option<&str> {
+        self.large.as_ref().map(|large| &large.lines.key[..])
+    }
+
+    /// Returns the error of the export after [`Export::query`] has failed.
+    fn explain(&self, error: ClientError) -> ExportError {
+        match (error, self.key()) {
+            (ClientError::AnswerTooLarge { .. }, Some(key)) => ExportError::KeyTooLarge(key.into()),
+            (error, _) => error.into(),
+        }
     }
 
     /// Handles the answer to [`Export::query`], and returns the next lines.

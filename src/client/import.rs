@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     protocol::validate,
-    services::{BATCH_LEN_MAX, Blob, PAGE_BYTES, Store, StoreOp},
+    services::{BATCH_LEN_MAX, Blob, PAGE_BYTES, Store, StoreOp, checked_ttl_ms},
     session::ClientError,
     wire::Codec,
 };
@@ -305,7 +305,7 @@ fn changes(line: Line, codec: Codec) -> Result<Changes, String> {
     if ttl_ms.is_some() && !value.can_expire() {
         return Err("only texts and bytes expire: remove `ttl_ms`".into());
     }
-    let ttl_ms = ttl_ms.map(|Number(ms)| u64::try_from(ms).unwrap_or(0));
+    let ttl_ms = ttl_ms.map(|Number(ms)| checked_ttl_ms(ms)).transpose()?;
     let delete = (!continued && !value.can_expire()).then(|| StoreOp::Delete(key.clone()));
     let check = |change| checked(change, codec);
     let only = |change| check(change).map(|change| Box::new(iter::once(change)));
@@ -474,5 +474,15 @@ mod tests {
             .map(|value| run(&timed(value), 1));
 
         assert_eq!(results, [(vec![(1, write)], Ok(1)), (Vec::new(), Err(1))]);
+    }
+
+    #[test]
+    fn error_has_the_negative_time_to_live() {
+        let line =
+            serde_json::from_str(r#"{"key":"k","values":[{"text":""}],"ttl_ms":-5}"#).unwrap();
+
+        let why = changes(line, Codec::new(ClusterId(1), Membership::of(1))).err().unwrap();
+
+        assert!(why.starts_with("the time to live is -5 ms"), "{why}");
     }
 }

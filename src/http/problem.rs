@@ -76,7 +76,7 @@ impl Problem {
         text
     }
 
-    /// Adds the header or parameter that caused the error.
+    /// Adds the header, parameter or key that caused the error.
     pub fn at(self, place: &str) -> Self {
         Self { message: format!("{place}: {}", self.message), ..self }
     }

@@ -160,7 +160,11 @@ impl<S: Service> Download<S> {
         loop {
             let rights = present(&self.api, &self.rights)?;
             let query = of_store::<S, _>(&query)?;
-            let (answer, seen) = ask(&self.api, &rights, &self.headers, query).await?;
+            let answered = ask(&self.api, &rights, &self.headers, query).await;
+            let (answer, seen) = answered.map_err(|problem| match self.export.key() {
+                Some(key) => problem.at(&format!("key {key:?}")),
+                None => problem,
+            })?;
             self.headers = seen.next_headers();
             let mut export = self.export.clone();
             let lines = export.on_answer(to_store::<S, _>(&answer)?).into_boxed_slice();

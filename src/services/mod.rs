@@ -24,11 +24,11 @@ pub use bulletin_board::{BulletinBoard, Post, Shown};
 pub use counter::Counter;
 pub use or_set::{OrSet, OrSetOp};
 pub use stamps::Stamps;
-pub(crate) use store::binary;
 pub use store::{
     BATCH_LEN_MAX, Blob, Condition, Cursor, ElementPage, Elements, Item, NoCursor, NoVersion,
     PAGE_BYTES, Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue, TTL_MS_MAX, Version,
 };
+pub(crate) use store::{binary, checked_ttl_ms};
 pub use transcript::Transcript;
 
 /// The services of the program `chinwag`, with the default first. The programs share this one compiled copy.

@@ -19,7 +19,7 @@ use futures_util::{StreamExt, stream};
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use serde_json::{Value, json};
-use std::{io, sync::atomic::Ordering, thread};
+use std::{io, sync::atomic::Ordering, thread, time::Duration};
 use tokio::{runtime::Runtime, sync::oneshot};
 
 pub fn line(key: &str, text: &str) -> String {
@@ -220,4 +220,32 @@ fn later_update_of_an_import_replaces_an_earlier_one() {
     cluster.ask(0, "POST import", &[], &lines.concat());
 
     assert!(export(&cluster) == lines[1]);
+}
+
+#[test]
+fn export_names_a_key_with_too_many_values() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let old = cluster.ask(0, "PUT kv/a", &[], "small").session;
+    for digit in 0..5 {
+        cluster.ask(
+            0,
+            "PUT kv/b",
+            &[("Chinwag-Session", &old)],
+            &digit.to_string().repeat(999_999),
+        );
+    }
+    let mut client = crate::Client::<Store>::builder(&cluster.configs[0])
+        .timeout(Duration::from_secs(60))
+        .connect()
+        .unwrap();
+    let files = Files::new(&[("ann", "")]);
+    let mounted = Mounted::new(&cluster.configs[0], &files.settings);
+
+    let error = client.export("", io::sink()).unwrap_err();
+    let parts = mounted.parts(mounted.ask("GET", "/v1/export", Body::empty()));
+    cluster.ask(0, "PUT kv/b", &[], "new");
+
+    assert!(matches!(&error, crate::ExportError::KeyTooLarge(key) if key == "b"), "{error}");
+    assert!(parts[1]["message"].as_str().unwrap().starts_with("key \"b\": "), "{parts:?}");
+    assert_eq!(export(&cluster), line("a", "small") + &line("b", "new"));
 }

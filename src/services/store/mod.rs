@@ -665,11 +665,17 @@ fn check_change(op: &StoreOp) -> Result<(), String> {
         StoreOp::PushBetween { after, before, .. } => {
             after.iter().chain(before).try_for_each(|place| check_neighbour(place))
         }
-        StoreOp::Write { ttl_ms: Some(ttl_ms), .. } if !(1..=TTL_MS_MAX).contains(ttl_ms) => {
-            Err(format!("the time to live is {ttl_ms} ms, and the store allows 1 ms to ten years"))
-        }
+        StoreOp::Write { ttl_ms: Some(ttl_ms), .. } => checked_ttl_ms((*ttl_ms).into()).map(drop),
         _ => Ok(()),
     }
+}
+
+/// Returns a time to live in milliseconds, or the reason why the store refuses it.
+pub(crate) fn checked_ttl_ms(ms: i128) -> Result<u64, String> {
+    let allowed = u64::try_from(ms).ok().filter(|ms| (1..=TTL_MS_MAX).contains(ms));
+    allowed.ok_or_else(|| {
+        format!("the time to live is {ms} ms, and the store allows 1 ms to ten years")
+    })
 }
 
 fn check_name(role: &str, name: &str) -> Result<(), String> {
