@@ -80,8 +80,9 @@ use crate::{
     storage::{Storage, catch_read_failure},
     wire::{
         AuditMessage, ChunkRequest, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, Evidence,
-        GROUP_BYTES_MAX, GroupReply, GroupRequest, InstanceId, LAGS_MAX, LinkError, Packet,
-        Readiness, Rejection, RepairProgress, RestoreOffer, Schema, Status, description, payload,
+        GROUP_BYTES_MAX, GroupReply, GroupRequest, InstanceId, LAGS_MAX, LinkError, NameProbe,
+        Packet, Readiness, Rejection, RepairProgress, RestoreOffer, Schema, Status, description,
+        payload,
     },
 };
 use admission::{Admission, Decision, Denial};
@@ -125,6 +126,8 @@ pub struct Host<S: Service, D, O = ()> {
     following: Option<Following<S>>,
     /// `Some` if this reader wants to become a member.
     joining: Option<Joining>,
+    /// The last probe whose name the driver has yet to look up. New replicas repeat theirs.
+    name_probe: Option<NameProbe>,
     catching_up: CatchingUp<S>,
     repair: Repair,
     upkeep: Upkeep,
@@ -219,6 +222,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             readers: Readers::new(&config),
             following: Following::new(&config, &group, now, !lifecycle.awaits_data()),
             joining: config.applicant.clone().map(|applicant| Joining::new(applicant, now)),
+            name_probe: None,
             catching_up: CatchingUp::new(config.process_id),
             repair: Repair::default(),
             upkeep: Upkeep::new(config.retention, machine.replica().period(), now),
@@ -365,6 +369,18 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     // ---- reports of the event loop ----
+
+    /// Returns the request of a new replica with a host name. The driver looks the name up, and then calls
+    /// [`Host::send_probe`].
+    pub fn take_name_probe(&mut self) -> Option<NameProbe> {
+        self.name_probe.take()
+    }
+
+    /// Tells the new replica with this number of its directory that this member reaches it at this address.
+    pub fn send_probe(&mut self, at: SocketAddr, directory: u32) {
+        let reply = Packet::GroupReply(GroupReply::Reached { directory });
+        self.outbox.queue_addressed(at.into(), &reply);
+    }
 
     /// Sets the address of a peer. Until then nothing is sent to it.
     pub fn set_peer(&mut self, peer: ReplicaId, address: SocketAddr) {
@@ -831,10 +847,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let Envelope { now, from, .. } = envelope;
         let command = match request {
             GroupRequest::Probe { at, directory } => {
-                self.outbox.queue_addressed(
-                    at.into(),
-                    &Packet::GroupReply(GroupReply::Reached { directory }),
-                );
+                self.send_probe(at, directory);
+                return Ok(None);
+            }
+            GroupRequest::ProbeName(probe) => {
+                self.name_probe = Some(probe);
                 return Ok(None);
             }
             GroupRequest::Repair(request) => {

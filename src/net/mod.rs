@@ -20,7 +20,7 @@ pub use quic::{
     CLIENT_CONNECTIONS_MAX, ClientOptions, ClientTransport, CongestionControl, IN_PROCESS,
     InProcess, ReplicaOptions, ReplicaTransport, SILENCE_MAX, TransportDrop,
 };
-pub(crate) use resolve::{AddressBook, Found, LOOKUP_POLL, Lookups};
+pub(crate) use resolve::{AddressBook, Found, LOOKUP_POLL, Lookups, ProbeLookups};
 pub use resolve::{lookup, resolve};
 pub use shares::Shares;
 pub(crate) use shares::machine;

@@ -3,7 +3,10 @@
 //! One lookup can take many seconds, so each name has a thread of its own. A name without an address delays
 //! no other name.
 
-use crate::protocol::{Group, Member, ReplicaId};
+use crate::{
+    protocol::{Group, Member, ReplicaId},
+    wire::NameProbe,
+};
 use std::{
     collections::BTreeMap,
     net::{SocketAddr, ToSocketAddrs},
@@ -12,7 +15,7 @@ use std::{
         atomic::{AtomicBool, Ordering},
         mpsc::{Receiver, Sender, channel},
     },
-    thread,
+    thread::{self, JoinHandle},
     time::Duration,
 };
 
@@ -27,6 +30,9 @@ pub(crate) const LOOKUP_POLL: Duration = Duration::from_millis(10);
 
 /// How long a new client waits for the addresses of further names once it has one address.
 pub const FURTHER_NAMES_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Maximum number of names of new replicas that a member looks up at once.
+const PROBE_LOOKUPS_MAX: usize = 16;
 
 /// Looks names up, now and every `RESOLVE_INTERVAL`, and reports the addresses. Reports literal addresses
 /// once.
@@ -124,6 +130,38 @@ impl AddressBook {
 impl Drop for AddressBook {
     fn drop(&mut self) {
         self.end_lookups();
+    }
+}
+
+/// The running lookups of a member for the names of new replicas.
+pub(crate) struct ProbeLookups {
+    is_ipv6: bool,
+    running: Vec<(NameProbe, JoinHandle<Option<SocketAddr>>)>,
+}
+
+impl ProbeLookups {
+    pub fn new(is_ipv6: bool) -> Self {
+        Self { is_ipv6, running: Vec::new() }
+    }
+
+    /// Begins a lookup, unless it runs already or there is no room. The new replica repeats its request.
+    pub fn begin(&mut self, probe: NameProbe) {
+        if self.running.len() >= PROBE_LOOKUPS_MAX
+            || self.running.iter().any(|(other, _)| *other == probe)
+        {
+            return;
+        }
+        let name = probe.name.clone();
+        let is_ipv6 = self.is_ipv6;
+        let started =
+            thread::Builder::new().name("lookup".into()).spawn(move || lookup_for(&name, is_ipv6));
+        self.running.extend(started.ok().map(|thread| (probe, thread)));
+    }
+
+    /// Returns the addresses that were found since the last call, each with the number of its directory.
+    pub fn take(&mut self) -> impl Iterator<Item = (SocketAddr, u32)> {
+        let finished = self.running.extract_if(.., |(_, thread)| thread.is_finished());
+        finished.filter_map(|(probe, thread)| Some((thread.join().ok()??, probe.directory)))
     }
 }
 
@@ -254,5 +292,22 @@ impl Lookups {
             0 => end,
             _ => end.min(now + LOOKUP_POLL),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lookups_for_probes_are_distinct_and_limited() {
+        let mut lookups = ProbeLookups::new(false);
+
+        for number in 0..100 {
+            lookups.begin(NameProbe { name: "127.0.0.1:1".into(), directory: number / 2 });
+        }
+
+        let running: Vec<_> = lookups.running.iter().map(|(probe, _)| probe.directory).collect();
+        assert_eq!(running, Vec::from_iter(0..PROBE_LOOKUPS_MAX as u32));
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     config::{Config, ReplicaConfig, replica_options},
     host::{Applicant, BATCH_INPUTS_MAX, DropReason, Host, HostConfig, HostError, Input, Observer},
-    net::{AddressBook, Clock, ReplicaTransport, STOP_POLL, Transport, lookup},
+    net::{AddressBook, Clock, ProbeLookups, ReplicaTransport, STOP_POLL, Transport, lookup},
     protocol::{ReplicaId, Service},
     storage::{Background, Storage, StorageError},
     telemetry::Warnings,
@@ -100,6 +100,7 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
     let mut wake_at = clock.now();
     let mut failures = 0;
     let mut book = AddressBook::new(transport.is_ipv6());
+    let mut probes = ProbeLookups::new(transport.is_ipv6());
     let mut warnings = Warnings::default();
     let mut measure_at = clock.now();
     while !stop.load(Ordering::Relaxed) {
@@ -123,6 +124,9 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
             };
             let now = clock.now();
             host.handle_input(now, Input::Message { from, bytes: &bytes })?;
+            if let Some(probe) = host.take_name_probe() {
+                probes.begin(probe);
+            }
             let limit = if host.has_queued_answer() {
                 ANSWER_BATCH_DURATION_MAX
             } else {
@@ -136,6 +140,9 @@ pub fn serve<S: Service, D: Storage, O: Observer<S>>(
         // Take new addresses before sending, because a lookup may have finished during the wait.
         for (peer, address) in book.update(host.group(), addresses) {
             host.set_peer(peer, address);
+        }
+        for (address, directory) in probes.take() {
+            host.send_probe(address, directory);
         }
         let now = clock.now();
         if now >= measure_at {

@@ -133,16 +133,10 @@ pub fn promote_in<S: Service, D: Disk>(
 pub(super) fn applicant(replica: &ReplicaConfig, directory: u32) -> io::Result<Option<Applicant>> {
     let is_joining = replica.join.is_some() && replica.follow.is_some();
     let Some(address) = replica.advertised().filter(|_| is_joining) else { return Ok(None) };
-    let socket = lookup(address).ok_or_else(|| {
-        io::Error::new(
-            ErrorKind::NotFound,
-            format!("replica.advertise: {address:?} has no address at present"),
-        )
-    })?;
-    Ok(Some(Applicant {
-        address: address.into(),
-        socket,
-        directory,
-        replacing: replica.replacing.clone(),
-    }))
+    // The members would refuse a mistyped name too, but only after the copy.
+    if lookup(address).is_none() {
+        let why = format!("replica.advertise: {address:?} has no address at present");
+        return Err(io::Error::new(ErrorKind::NotFound, why));
+    }
+    Ok(Some(Applicant { address: address.into(), directory, replacing: replica.replacing.clone() }))
 }

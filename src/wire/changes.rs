@@ -29,6 +29,17 @@ pub enum GroupRequest {
     Submit(GroupCommand),
     /// Asks for a repair, and for its progress. It goes to the source first, and then to the member.
     Repair(RepairRequest),
+    /// Asks for [`GroupReply::Reached`] at the address that the member itself finds for a host name.
+    ProbeName(NameProbe),
+}
+
+/// The request to reach a new replica by the host name that it wants to have.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct NameProbe {
+    /// The name, as `host:port`.
+    pub name: String,
+    /// The random number of the data directory of the new replica.
+    pub directory: u32,
 }
 
 /// The request to replace the value of a member with that of another one.
@@ -75,7 +86,10 @@ impl GroupRequest {
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         match reader.take()? {
             Self::Submit(command) => checked(command).map(Self::Submit),
-            other @ (Self::Probe { .. } | Self::Repair(_)) => Ok(other),
+            Self::ProbeName(probe) if probe.name.len() > ADDRESS_BYTES_MAX => {
+                Err(DecodeError::Record)
+            }
+            other @ (Self::Probe { .. } | Self::ProbeName(_) | Self::Repair(_)) => Ok(other),
         }
     }
 }

@@ -37,7 +37,9 @@ mod tests;
 mod token;
 
 pub use crate::protocol::ServiceTypes;
-pub use changes::{GROUP_BYTES_MAX, GroupReply, GroupRequest, RepairProgress, RepairRequest};
+pub use changes::{
+    GROUP_BYTES_MAX, GroupReply, GroupRequest, NameProbe, RepairProgress, RepairRequest,
+};
 pub use chunks::{
     CHUNK_BYTES_MAX, Chunk, ChunkRequest, IncomingSnapshot, SNAPSHOT_IDLE_TIMEOUT,
     TRANSFER_ID_BYTES, TransferId,

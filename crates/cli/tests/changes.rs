@@ -178,6 +178,52 @@ fn wrong_address_never_becomes_a_member() {
     text(&run(&cluster, &["update", "lock", "door", "ann"]));
 }
 
+/// A container has its own name in its own `/etc/hosts`.
+#[test]
+#[cfg(target_os = "linux")]
+fn name_that_only_its_owner_knows_never_joins() {
+    use crate::failures::cluster::{in_own_namespaces, may, open_log};
+
+    let cluster = Cluster::start::<Store>(1, 0);
+    let address = net::free_addresses(1).unwrap()[0];
+    // No resolver sends a label of this length to a name server.
+    let name = "x".repeat(64);
+    fs::write(cluster.file("hosts"), format!("{} {name}\n", address.ip())).unwrap();
+    let mount =
+        format!("mount --bind '{}' /etc/hosts && exec \"$@\"", cluster.file("hosts").display());
+    let through = in_own_namespaces("-rm", &mount);
+    if !may(&through, "a private host name") {
+        return;
+    }
+    let join = joining(&cluster, 0, &address.to_string());
+    let mut command = Command::new(through[0]);
+    command.args(&through[1..]).arg(join.get_program()).args(join.get_args());
+    command.args(["--advertise", &format!("{name}:{}", address.port())]);
+    command.current_dir(cluster.directory.path());
+
+    let _new = Process::spawn(command.stderr(open_log(cluster.directory.path(), "new")));
+
+    wait_until("the new replica warns or joins", || {
+        let log = fs::read_to_string(cluster.file("new.log")).unwrap();
+        log.contains("can resolve this name") || log.contains("has joined")
+    });
+    assert_eq!(group_at(&cluster, &cluster.config.replicas[0]).unwrap().epoch, 0);
+}
+
+#[test]
+fn replica_joins_under_a_host_name() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    let address = free_address();
+    let name = address.replace("127.0.0.1", "localhost");
+    assert_ne!(name, address);
+
+    let _new = spawn(joining(&cluster, 0, &address).args(["--advertise", &name]));
+
+    wait_until("the name is that of a member", || {
+        group_at(&cluster, &address).is_some_and(|group| group.find(&name).is_some())
+    });
+}
+
 #[test]
 fn wrong_arguments_of_a_new_replica_are_explained() {
     let mut cluster = Cluster::start::<OrSet>(3, 0);

@@ -10,9 +10,9 @@ use crate::{
     protocol::{
         Gossip, Group, GroupAction, GroupCommand, MemberName, Objection, ReplicaId, Service,
     },
-    wire::{GroupReply, GroupRequest, Packet},
+    wire::{GroupReply, GroupRequest, NameProbe, Packet},
 };
-use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 use tracing::{info, warn};
 
 /// How often a request is repeated.
@@ -20,6 +20,10 @@ const ASK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a majority may take to reach the address, while the reader itself hears the members.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a majority may take to reach a host name. Name servers can remember for half a minute that a new
+/// name did not exist, as in Kubernetes.
+const NAME_PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a reader waits for the entry of a lost member, before it takes another one.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,8 +39,6 @@ const WARN_INTERVAL: Duration = Duration::from_secs(30);
 pub struct Applicant {
     /// The address at which members and clients will reach it: `host:port`.
     pub address: String,
-    /// The same address, after the lookup of its name.
-    pub socket: SocketAddr,
     /// The random number of its data directory.
     pub directory: u32,
     /// The name or the address of a lost member, which is removed first.
@@ -51,6 +53,7 @@ pub(in crate::host) struct Joining {
     /// The members that have reached the address, and the time of the first probe.
     reached_by: BTreeSet<ReplicaId>,
     probed_at: Option<Duration>,
+    has_warned_of_name: bool,
     /// When the reader began to wait for the closing of an entry.
     open_since: Option<Duration>,
     /// When a member has said first and last that the member to replace answers.
@@ -67,6 +70,7 @@ impl Joining {
             ask_at: now,
             reached_by: BTreeSet::new(),
             probed_at: None,
+            has_warned_of_name: false,
             open_since: None,
             not_lost: None,
             warned: None,
@@ -106,7 +110,7 @@ impl Joining {
             return Ok(());
         }
         let group = machine.node().group(machine.replica());
-        let Applicant { address, socket, directory, .. } = self.applicant.clone();
+        let Applicant { address, directory, .. } = self.applicant.clone();
         if group.owner_of(directory).is_some() {
             return Ok(());
         }
@@ -130,14 +134,8 @@ impl Joining {
             // Otherwise each timestamp would get a further entry.
         } else if self.is_reached(&group) {
             submit(GroupAction::Join { address, directory });
-        } else if now >= *self.probed_at.get_or_insert(now) + PROBE_TIMEOUT {
-            let silent = group.members().filter(|(name, _)| !self.reached_by.contains(&name.id));
-            return Err(HostError::Unreached {
-                address,
-                by: silent.map(|(name, _)| name).collect(),
-            });
         } else {
-            let probe = GroupRequest::Probe { at: socket, directory };
+            let probe = self.next_probe(now, &group)?;
             following.send_to_all(&Packet::GroupRequest(probe), outbox);
         }
         Ok(())
@@ -166,6 +164,29 @@ impl Joining {
         }
     }
 
+    /// Returns the request for a further probe. Errors: the members have had enough time.
+    fn next_probe(&mut self, now: Duration, group: &Group) -> Result<GroupRequest, HostError> {
+        let Applicant { address, directory, .. } = self.applicant.clone();
+        let waited = now.saturating_sub(*self.probed_at.get_or_insert(now));
+        let members = group.members().map(|(name, _)| name);
+        let silent: Vec<_> = members.filter(|name| !self.reached_by.contains(&name.id)).collect();
+        match address.parse() {
+            Ok(at) if waited < PROBE_TIMEOUT => Ok(GroupRequest::Probe { at, directory }),
+            // Each member looks a name up itself, because it can have another meaning there, or none.
+            Err(_) if waited < NAME_PROBE_TIMEOUT => {
+                if waited >= PROBE_TIMEOUT && !self.has_warned_of_name {
+                    self.has_warned_of_name = true;
+                    warn!(
+                        "new replica: waits, because the members {silent:?} do not reach {address}. Check \
+                         that they can resolve this name"
+                    );
+                }
+                Ok(GroupRequest::ProbeName(NameProbe { name: address, directory }))
+            }
+            Ok(_) | Err(_) => Err(HostError::Unreached { address, by: silent }),
+        }
+    }
+
     fn is_reached(&self, group: &Group) -> bool {
         let reached = group.members().filter(|(name, _)| self.reached_by.contains(&name.id));
         2 * reached.count() > group.members().count()
@@ -186,5 +207,24 @@ impl Joining {
             return Err(HostError::NoSuchMember(text.clone()));
         }
         Ok(group.find(text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::Membership;
+
+    #[test]
+    fn name_is_probed_longer_than_an_address() {
+        let group = Group::founding(Membership::of(1), &["rm0:7400".into()]);
+
+        let seconds = ["10.0.0.1:7400", "new:7400"].map(|address| {
+            let applicant = Applicant { address: address.into(), directory: 1, replacing: None };
+            let mut joining = Joining::new(applicant, Duration::ZERO);
+            (0..100).find(|now| joining.next_probe(Duration::from_secs(*now), &group).is_err())
+        });
+
+        assert_eq!(seconds, [Some(10), Some(60)]);
     }
 }

@@ -75,8 +75,9 @@ impl World {
             Action::JoinWithWrongAddress => {
                 self.add_applicant(None, None);
                 if let Some(applicant) = &mut self.processes[next].applicant {
-                    applicant.socket.set_ip([10, 9, 9, 9].into());
-                    applicant.address = applicant.socket.to_string();
+                    let (_, port) =
+                        applicant.address.rsplit_once(':').expect("an address has a port");
+                    applicant.address = format!("10.9.9.9:{port}");
                 }
             }
             Action::Replace(old) => self.add_applicant(None, self.name_of(old)),
@@ -131,7 +132,6 @@ impl World {
         let process = &mut self.processes[index];
         process.applicant = Some(Applicant {
             address: process.address.to_string(),
-            socket: process.address,
             directory: process.directory,
             replacing: replacing.map(|name| name.to_string()),
         });

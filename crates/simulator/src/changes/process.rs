@@ -101,7 +101,9 @@ impl Process {
 
     /// Returns whether the process wants to join with an address at which nobody listens.
     pub(super) fn is_misplaced(&self) -> bool {
-        self.applicant.as_ref().is_some_and(|applicant| applicant.socket != self.address)
+        self.applicant
+            .as_ref()
+            .is_some_and(|applicant| applicant.address.parse() != Ok(self.address))
     }
 
     /// Opens the host. A reader begins with the members in `group`.
