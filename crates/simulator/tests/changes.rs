@@ -255,11 +255,12 @@ fn run_with_changes_depends_on_its_plan_alone() {
 }
 
 /// In 145 and 1104, an empty founder has waited for a removed one. In 270, a removed member has got the
-/// gossip for a later one at its address. In 6378, the last acknowledgement comes late.
+/// gossip for a later one at its address. In 6378, the last acknowledgement comes late. In 11690, a reader
+/// keeps more identifiers than the members.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn seeds_of_earlier_failures_pass() {
-    for seed in [145, 270, 1_104, 6_378] {
+    for seed in [145, 270, 1_104, 6_378, 11_690] {
         let end = changes::run(seed, changes::settings(seed), &STANDARD, false).end;
 
         assert_eq!(end, End::Passed, "seed {seed}");

@@ -306,6 +306,9 @@ impl World {
             let mut peers =
                 self.group().members().map(|(name, _)| name.id).filter(|id| *id != node.id);
             let is_current = replica.epoch() == self.group().epoch;
+            // A reader can keep identifiers that all members have forgotten, and cannot end their period.
+            let awaits_period = !is_member
+                && replica.kept_periods().all(|period| self.group().is_live(node.rules(), period));
             vec![
                 (!self.is_applying(index), "every join ends"),
                 (!is_member || process.name == self.name_of(index), "a former member ends"),
@@ -317,7 +320,9 @@ impl World {
                 (replica.value() == first.value(), "all replicas have equal values"),
                 (replica.log_len() == 0, "all logs drain"),
                 (
-                    self.settings.backlog == 0 || replica.recently_executed_count() < 2,
+                    self.settings.backlog == 0
+                        || replica.recently_executed_count() < 2
+                        || awaits_period,
                     "the identifiers of old sessions expire",
                 ),
                 (
