@@ -116,6 +116,10 @@ impl<'a, S: Service> NotificationBuilder<'a, S> {
         };
         let after = self.after(&place.ts);
         let all = match &*after {
+            // The replica never reaches an entry that only the members before a recovery knew.
+            After::NotYet if self.rules.must_start_over(self.queue.has_lost(&place.ts)) => {
+                return self.state(NotificationKind::TooOld, query);
+            }
             After::NotYet => return Due::Wait,
             After::TooOld => return self.state(NotificationKind::TooOld, query),
             After::Updates(all) => all,

@@ -250,16 +250,19 @@ mod tests {
         super::tests::{CALLS, Counted, Replica as Harness},
         *,
     };
-    use crate::protocol::{Change, Gap, ReplicaId, Sender, Serial, rules::STANDARD};
+    use crate::protocol::{Change, Gap, Group, ReplicaId, Sender, Serial, rules::STANDARD};
     use std::net::SocketAddr;
 
     /// Sends the poll of a client that watches its own number, and has seen this many updates.
     fn poll(replica: &mut Harness, client: u64, seen: u64) {
+        poll_at(replica, client, Timestamp::from_iter([seen]));
+    }
+
+    fn poll_at(replica: &mut Harness, client: u64, ts: Timestamp) {
         let id =
             RequestId { front_end: ClientId(client), serial: Serial { incarnation: 0, number: 1 } };
         let types = ServiceTypes { version: 1, fingerprint: 0 };
         let query = encoding::encode::<Counted, _>(&client.to_string()).unwrap();
-        let ts = Timestamp::from_iter([seen]);
         let poll = Poll { id, types, ts, answer: Some(0), proof: 0, query };
         let from = SocketAddr::from(([10, 0, 0, 1], 1)).into();
         let sender = Sender::FrontEnd(id.front_end);
@@ -318,6 +321,22 @@ mod tests {
         let mut state = Replica::empty(1);
         let gap = Gap { origin: ReplicaId(0), last: 0, end: 100 };
         state.commit(&STANDARD, &Change::PassGap { gap });
+        replica.subscribers.on_gap(&state);
+        replica.publish();
+
+        assert_eq!(replies(&mut replica), [(7, NotificationKind::TooOld)]);
+    }
+
+    #[test]
+    fn poll_with_a_lost_entry_starts_over() {
+        let mut replica = Harness::new();
+        poll_at(&mut replica, 7, Timestamp::from_iter([0, 1]));
+        poll_at(&mut replica, 8, Timestamp::from_iter([0, 101]));
+
+        let mut state = Replica::empty(1);
+        let founders = Group::founding(replica.codec.membership, &["rm0:7400".into()]);
+        let group = Group { epoch: 1, floor: 100, ..founders }.into();
+        state.commit(&STANDARD, &Change::Enter { group, is_member: true });
         replica.subscribers.on_gap(&state);
         replica.publish();
 
