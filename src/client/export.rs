@@ -22,10 +22,15 @@ pub enum ExportError {
     Request(#[from] ClientError),
     /// The concurrent texts or bytes of this key together exceed the size of an answer.
     #[error(
-        "the concurrent values of key {0:?} do not fit into one answer. Replace them with a write from a \
-         new session, or raise `value_bytes_max`"
+        "the concurrent values of key {key:?} have {bytes} bytes, which do not fit into one answer. Replace \
+         them with a write from a new session, or raise `value_bytes_max` above a quarter of this size"
     )]
-    KeyTooLarge(String),
+    KeyTooLarge {
+        /// The key.
+        key: String,
+        /// The size of the answer with all its values, in bytes.
+        bytes: u64,
+    },
     /// The output cannot be written.
     #[error("cannot write the export: {0}")]
     Output(#[from] io::Error),
@@ -121,7 +126,9 @@ impl Export {
     /// Returns the error of the export after [`Export::query`] has failed.
     fn explain(&self, error: ClientError) -> ExportError {
         match (error, self.key()) {
-            (ClientError::AnswerTooLarge { .. }, Some(key)) => ExportError::KeyTooLarge(key.into()),
+            (ClientError::AnswerTooLarge { bytes }, Some(key)) => {
+                ExportError::KeyTooLarge { key: key.into(), bytes }
+            }
             (error, _) => error.into(),
         }
     }

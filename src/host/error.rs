@@ -69,7 +69,7 @@ pub enum HostError {
     /// No majority of the members has reached the address of a new replica.
     #[error(
         "the members {by:?} do not reach this replica at {address}, so it has not joined. Check that they \
-         run, and correct --listen or --advertise. The members have not changed"
+         run and can resolve this address, and correct --listen or --advertise"
     )]
     Unreached {
         /// The address.

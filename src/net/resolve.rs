@@ -308,6 +308,6 @@ mod tests {
         }
 
         let running: Vec<_> = lookups.running.iter().map(|(probe, _)| probe.directory).collect();
-        assert_eq!(running, Vec::from_iter(0..PROBE_LOOKUPS_MAX as u32));
+        assert_eq!(running, Vec::from_iter((0..).take(PROBE_LOOKUPS_MAX)));
     }
 }

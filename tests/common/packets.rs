@@ -10,9 +10,9 @@ use chinwag::{
     services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
     wire::{
         COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, DurabilityLevel,
-        GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NoDigest, Packet, PanicReport,
-        PeerLink, PeerReport, Poll, Rejection, RestoreOffer, Status, TRANSFER_ID_BYTES,
-        ValueReport,
+        GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NameProbe, NoDigest, Packet,
+        PanicReport, PeerLink, PeerReport, Poll, Rejection, RestoreOffer, Status,
+        TRANSFER_ID_BYTES, ValueReport,
     },
 };
 use proptest::{collection::vec, prelude::*};
@@ -291,6 +291,9 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
             command().prop_map(|command| Packet::GroupRequest(GroupRequest::Submit(command))),
             any::<u32>()
                 .prop_map(|directory| Packet::GroupReply(GroupReply::Reached { directory })),
+            ("[a-z]{1,60}:7400", any::<u32>()).prop_map(|(name, directory)| {
+                Packet::GroupRequest(GroupRequest::ProbeName(NameProbe { name, directory }))
+            }),
             Just(Packet::OfferRequest),
         ],
         (instance(), any::<Option<(u32, u16)>>()).prop_map(|(to, other)| Packet::Rejected {

@@ -220,7 +220,8 @@ fn replica_joins_under_a_host_name() {
     let _new = spawn(joining(&cluster, 0, &address).args(["--advertise", &name]));
 
     wait_until("the name is that of a member", || {
-        group_at(&cluster, &address).is_some_and(|group| group.find(&name).is_some())
+        group_at(&cluster, &cluster.config.replicas[0])
+            .is_some_and(|group| group.find(&name).is_some())
     });
 }
 

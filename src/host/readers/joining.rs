@@ -178,7 +178,7 @@ impl Joining {
                     self.has_warned_of_name = true;
                     warn!(
                         "new replica: waits, because the members {silent:?} do not reach {address}. Check \
-                         that they can resolve this name"
+                         the port, and that they can resolve this name"
                     );
                 }
                 Ok(GroupRequest::ProbeName(NameProbe { name: address, directory }))

@@ -245,7 +245,7 @@ fn export_names_a_key_with_too_many_values() {
     let parts = mounted.parts(mounted.ask("GET", "/v1/export", Body::empty()));
     cluster.ask(0, "PUT kv/b", &[], "new");
 
-    assert!(matches!(&error, crate::ExportError::KeyTooLarge(key) if key == "b"), "{error}");
+    assert!(matches!(&error, crate::ExportError::KeyTooLarge { key, .. } if key == "b"), "{error}");
     assert!(parts[1]["message"].as_str().unwrap().starts_with("key \"b\": "), "{parts:?}");
     assert_eq!(export(&cluster), line("a", "small") + &line("b", "new"));
 }
