@@ -313,7 +313,7 @@ fn copied_directory_does_not_serve_beside_the_original() {
     client.update(1).unwrap();
     cluster.wait_until_all_agree::<Counter>();
     let at = |name: &str| cluster.directory.path().join(name);
-    copy_directory(&at("rm1"), &at("copy"));
+    cluster.snapshot(1, &at("copy"));
     let listen = net::free_addresses(1).unwrap()[0];
     let config = fs::read_to_string(cluster.path(1)).unwrap();
     let moved = format!("data_dir = \"copy\"\nlisten = \"{listen}\"");

@@ -246,7 +246,7 @@ fn copy_of_a_live_directory_seeds_a_different_cluster() {
     let cluster = Cluster::start::<Counter>(3, 0);
     text(&run(&cluster, &["update", "--config", "rm0.toml", "--replica", "0", "add", "7"]));
     let copy = cluster.directory.path().join("copy");
-    super::copy_directory(&data_dir(&cluster, 0), &copy);
+    cluster.snapshot(0, &copy);
 
     let replicas = vec![chinwag::net::free_addresses(1).unwrap()[0].to_string()];
     let mut own = Config::read(cluster.path(0)).unwrap();

@@ -4,7 +4,7 @@ use chinwag::{
     Client, Config, ReplicaId, Route, Server, ServerError, Service, config::ReplicaConfig, net,
     storage::DurabilityConfig, wire::Status,
 };
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::Value;
 use std::{
     collections::BTreeMap,
@@ -219,6 +219,15 @@ impl Cluster {
         drop(self.processes.remove(&id).unwrap());
     }
 
+    /// Copies the data directory of a running replica at one moment, like a snapshot of its volume.
+    pub fn snapshot(&self, id: u16, to: &Path) {
+        let process = &self.processes[&id];
+        process.signal(Signal::STOP);
+        waitpid(Some(Pid::from_child(&process.0)), WaitOptions::UNTRACED).unwrap();
+        copy_directory(&self.file(&format!("rm{id}")), to);
+        process.signal(Signal::CONT);
+    }
+
     /// Sends SIGTERM, and waits until the replica ends.
     pub fn terminate(&mut self, id: u16) -> ExitStatus {
         self.processes.remove(&id).unwrap().terminate()
@@ -318,7 +327,7 @@ pub fn text(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap().trim().to_string()
 }
 
-/// Copies a directory with all its content.
+/// Copies a directory with all its content. No process may change it meanwhile.
 pub fn copy_directory(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
 }
