@@ -215,7 +215,7 @@ impl Network {
     /// Runs until each member has been compared with the next one again.
     #[track_caller]
     fn audit(&mut self) {
-        let count = |network: &Self, id| network.comparisons(id, (id + 1) % network.group.writable);
+        let count = |network: &Self, id| network.comparisons(id, (id + 1) % network.group.replicas);
         let before: Vec<_> = self.hosts.keys().map(|id| count(self, *id)).collect();
         self.run_until(|network| (0..).zip(&before).all(|(id, known)| count(network, id) > *known));
     }

@@ -16,7 +16,7 @@ use chinwag::{
 };
 use std::{net::SocketAddr, time::Duration};
 
-const GROUP: Membership = Membership::of(2).and_read_only(1);
+const GROUP: Membership = Membership::of(3);
 
 type OnDisk = FileStorage<FaultyDisk>;
 type DiskHost = Host<Counter, OnDisk, Counters>;

@@ -120,7 +120,6 @@ fn sample_contains_every_kind_of_input_and_state() {
         count("forgotten", replica.value().0.len() > replica.executed_count());
         count("waiting", !before.waiting.is_empty());
         count("owed", before.pending_acks.contains(&true));
-        count("read-only", !manager.membership.is_writable(manager.id));
         count("an entry has no member", manager.membership.absent > 0);
         let kind = match &act {
             Act::StartAgain => "start",
@@ -131,7 +130,7 @@ fn sample_contains_every_kind_of_input_and_state() {
     }
     let rare = seen.iter().filter(|(_, count)| **count < CASES / 40);
     assert_eq!(rare.count(), 0, "{seen:?}");
-    assert_eq!(seen.len(), 13, "{seen:?}");
+    assert_eq!(seen.len(), 12, "{seen:?}");
 }
 
 #[test]

@@ -210,13 +210,13 @@ fn format_of_version_7_is_unchanged() {
 fn directory_of_a_later_version_is_rejected_unchanged() {
     let (directory, _) = directory_with(&[b"one"]);
     let identity = directory.path().join("identity");
-    let later = fs::read_to_string(&identity).unwrap().replace("format = 7", "format = 8");
+    let later = fs::read_to_string(&identity).unwrap().replace("format = 8", "format = 9");
     fs::write(&identity, &later).unwrap();
     let journal = fs::read(directory.path().join("journal.1")).unwrap();
 
     let refused = open(directory.path()).unwrap_err().to_string();
     let both =
-        "written in format 8, and this program reads format 7 only. Use the program that wrote";
+        "written in format 9, and this program reads format 8 only. Use the program that wrote";
     assert!(refused.contains("identity") && refused.contains(both), "{refused}");
     assert_eq!(fs::read_to_string(&identity).unwrap(), later);
     assert_eq!(fs::read(directory.path().join("journal.1")).unwrap(), journal);
@@ -224,7 +224,7 @@ fn directory_of_a_later_version_is_rejected_unchanged() {
 
 // ---- storage with a host ----
 
-const GROUP: Membership = Membership::of(2).and_read_only(1);
+const GROUP: Membership = Membership::of(3);
 
 fn open_host<D: Storage>(id: u16, storage: D) -> Host<Counter, D, Counters> {
     let mut host = hosts::open(hosts::config(id, GROUP), storage, Duration::ZERO);

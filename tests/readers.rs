@@ -165,6 +165,7 @@ fn is_chunk(bytes: &[u8]) -> bool {
     matches!(codec(GROUP).decode::<Counter>(bytes).unwrap().1, Packet::SnapshotChunk(_))
 }
 
+/// Statement 47 of `docs/protocol.md`.
 #[test]
 fn reader_needs_one_copy_and_then_only_records() {
     let mut network = Network::new(RECENT_BYTES_MAX, 0);
@@ -176,6 +177,7 @@ fn reader_needs_one_copy_and_then_only_records() {
     assert_eq!((status.log, status.recovering), (0, false));
 }
 
+/// Statement 47 of `docs/protocol.md`: the rejection of an update.
 #[test]
 fn reader_refuses_updates() {
     let mut network = Network::new(RECENT_BYTES_MAX, 0);

@@ -165,7 +165,7 @@ fn invalid_scenario_is_rejected_with_its_line() {
         ("gossip 0 -> 0", "line 1: gossip 0 -> 0: a replica does not gossip to itself"),
         ("client c at 0\ngossip 0 -> 5", "line 2: gossip 0 -> 5: there is no \"5\""),
         ("start 0", "line 1: start 0: rm0 is up or down already"),
-        ("replicas 0", "line 1: replicas 0: at least one writable replica"),
+        ("replicas 0", "line 1: replicas 0: at least one replica"),
         ("client c at 0 copies 0", "line 1: client c at 0 copies 0: at least one copy"),
         ("client c at 0\nclient c at 1", "line 2: client c at 1: there is a \"c\" already"),
         ("client rm1 at 0", "line 1: client rm1 at 0: there is a \"rm1\" already"),

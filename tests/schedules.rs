@@ -5,17 +5,17 @@
 //! `PROPTEST_CASES=20000 cargo test --release --test library schedules`.
 
 use crate::common::{Cluster, ClusterExt, Ghost, rules};
-use chinwag::{ReplicaId, protocol::Sender};
+use chinwag::protocol::Sender;
 use chinwag_models::test_cluster::{Setting, Step};
 use proptest::prelude::*;
 
 fn setting() -> impl Strategy<Value = Setting> {
-    let membership = (2..=4u16, 0..=2u16, 1..=3usize, 1..=2u16);
+    let membership = (2..=4u16, 1..=3usize, 1..=2u16);
     let ways = (0..=3u32, any::<bool>(), any::<bool>(), any::<bool>());
-    (membership, ways).prop_map(|((writable, read_only, clients, copies), ways)| {
+    (membership, ways).prop_map(|((replicas, clients, copies), ways)| {
         let (batch, pulls, ring, relays) = ways;
         let relays = relays || ring;
-        Setting { writable, read_only, clients, copies, batch, pulls, ring, relays, first_count: 0 }
+        Setting { replicas, clients, copies, batch, pulls, ring, relays, first_count: 0 }
     })
 }
 
@@ -44,12 +44,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 fn build(setting: &Setting) -> Cluster {
     let membership = setting.membership();
-    Cluster::with_setting(setting, rules(), Ghost::new(membership), |node| {
-        if setting.relays && !membership.is_writable(node.id) {
-            // This replica must ask for the tables that the others relay.
-            node.partners = vec![ReplicaId(0)];
-        }
-    })
+    Cluster::with_setting(setting, rules(), Ghost::new(membership), |_| ())
 }
 
 /// Restarts all replicas, ends all faults, and fires timers.

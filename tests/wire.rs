@@ -235,7 +235,7 @@ fn impossible_records_are_rejected() {
 #[test]
 fn table_beyond_the_timestamp_of_its_sender_is_rejected() {
     let ts = Timestamp::from_iter([2, 0, 0]);
-    let mut table = vec![ts.clone(); 4];
+    let mut table = vec![ts.clone(); 3];
     let read = |table| {
         let gossip = Gossip::<Store> {
             log: Vec::new(),
@@ -250,7 +250,7 @@ fn table_beyond_the_timestamp_of_its_sender_is_rejected() {
         codec().decode::<Store>(&bytes).map(|_| ())
     };
     assert_eq!(read(table.clone()), Ok(()));
-    table[3].set(ReplicaId(2), 1);
+    table[2].set(ReplicaId(2), 1);
     assert_eq!(read(table), Err(DecodeError::Table));
 }
 
@@ -293,7 +293,7 @@ fn wire_format_is_unchanged() {
     };
     assert_eq!(
         hex(Sender::Replica(ReplicaId(1)), &Packet::Message(Message::Gossip(gossip))),
-        "43574605da0aa6bab6df18700001010001030003400107000100000000016b027676f0000200016b00f000030001\
+        "43574605dd0aa6bab6df18700001010001030003400107000100000000016b027676f0000200016b00f000030001\
          6b017600000000000000000000"
     );
 }

@@ -161,41 +161,6 @@ pub const CATALOGUE: &[Model] = &[
         ..DEFAULTS
     },
     Model {
-        name: "read-only",
-        purpose: "a read-only replica, for which the others wait before they discard records",
-        read_only: 1,
-        scripts: &["uq", "q"],
-        expected_size: (55_133, 20),
-        ..DEFAULTS
-    },
-    Model {
-        name: "read-only-crash",
-        purpose: "a read-only replica that can crash at any point, any number of times",
-        read_only: 1,
-        scripts: &["uq"],
-        crashes: &[0, 0, UNLIMITED],
-        expected_size: (326_299, 31),
-        ..DEFAULTS
-    },
-    Model {
-        name: "read-only-loss",
-        purpose: "a read-only replica and loss",
-        read_only: 1,
-        scripts: &["u"],
-        network: NetworkModel::Lossy,
-        expected_size: (159_464, 24),
-        ..DEFAULTS
-    },
-    Model {
-        name: "read-only-refusal",
-        purpose: "a client that first sends an update to a read-only replica",
-        read_only: 1,
-        scripts: &["uq"],
-        replica_choice: ReplicaChoice::Home(&[2]),
-        expected_size: (2_059, 20),
-        ..DEFAULTS
-    },
-    Model {
         name: "forged-timestamp",
         purpose: "a client that claims to have seen an update that does not exist",
         scripts: &["u", "u"],
@@ -226,7 +191,7 @@ pub const CATALOGUE: &[Model] = &[
     Model {
         name: "ring",
         purpose: "three replicas that send gossip only to the next one",
-        writable: 3,
+        replicas: 3,
         scripts: &["uu"],
         replica_choice: ReplicaChoice::Home(&[0]),
         links: Links::Ring,
@@ -236,7 +201,7 @@ pub const CATALOGUE: &[Model] = &[
     Model {
         name: "partition",
         purpose: "a partition in which one replica receives effects before their causes",
-        writable: 3,
+        replicas: 3,
         scripts: &["uuu", "u"],
         links: Links::Only(&[(0, 1), (2, 1)]),
         eager: true,
@@ -246,7 +211,7 @@ pub const CATALOGUE: &[Model] = &[
     Model {
         name: "fragments-two-routes",
         purpose: "three replicas, with fragments that overtake each other on two routes",
-        writable: 3,
+        replicas: 3,
         scripts: &["uu"],
         replica_choice: ReplicaChoice::Route(&[&[1, 0]]),
         links: Links::Only(&[(0, 1), (1, 2), (2, 0), (0, 2)]),
@@ -320,12 +285,12 @@ pub const CATALOGUE: &[Model] = &[
     absences::PERIODS_FORCED,
     readers::ANY_MEMBER,
     readers::SENT_TWICE,
+    readers::REFUSAL,
     readers::CRASH,
     readers::OPEN_VOTE,
     handshake::CRASH,
     handshake::OLD_COPY,
     handshake::OLD_VOTES,
-    handshake::READ_ONLY,
     handshake::TWO_PEERS,
     corner_cases::LIMIT_UPDATES,
     corner_cases::LIMIT_BACKLOG,
@@ -337,8 +302,6 @@ pub const CATALOGUE: &[Model] = &[
     corner_cases::LONG_TIMESTAMPS,
     corner_cases::GOSSIP_FAN_OUT,
     corner_cases::SINGLE_REPLICA,
-    corner_cases::READ_ONLY_RETRY,
-    corner_cases::TWO_READ_ONLY,
     corner_cases::RING_FRAGMENTS,
     corner_cases::BLOCKED_UPDATE,
     corner_cases::BLOCKED_QUERY,
@@ -423,7 +386,7 @@ pub const CATALOGUE: &[Model] = &[
     Model {
         name: "mesh",
         purpose: "three replicas that all exchange gossip, and two clients that can use any",
-        writable: 3,
+        replicas: 3,
         scripts: &["u", "u"],
         eager: true,
         expected_size: (7_562_041, 34),
@@ -432,7 +395,7 @@ pub const CATALOGUE: &[Model] = &[
     Model {
         name: "mesh-all-faults",
         purpose: "three replicas and three clients, with repeated requests, loss and a crash",
-        writable: 3,
+        replicas: 3,
         scripts: &["uq", "q", "q"],
         network: NetworkModel::DuplicatesToSameReplica,
         crashes: &[1],
@@ -443,7 +406,7 @@ pub const CATALOGUE: &[Model] = &[
     Model {
         name: "mesh-late-duplicates",
         purpose: "three replicas with repeated requests, also after records are discarded",
-        writable: 3,
+        replicas: 3,
         scripts: &["uu"],
         network: NetworkModel::DuplicatesToSameReplica,
         tracks_late_duplicates: true,
@@ -454,7 +417,7 @@ pub const CATALOGUE: &[Model] = &[
     Model {
         name: "mesh-sent-twice",
         purpose: "three replicas, an update that is sent to any two, and a client that reads from any",
-        writable: 3,
+        replicas: 3,
         scripts: &["u", "q"],
         network: NetworkModel::CountsCopies,
         copies: 2,
@@ -465,7 +428,7 @@ pub const CATALOGUE: &[Model] = &[
     Model {
         name: "mesh-sent-twice-crash",
         purpose: "three replicas, an update that is sent to any two, and a crash at any point",
-        writable: 3,
+        replicas: 3,
         scripts: &["u"],
         network: NetworkModel::CountsCopies,
         copies: 2,

@@ -128,10 +128,8 @@ pub struct Model {
     pub name: &'static str,
     /// Why the model is in the catalogue.
     pub purpose: &'static str,
-    /// Replicas that take updates.
-    pub writable: u16,
-    /// Read-only replicas.
-    pub read_only: u16,
+    /// The number of founding members.
+    pub replicas: u16,
     /// Whether a reader follows the replicas. It has the next number.
     pub has_reader: bool,
     /// The requests of each client: `u` update, `i` independent update, `q` query, `a` query without
@@ -221,8 +219,7 @@ pub struct Model {
 pub const DEFAULTS: Model = Model {
     name: "",
     purpose: "",
-    writable: 2,
-    read_only: 0,
+    replicas: 2,
     has_reader: false,
     scripts: &[],
     replica_choice: ReplicaChoice::Any,
@@ -329,18 +326,17 @@ impl Model {
 
     /// Returns the members of the cluster.
     pub fn membership(&self) -> Membership {
-        let writable = self.writable;
-        let replicas = self.writable + self.read_only;
         let absent = self.absent.iter().fold(0, |bits, entry| bits | 1 << entry);
-        Membership { writable, replicas, absent, lost: 0 }
+        Membership { replicas: self.replicas, absent, lost: 0 }
     }
 
     /// Returns the replicas that the clients know: the members, the reader, and the new replicas.
     pub fn membership_with_reader(&self) -> Membership {
-        let membership = self.membership().and_read_only(self.has_reader.into());
+        let membership = self.membership();
+        let replicas = membership.replicas + u16::from(self.has_reader);
         match self.changes.joins() {
-            0 => membership,
-            joins => Membership::of(membership.replicas + joins),
+            0 => Membership { replicas, ..membership },
+            joins => Membership::of(replicas + joins),
         }
     }
 
@@ -409,8 +405,8 @@ impl Model {
         let is_reader = id.0 >= membership.replicas;
         let mut node =
             ReplicaManager::new(if is_reader { ReplicaId::READER } else { id }, membership);
-        if self.links == Links::Ring && self.membership().is_writable(id) {
-            node.partners = vec![ReplicaId((id.0 + 1) % self.writable)];
+        if self.links == Links::Ring && !is_reader {
+            node.partners = vec![ReplicaId((id.0 + 1) % self.replicas)];
             node.relays = true;
         }
         if let Links::Only(links) = self.links {
@@ -467,7 +463,7 @@ impl Model {
         let seen = if lies {
             self.membership().zero().with(ReplicaId(0), 1)
         } else {
-            Timestamp::zero(self.writable.into())
+            Timestamp::zero(self.replicas.into())
         };
         let route = match self.replica_choice {
             ReplicaChoice::Route(routes) => Some(routes[index]),
@@ -492,8 +488,7 @@ impl Model {
     /// May replies that are waited for be delivered at once? Only where a request has one copy: else the
     /// order of two replies matters, and the reduction hides violations (`tests/reductions.rs` shows one).
     pub fn may_be_eager(&self) -> bool {
-        let one_copy =
-            self.copies == 1 && self.retries == 0 && self.restarts == 0 && self.read_only == 0;
+        let one_copy = self.copies == 1 && self.retries == 0 && self.restarts == 0;
         one_copy
             && !self.has_reader
             && self.changes.is_empty()

@@ -150,8 +150,8 @@ pub const BUGS: &[Bug] = bugs! {
         { repeat: |k| if k.finished { Repeat::Silence } else { Repeat::Value } } => killed("late-duplicates", "a reply covers every record of its update");
     "accepts any dependencies", "clients are honest",
         { is_plausible: |_, _, _| true } => killed("forged-timestamp", "an update's timestamp is its dependencies plus itself");
-    "accepts updates although read-only", "it is a replica like the others",
-        { own_entry: |me, writable| Some(ReplicaId(me.0 % writable)) } => killed("read-only-refusal", "a read-only replica records no updates");
+    "accepts updates as a reader", "it is a replica like the others",
+        { own_entry: |me, entries| Some(ReplicaId(me.0 % entries)) } => killed("reader-refusal", "a reader records no updates");
     "omits dependencies from a timestamp", "the record carries prev anyway",
         { stamp: |prev, me, seq, _| Timestamp::zero(prev.len()).with(me, seq) } => killed("counter", "an update's timestamp is its dependencies plus itself");
     "stamps with the replica timestamp", "the timestamp shows all that the replica knows",
@@ -453,7 +453,7 @@ pub const BUGS: &[Bug] = bugs! {
     "ignores the barriers of its peers", "the request to raise them was sent",
         { is_barrier_complete: |_, _| true } => killed("interest-retry", "an immediate update is proposed after all barriers are raised");
     "replies before all have applied", "a majority has accepted the update",
-        { is_everywhere: |_, _| true } => killed("interest-retry", "the reply to an immediate update waits for all writable replicas");
+        { is_everywhere: |_, _| true } => killed("interest-retry", "the reply to an immediate update waits for all members");
 
     // ---- subscriptions and settled updates ----
     "continues a subscription at any replica", "every replica has a feed",
@@ -479,7 +479,7 @@ pub const BUGS: &[Bug] = bugs! {
     "sends before it is durable", "the disk is slow",
         {} on DriverMutation::SendsBeforeSync => killed("crash", "nothing is sent before it is durable");
     "never starts timers", "a message was sent, so a reply will come",
-        {} on DriverMutation::Drops(EffectKind::Timers) => killed("read-only-refusal", "a timer runs for each peer and each open request");
+        {} on DriverMutation::Drops(EffectKind::Timers) => killed("monotonic-reads", "a timer runs for each peer and each open request");
     "reports no replies to its caller", "the session's timestamp says it",
         {} on DriverMutation::Drops(EffectKind::Reports) => killed("monotonic-reads", "a client gets each reply once");
     "does not report lost state", "it catches up",

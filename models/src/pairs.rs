@@ -62,10 +62,9 @@ pub const FEATURES: &[Feature] = &[
     requests("dependent-forced", &["uf"]),
     requests("immediate", &["m", "u"]),
     requests("two-immediate", &["m", "m"]),
-    setting("one-replica", &["uq"], |m| m.writable = 1),
-    setting("three-replicas", &["u"], |m| m.writable = 3),
-    setting("ring", &["u"], |m| { m.writable = 3; m.links = Links::Ring }),
-    setting("read-only", &["uq"], |m| m.read_only = 1),
+    setting("one-replica", &["uq"], |m| m.replicas = 1),
+    setting("three-replicas", &["u"], |m| m.replicas = 3),
+    setting("ring", &["u"], |m| { m.replicas = 3; m.links = Links::Ring }),
     setting("reader", &["uq"], |m| m.has_reader = true),
     setting("join", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Join.at(0)])),
     setting("leave", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Leave(0).at(0)])),
@@ -73,7 +72,7 @@ pub const FEATURES: &[Feature] = &[
     setting("recover", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Recover(&[1]).at(1)])),
     setting("copy", &["uq"], |m| m.changes = m.changes.and(&RENEWAL).with_trims(&[0]).with_repairs(&[(1, 0)])),
     setting("periods", &["uu"], |m| m.changes = m.changes.and(&TWO_PERIODS)),
-    setting("outage", &["f"], |m| { m.writable = 3; m.outage = &[0]; m.late_gossip = true }),
+    setting("outage", &["f"], |m| { m.replicas = 3; m.outage = &[0]; m.late_gossip = true }),
     setting("loss", &["uq"], |m| m.network = NetworkModel::Lossy),
     setting("duplicates", &["uq"], |m| m.network = NetworkModel::DuplicatesAll),
     setting("crash", &["uq"], |m| m.crashes = &[1, 1]),
@@ -100,23 +99,14 @@ pub const FEATURES: &[Feature] = &[
 ];
 
 /// The features that have no effect without gossip.
-const OF_GOSSIP: &[&str] = &[
-    "ring",
-    "read-only",
-    "reader",
-    "batch",
-    "fragments",
-    "limit-gossip",
-    "settled",
-    "held-replies",
-];
+const OF_GOSSIP: &[&str] =
+    &["ring", "reader", "batch", "fragments", "limit-gossip", "settled", "held-replies"];
 
 /// The features that need a group record.
 const OF_GROUPS: &[&str] = &["join", "leave", "remove", "recover", "copy", "periods"];
 
 /// The features that exclude all of [`OF_GROUPS`], with the reason.
 const WITHOUT_GROUPS: &[(&str, &str)] = &[
-    ("read-only", "both set the members"),
     ("outage", "an outage is not combined with group records"),
     ("handshake", "the questions after a start know no group records"),
     ("old-copy", "the questions after a start know no group records"),
@@ -138,7 +128,6 @@ const EXCLUSIVE: &[(&[&str], &str)] = &[
     (&["old-copy", "outage"], "both stop the first replica"),
     (&["loss", "duplicates"], "both set the network"),
     (&["old-copy", "reader"], "only the runtime compares the digests of a reader"),
-    (&["ring", "read-only"], "a ring has no link to a read-only replica"),
     (&["one-replica", "held-replies"], "a single replica cannot wait for a second one"),
 ];
 
@@ -208,7 +197,7 @@ pub fn complete(model: Model) -> Result<Model, &'static str> {
 
 /// Lets the clients begin at the first two replicas in turn.
 fn homes(model: &Model) -> ReplicaChoice {
-    let homes = (0..model.scripts.len() as u16).map(|client| client % model.writable.min(2));
+    let homes = (0..model.scripts.len() as u16).map(|client| client % model.replicas.min(2));
     ReplicaChoice::Home(homes.collect::<Vec<_>>().leak())
 }
 

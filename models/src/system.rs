@@ -119,10 +119,11 @@ impl System {
             chinwag::protocol::Destination::AnyReplica => {
                 Receivers::Any { first: 0, end: self.replicas() }
             }
-            chinwag::protocol::Destination::AnyWritable => Receivers::Any {
-                first: 0,
-                end: self.model.membership_with_reader().writable.into(),
-            },
+            chinwag::protocol::Destination::AnyMember => {
+                let has_joins = self.model.changes.joins() > 0;
+                let end = if has_joins { self.replicas() } else { self.model.replicas.into() };
+                Receivers::Any { first: 0, end }
+            }
         };
         Transition { local, sends: sends.into_iter().map(|(d, m)| (to(d), m)).collect() }
     }

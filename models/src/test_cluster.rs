@@ -151,10 +151,8 @@ pub trait Hook<S: Service> {
 /// The members and the settings of a cluster in a random run.
 #[derive(Clone, Debug)]
 pub struct Setting {
-    /// The number of writable replicas.
-    pub writable: u16,
-    /// The number of read-only replicas.
-    pub read_only: u16,
+    /// The number of replicas.
+    pub replicas: u16,
     /// The number of clients.
     pub clients: usize,
     /// The number of replicas to which a client sends each update.
@@ -163,7 +161,7 @@ pub struct Setting {
     pub batch: u32,
     /// See [`ReplicaManager::pulls`].
     pub pulls: bool,
-    /// Whether a writable replica gossips only to the next one and to the read-only ones.
+    /// Whether a replica gossips only to the next one.
     pub ring: bool,
     /// See [`ReplicaManager::relays`].
     pub relays: bool,
@@ -244,7 +242,7 @@ impl Numbered for Store {
 impl Setting {
     /// Returns the members.
     pub fn membership(&self) -> Membership {
-        Membership::of(self.writable).and_read_only(self.read_only)
+        Membership::of(self.replicas)
     }
 
     /// Applies the settings to a replica.
@@ -253,11 +251,9 @@ impl Setting {
         node.batch = self.batch;
         node.pulls = self.pulls;
         node.relays = self.relays;
-        if self.ring && membership.is_writable(id) {
-            let read_only = membership.members().filter(|peer| !membership.is_writable(*peer));
-            let next = ReplicaId((id.0 + 1) % membership.writable);
-            node.partners =
-                [next].into_iter().filter(|peer| *peer != id).chain(read_only).collect();
+        if self.ring {
+            let next = ReplicaId((id.0 + 1) % membership.replicas);
+            node.partners = [next].into_iter().filter(|peer| *peer != id).collect();
         }
     }
 }
@@ -646,7 +642,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         for (to, message) in fx.sends {
             let to = match to {
                 Destination::Replica(to) => Sender::Replica(to),
-                Destination::AnyReplica | Destination::AnyWritable => Sender::Replica(contact),
+                Destination::AnyReplica | Destination::AnyMember => Sender::Replica(contact),
                 Destination::FrontEnd(to) => Sender::FrontEnd(to),
             };
             let packet = Packet { number: self.messages(), from, to, message };
@@ -786,7 +782,7 @@ impl<S: Numbered, H: Hook<S>> TestCluster<S, H> {
     fn forge(&mut self, at: ReplicaId, claim: u64) {
         self.last_request += 1;
         let count = |origin: u16| self.first_count + (claim >> (2 * origin) & 3);
-        let prev: Timestamp = (0..self.membership.writable).map(count).collect();
+        let prev: Timestamp = (0..self.membership.replicas).map(count).collect();
         let serial = Serial { incarnation: 7, number: self.first_count + (claim >> 32 & 15) };
         let id = RequestId { front_end: ClientId(u64::MAX), serial };
         let message = if claim >> 36 & 3 == 0 {
@@ -813,13 +809,13 @@ pub fn pairs(membership: Membership) -> Vec<(ReplicaId, ReplicaId)> {
 }
 
 fn timestamp_at(membership: Membership, count: u64) -> Timestamp {
-    (0..membership.writable).map(|_| count).collect()
+    (0..membership.replicas).map(|_| count).collect()
 }
 
 /// Returns a replica after this many updates of each origin. All of them have left the log and the
 /// deduplication table.
 fn replica_at<S: Service>(membership: Membership, count: u64) -> Replica<S> {
-    let empty = Replica::<S>::empty(membership.writable.into());
+    let empty = Replica::<S>::empty(membership.replicas.into());
     if count == 0 {
         return empty;
     }

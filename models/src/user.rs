@@ -283,7 +283,7 @@ pub fn model<S: Service>(described: chinwag::testing::Model<S>) -> Result<Model,
     if let Some(problem) = described.problem() {
         return Err(problem);
     }
-    let replicas = replicas.unwrap_or(DEFAULTS.writable);
+    let replicas = replicas.unwrap_or(DEFAULTS.replicas);
     let crashes = *crashes;
     let losses = *losses;
     let name: &'static str = name.clone().leak();
@@ -302,7 +302,7 @@ pub fn model<S: Service>(described: chinwag::testing::Model<S>) -> Result<Model,
     let model = Model {
         name,
         purpose: "a model of this service",
-        writable: replicas,
+        replicas,
         scripts: scripts.leak(),
         crashes: if crashes { vec![each; replicas.into()].leak() } else { &[] },
         network: if losses { NetworkModel::Lossy } else { NetworkModel::Reorders },

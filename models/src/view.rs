@@ -118,19 +118,17 @@ impl<'a> View<'a> {
         let is_unmade =
             |(id, m): &(ReplicaId, &ReplicaNodeState)| ts.get(*id) > m.state.replica.count_of(*id);
         let mut origins =
-            self.replicas.iter().filter(|(id, _)| self.constants.membership.is_writable(*id));
+            self.replicas.iter().filter(|(id, _)| self.constants.membership.has_entry(*id));
         let is_invented = !self.constants.honest_clients && origins.any(is_unmade);
         is_invented || self.lost_beyond().is_some_and(|(lost, held)| ts.get(lost) > held)
     }
 
-    /// Returns whether the replica `keeper` discards a record only after `peer` has it.
-    pub fn waits_for(&self, keeper: ReplicaId, peer: ReplicaId) -> bool {
-        let membership = self.constants.membership;
+    /// Returns whether the replicas discard a record only after `peer` has it.
+    pub fn waits_for(&self, peer: ReplicaId) -> bool {
         if self.has_changes() {
             return peer != ReplicaId::READER;
         }
-        peer.0 < membership.replicas
-            && (membership.is_writable(keeper) || membership.is_writable(peer))
+        self.constants.membership.has_entry(peer)
     }
 
     /// Every client with every replica.

@@ -6,7 +6,7 @@
 
 mod actor;
 
-use actor::{ANY_REPLICA, ANY_WRITABLE, Msg, NodeActor};
+use actor::{ANY_MEMBER, ANY_REPLICA, Msg, NodeActor};
 use chinwag::protocol::{Membership, Message, Rules, Timer};
 use chinwag_models::{
     engine::System as _,
@@ -117,7 +117,7 @@ impl UnreducedModel {
     fn possible_receivers(&self, dst: Id) -> Option<std::ops::Range<usize>> {
         match usize::from(dst) {
             ANY_REPLICA => Some(0..self.replicas()),
-            ANY_WRITABLE => Some(0..self.membership.writable.into()),
+            ANY_MEMBER => Some(0..self.membership.replicas.into()),
             _ => None,
         }
     }
@@ -147,7 +147,7 @@ impl UnreducedModel {
     fn deliver(&self, last: &UnreducedState, src: Id, dst: Id, msg: Msg) -> Option<UnreducedState> {
         let direct = Envelope { src, dst, msg };
         let anywhere =
-            [ANY_REPLICA, ANY_WRITABLE].map(|any| Envelope { dst: any.into(), ..direct.clone() });
+            [ANY_REPLICA, ANY_MEMBER].map(|any| Envelope { dst: any.into(), ..direct.clone() });
         let posted = anywhere.into_iter().find(|envelope| is_in(&last.network, envelope));
         let mut before = Cow::Borrowed(last);
         if let Some(posted) = &posted {

@@ -63,31 +63,31 @@ struct Walk {
 
 /// Returns a model with a random choice of members, changes, requests and settings.
 fn random_model(random: &mut Xoshiro256PlusPlus) -> Model {
-    let writable = random.random_range(1..=4);
+    let replicas = random.random_range(1..=4);
     let mut requests = Vec::new();
-    for member in 0..writable {
-        let other = (member + 1) % writable;
+    for member in 0..replicas {
+        let other = (member + 1) % replicas;
         let has_failure =
             requests.iter().any(|r: &ChangeRequest| matches!(r.change, GroupChange::Lose(_)));
         // The last member is never removed as lost, because no other one may be left to submit that.
         requests.extend(match random.random_range(0..6) {
-            0 | 1 if !has_failure || member + 1 < writable => {
+            0 | 1 if !has_failure || member + 1 < replicas => {
                 Some(GroupChange::Leave(member).at(member))
             }
-            2 if member + 1 < writable => Some(GroupChange::Expel(member).at(other)),
-            3 if member == 0 && writable >= 3 => Some(GroupChange::Lose(member).at(other)),
+            2 if member + 1 < replicas => Some(GroupChange::Expel(member).at(other)),
+            3 if member == 0 && replicas >= 3 => Some(GroupChange::Lose(member).at(other)),
             _ => None,
         });
     }
     let is_lost =
         |r: &ChangeRequest| matches!(r.change, GroupChange::Expel(_) | GroupChange::Lose(_));
     if requests.iter().any(is_lost) {
-        requests.retain(|request| request.change != GroupChange::Leave(writable - 1));
+        requests.retain(|request| request.change != GroupChange::Leave(replicas - 1));
     }
     let removals = requests.len() as u64;
     for _ in 0..random.random_range(u64::from(removals == 0)..=2) {
-        let after = random.random_range(0..=removals.min(u64::from(writable) - 1));
-        requests.push(GroupChange::Join.at(random.random_range(0..writable)).after(after));
+        let after = random.random_range(0..=removals.min(u64::from(replicas) - 1));
+        requests.push(GroupChange::Join.at(random.random_range(0..replicas)).after(after));
     }
     let mut limits = Limits::STANDARD;
     if random.random_ratio(1, 4) {
@@ -102,16 +102,16 @@ fn random_model(random: &mut Xoshiro256PlusPlus) -> Model {
     let orders = ["d", "d", "ddw", "dwdid", "didd"][random.random_range(0..5)];
     Model {
         name: "random",
-        writable,
+        replicas,
         has_reader: random.random_ratio(1, 5),
         scripts: &["uuuquu", "uququ", "uuu"],
         service: ServiceKind::Bank(orders),
-        copies: random.random_range(1..=writable.min(2)),
+        copies: random.random_range(1..=replicas.min(2)),
         retries: 3,
         views: 3,
         takeovers: true,
         crashes: &[1; 7],
-        links: if random.random_ratio(1, 4) && writable > 2 { Links::Ring } else { Links::Mesh },
+        links: if random.random_ratio(1, 4) && replicas > 2 { Links::Ring } else { Links::Mesh },
         batch: random.random_range(0..3),
         pulls: random.random(),
         records_per_gossip_max: if random.random_ratio(1, 3) { 1 } else { usize::MAX },
@@ -125,14 +125,14 @@ fn random_model(random: &mut Xoshiro256PlusPlus) -> Model {
 fn add_absences(model: &mut Model, random: &mut Xoshiro256PlusPlus) {
     // Of fewer members, none can be absent during a renewal.
     if random.random() {
-        model.writable = model.writable.max(3);
+        model.replicas = model.replicas.max(3);
     }
     let nodes = model.membership_with_reader().replicas;
     let mut renewals = Vec::new();
     for _ in 0..random.random_range(1..=RENEWALS_MAX) {
         let change =
             if random.random_ratio(1, 4) { GroupChange::Renew } else { GroupChange::EndPeriod };
-        renewals.push(change.at(random.random_range(0..model.writable)));
+        renewals.push(change.at(random.random_range(0..model.replicas)));
     }
     let mut repairs = Vec::new();
     for member in (0..nodes).filter(|_| nodes > 1) {
@@ -151,12 +151,12 @@ fn add_absences(model: &mut Model, random: &mut Xoshiro256PlusPlus) {
 /// Replaces the changes of a model by a recovery and some joins after it. Returns the number of survivors,
 /// which are the first members.
 fn add_recovery(model: &mut Model, random: &mut Xoshiro256PlusPlus) -> usize {
-    model.writable = random.random_range(2..=5);
+    model.replicas = random.random_range(2..=5);
     model.has_reader = false;
     model.links = Links::Mesh;
     model.limits.discard_records = Limits::STANDARD.discard_records;
     model.service = ServiceKind::Bank(["dww", "wdwid"][random.random_range(0..2)]);
-    let survivors = &*Vec::from_iter(0..model.writable / 2).leak();
+    let survivors = &*Vec::from_iter(0..model.replicas / 2).leak();
     let recoveries = survivors.iter().map(|id| GroupChange::Recover(survivors).at(*id));
     let joins = (0..random.random_range(0..=2)).map(|_| GroupChange::Join.at(0).after(1));
     model.changes = Changes::of(Vec::from_iter(recoveries.chain(joins)).leak());
@@ -174,7 +174,7 @@ impl Walk {
         }
         let survivors = (mix == Mix::Recovery).then(|| add_recovery(&mut model, &mut random));
         if model.copies > 1 || random.random() {
-            let homes = (0..3).map(|_| random.random_range(0..model.writable)).collect::<Vec<_>>();
+            let homes = (0..3).map(|_| random.random_range(0..model.replicas)).collect::<Vec<_>>();
             model.replica_choice = ReplicaChoice::Home(homes.leak());
         }
         let system = System::new(&model, rules, DriverMutation::None);
@@ -194,14 +194,14 @@ impl Walk {
             walk.take(node, start, || "starts".to_owned());
         }
         if mix == Mix::Absences {
-            let absent = walk.random.random_range(0..usize::from(model.writable));
+            let absent = walk.random.random_range(0..usize::from(model.replicas));
             for _ in 0..ABSENCE_PHASES {
                 walk.take_random_steps(&[absent]);
             }
         }
         walk.take_random_steps(&[]);
         if let Some(survivors) = survivors {
-            walk.lose(&Vec::from_iter(survivors..usize::from(model.writable)));
+            walk.lose(&Vec::from_iter(survivors..usize::from(model.replicas)));
         }
         walk.continue_fairly();
         walk
@@ -272,7 +272,7 @@ impl Walk {
         // A reader sends this poll only once, so it must not be lost.
         let is_last_poll = event == NodeEvent::Membership(MembershipEvent::Poll(None))
             && self.system.model.has_reader
-            && node == usize::from(self.system.model.writable);
+            && node == usize::from(self.system.model.replicas);
         if self.random.random_ratio(1, rarity) && !is_last_poll {
             self.fire(node, event);
         }

@@ -205,7 +205,7 @@ fn the_shadow_accepts_the_protocol() {
     assert_eq!(first_violation(&STANDARD, SHADOWED, Run::with_shadow), None);
 }
 
-/// These runs have no client observations, read-only replicas, crashes or final state. The models and the
+/// These runs have no client observations, crashes or final state. The models and the
 /// simulator cover these.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]

@@ -121,7 +121,7 @@ impl<S: Service> AsyncClient<S> {
         self.connection.catch_up(None).await.map(drop)
     }
 
-    /// Makes the session see the updates that the nearest writable replica has applied, without waiting for
+    /// Makes the session see the updates that the nearest member has applied, without waiting for
     /// distant ones.
     ///
     /// A new session can call this in the place of the catch-up before its first update. That update then

@@ -9,7 +9,7 @@ use crate::{
     },
     protocol::{ClientId, Service, Timestamp},
     session::{ClientSetup, Session},
-    wire::{Codec, SessionError, SessionToken},
+    wire::{SessionError, SessionToken},
 };
 use std::{io, marker::PhantomData, net::SocketAddr, task::Waker, thread, time::Duration};
 
@@ -95,7 +95,7 @@ impl<C> ClientBuilder<C> {
     }
 
     /// Sets the total time after which the client gives up a request. The default is 10 s, and 20
-    /// round trips to the most distant writable replica.
+    /// round trips to the most distant member.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout: Some(timeout), ..self }
     }
@@ -176,7 +176,7 @@ impl<C> ClientBuilder<C> {
         let setup = ClientSetup {
             front_end: transport.begin_session(seed),
             incarnation: 0,
-            codec: Codec { membership: config.membership_with_readers(), ..config.codec() },
+            codec: config.codec(),
             replicas: vec![None; config.addresses().len()],
             retry_after: config.retry_after(),
             give_up_after: timeout.unwrap_or(REQUEST_TIMEOUT),

@@ -353,7 +353,7 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
     pub(super) fn statuses_of(&self, result: OperationResult<S>) -> Vec<Option<Status>> {
         match result {
             Ok(Output::Statuses(statuses)) => statuses,
-            _ => vec![None; self.session.membership().replicas.into()],
+            _ => vec![None; self.session.number_count().into()],
         }
     }
 

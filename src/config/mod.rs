@@ -23,7 +23,7 @@ use crate::{
     net::{CongestionControl, Found, Lookups},
     protocol::{ADDRESS_BYTES_MAX, Group, MemberName, Membership, ReplicaId, Service},
     storage::{Backup, BackupError, DurabilityConfig, Identity},
-    wire::{ClusterId, Codec, Schema, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE, WRITABLE_MAX},
+    wire::{ClusterId, Codec, ENTRIES_MAX, Schema, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE},
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -303,8 +303,8 @@ impl Config {
             let what = format!("use 1 to {NAME_MAX} letters, digits, `-`, `_` or `.`");
             return found("cluster", format!("{what}, not {name:?}"));
         }
-        if count == 0 || count > WRITABLE_MAX {
-            return found("replicas", format!("name 1 to {WRITABLE_MAX} addresses, not {count}"));
+        if count == 0 || count > ENTRIES_MAX {
+            return found("replicas", format!("name 1 to {ENTRIES_MAX} addresses, not {count}"));
         }
         let mut seen = BTreeSet::new();
         if count + self.readers.len() > REPLICAS_MAX {
@@ -354,10 +354,10 @@ impl Config {
         self.group.clone().unwrap_or_else(founding).find(address).map(|name| name.id)
     }
 
-    /// Returns the members, and after them the readers that the clients use.
+    /// Returns the number of the founding members and of the readers that the clients use.
     #[doc(hidden)]
-    pub fn membership_with_readers(&self) -> Membership {
-        self.membership().and_read_only(u16::try_from(self.readers.len()).unwrap_or(0))
+    pub fn replica_count(&self) -> u16 {
+        u16::try_from(self.replicas.len() + self.readers.len()).unwrap_or(u16::MAX)
     }
 
     /// Returns the addresses of the replicas and the readers, by their numbers.
@@ -555,8 +555,8 @@ impl ReplicaConfig {
             return found("durability.interval_ms", problem);
         }
         // The cluster can have grown beyond its founding members.
-        let problem = || format!("use 1 to {WRITABLE_MAX}, not {ack_replicas}");
-        let sound = (1..=WRITABLE_MAX).contains(&ack_replicas.into());
+        let problem = || format!("use 1 to {ENTRIES_MAX}, not {ack_replicas}");
+        let sound = (1..=ENTRIES_MAX).contains(&ack_replicas.into());
         (!sound).then(problem).and_then(|problem| found("durability.ack_replicas", problem))
     }
 }
@@ -599,7 +599,7 @@ mod tests {
             ("127.0.0.1:1", "127.0.0.1", "f.toml: replicas[0]: \"127.0.0.1\" is not `host:port`"),
             ("127.0.0.1:1", "127.0.0.1:0", "f.toml: replicas[0]: port 0"),
             ("[::1]:2", "127.0.0.1:1", "f.toml: replicas[1]: 127.0.0.1:1 is listed twice"),
-            ("[replica]", "writable_replicas = 1\n[replica]", "unknown"),
+            ("[replica]", "no_such_setting = 1\n[replica]", "unknown"),
             (
                 "id = 1",
                 "id = 1\nreplacing = 'rm0'",

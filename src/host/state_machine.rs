@@ -231,7 +231,7 @@ impl<S: Service> StateMachine<S> {
             failures.push(step.interruption);
         }
         // The damaged value is dropped first, so that both need not fit into memory.
-        let empty = Replica::empty(self.node.membership.writable.into());
+        let empty = Replica::empty(self.node.membership.replicas.into());
         drop(mem::replace(&mut self.state.replica, empty));
         let saved = journal.reload()?;
         let (replica, _) = replay(&self.node, &saved, journal.queued(), failures)?;

@@ -15,8 +15,8 @@ pub enum Destination {
     Replica(ReplicaId),
     /// Any replica. The model checker tries all of them, and a deployed client selects the fastest one.
     AnyReplica,
-    /// Any replica that accepts updates.
-    AnyWritable,
+    /// Any member, because readers accept no updates.
+    AnyMember,
     /// One client.
     FrontEnd(ClientId),
 }

@@ -235,7 +235,7 @@ impl FrontEnd {
     ) -> Destination {
         match (self.routing, message) {
             (Routing::Home(_), _) => Destination::Replica(self.membership.after(contact, copy)),
-            (Routing::Any, Message::Update(_)) => Destination::AnyWritable,
+            (Routing::Any, Message::Update(_)) => Destination::AnyMember,
             (Routing::Any, _) => Destination::AnyReplica,
         }
     }
@@ -301,8 +301,8 @@ impl FrontEnd {
         }
     }
 
-    /// Handles a refusal. After a refusal by a read-only replica, the request goes to the next one at once,
-    /// as a single copy, because otherwise copies would multiply.
+    /// Handles a refusal. If the replica accepts no updates, the request goes to the next one at once, as a
+    /// single copy, because otherwise copies would multiply.
     ///
     /// After any other refusal, the timer decides. If all replicas refused at once, the request would
     /// otherwise circulate at the speed of the network.

@@ -233,7 +233,6 @@ impl Group {
     pub fn membership(&self) -> Membership {
         let mut membership = Membership::of(0);
         for (id, member) in self.places() {
-            membership.writable += 1;
             membership.replicas += 1;
             membership.absent |= u16::from(member.state != MemberState::Active) << id.0;
             membership.lost |= u16::from(member.state == MemberState::Lost) << id.0;

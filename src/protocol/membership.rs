@@ -5,9 +5,7 @@ use super::{ReplicaId, Timestamp};
 /// The members of the cluster at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Membership {
-    /// Number of replicas that accept updates, from `rm0` on. Timestamps have one entry for each.
-    pub writable: u16,
-    /// Number of all replicas. Those from `writable` on are read-only.
+    /// Number of present and former members, from `rm0` on. Timestamps have one entry for each.
     pub replicas: u16,
     /// The entries without a member, one bit each.
     pub absent: u16,
@@ -20,24 +18,19 @@ pub struct Membership {
 pub const MEMBERS_MAX: u16 = 16;
 
 impl Membership {
-    /// Returns a cluster in which every replica accepts updates.
+    /// Returns a cluster in which every entry has a member.
     pub const fn of(replicas: u16) -> Self {
-        Self { writable: replicas, replicas, absent: 0, lost: 0 }
-    }
-
-    /// Adds read-only replicas.
-    pub const fn and_read_only(self, count: u16) -> Self {
-        Self { replicas: self.replicas + count, ..self }
+        Self { replicas, absent: 0, lost: 0 }
     }
 
     /// Returns the timestamp that counts no updates.
     pub fn zero(&self) -> Timestamp {
-        Timestamp::zero(self.writable.into())
+        Timestamp::zero(self.replicas.into())
     }
 
-    /// Returns whether this replica accepts updates.
-    pub fn is_writable(&self, replica: ReplicaId) -> bool {
-        replica.0 < self.writable
+    /// Returns whether timestamps have an entry for this replica. A reader has none.
+    pub fn has_entry(&self, replica: ReplicaId) -> bool {
+        replica.0 < self.replicas
     }
 
     /// Returns whether this replica is a member now.

@@ -54,12 +54,12 @@ impl Node {
     ) -> NodeState<S> {
         match self {
             Node::Manager(manager) => {
-                let entries = usize::from(manager.membership.writable);
+                let entries = usize::from(manager.membership.replicas);
                 let replica = saved.unwrap_or_else(|| Replica::empty(entries));
                 NodeState::Manager(manager.start(replica, fx))
             }
             Node::FrontEnd(front_end) => {
-                let nothing = Timestamp::zero(front_end.membership.writable.into());
+                let nothing = Timestamp::zero(front_end.membership.replicas.into());
                 NodeState::FrontEnd(front_end.start(nothing))
             }
         }

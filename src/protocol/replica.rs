@@ -632,8 +632,7 @@ impl<S: Service> Replica<S> {
         self.value.tables(tables);
     }
 
-    /// Returns the number of updates that this replica has recorded itself. It is zero for a read-only
-    /// replica.
+    /// Returns the number of updates that this replica has recorded itself. It is zero for a reader.
     pub fn count_of(&self, me: ReplicaId) -> u64 {
         self.replica_ts.get(me)
     }

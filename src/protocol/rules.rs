@@ -119,9 +119,9 @@ rules! {
         prev.get(me) <= replica_ts.get(me)
     }
 
-    /// A replica records updates under its own entry. A read-only replica has none and records no updates.
-    /// See `docs/corner-cases.md#c23-read-only-replicas`.
-    fn own_entry(me: ReplicaId, writable: u16) -> Option<ReplicaId> { (me.0 < writable).then_some(me) }
+    /// A replica records updates under its own entry. A reader has none and records no updates.
+    /// See `docs/corner-cases.md#c23-readers`.
+    fn own_entry(me: ReplicaId, entries: u16) -> Option<ReplicaId> { (me.0 < entries).then_some(me) }
 
     /// The timestamp of a record is its dependencies, with the replica's own count in the replica's entry.
     fn stamp(prev: &Timestamp, me: ReplicaId, seq: u64, replica_ts: &Timestamp) -> Timestamp {
@@ -552,7 +552,7 @@ rules! {
     /// Before an immediate update, the leader must have all updates that were recorded without the barrier.
     fn has_caught_up(reported: &Timestamp, replica_ts: &Timestamp) -> bool { replica_ts.covers(reported) }
 
-    /// The client of an immediate update gets the reply when all writable replicas have the update.
+    /// The client of an immediate update gets the reply when all members have the update.
     fn is_everywhere(known: &Timestamp, ts: &Timestamp) -> bool { known.covers(ts) }
 
     /// A replica accepts a proposal only if it holds all dependencies.

@@ -76,7 +76,7 @@ pub(super) fn clear<S: Service>(
 ) -> Result<(), HostError> {
     let mut storage = FileStorage::open(directory, found, false)?;
     storage.load()?;
-    let mut empty = Replica::<S>::empty(next.membership.writable.into());
+    let mut empty = Replica::<S>::empty(next.membership.replicas.into());
     storage.change_identity(next, Checkpoint::of(&mut empty)?)?;
     Ok(())
 }

@@ -26,7 +26,7 @@ use std::cmp::Ordering;
 /// client would have shown the update.
 ///
 /// Invariant: ascending by [`Timestamp::total_cmp`], no duplicates, at least one, at most one for each
-/// writable replica. Replicas that applied the same records have equal `Stamps`.
+/// member. Replicas that applied the same records have equal `Stamps`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Stamps(Vec<Timestamp>);
 

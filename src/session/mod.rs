@@ -42,8 +42,8 @@ use crate::{
     encoding,
     net::Link,
     protocol::{
-        ClientId, FrontEndState, MemberName, Membership, Message, Refusal, ReplicaId, Request,
-        RequestId, Sender, Service, ServiceTypes, Timestamp,
+        ClientId, FrontEndState, MemberName, Message, Refusal, ReplicaId, Request, RequestId,
+        Sender, Service, ServiceTypes, Timestamp,
     },
     wire::{
         Codec, Evidence, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Readiness, SessionError,
@@ -70,7 +70,7 @@ pub struct ClientSetup {
     /// The encoding of the cluster's messages.
     pub codec: Codec,
     /// The addresses to start from, or `None` before their lookup: one for each place in the membership of
-    /// `codec`. The session learns the present members by itself.
+    /// `codec`, and then those of readers. The session learns the present members by itself.
     pub replicas: Vec<Option<SocketAddr>>,
     /// How long to wait for a reply before asking another replica.
     pub retry_after: Duration,
@@ -432,9 +432,9 @@ impl<S: Service> Session<S> {
         self.replicas.roster().list()
     }
 
-    /// Returns the numbers of [`Session::known_replicas`].
-    pub fn membership(&self) -> Membership {
-        self.replicas.roster().membership()
+    /// Returns a bound above the numbers of all [`Session::known_replicas`].
+    pub fn number_count(&self) -> u16 {
+        self.replicas.roster().number_count()
     }
 
     /// Returns the group, if the session has had to learn it.
@@ -472,7 +472,7 @@ impl<S: Service> Session<S> {
     }
 
     /// Prolongs the timeout of each further operation by [`TIMEOUT_ROUND_TRIPS`] round trips to the most
-    /// distant writable replica, until [`Session::set_timeout`] sets an exact one.
+    /// distant member, until [`Session::set_timeout`] sets an exact one.
     pub fn allow_for_distance(&mut self) {
         self.requests.allow_for_distance(true);
     }
@@ -524,8 +524,8 @@ impl<S: Service> Session<S> {
 
     /// Returns the settings, with the present client identifier and the present addresses of their names.
     pub(crate) fn setup(&self) -> ClientSetup {
-        let places = self.setup.codec.membership.places();
-        let replicas = places.map(|place| self.replicas.address(Contact(place.0))).collect();
+        let configured = self.replicas.roster().configured();
+        let replicas = configured.map(|contact| self.replicas.address(contact)).collect();
         let front_end = self.requests.dispatcher().client_id();
         ClientSetup { front_end, replicas, ..self.setup.clone() }
     }
@@ -664,8 +664,8 @@ impl<S: Service> Session<S> {
         // Without an operation nobody reads the messages, so it is unknown how long this one has waited.
         let is_prompt = requests.count() + subscription.waiter_count() > 0;
         let dispatcher = requests.dispatcher_mut();
-        let is_writable = cx.replicas.roster().takes_updates(replica);
-        if is_writable && status.readiness() == Readiness::Ready {
+        let takes_updates = cx.replicas.roster().takes_updates(replica);
+        if takes_updates && status.readiness() == Readiness::Ready {
             dispatcher.on_replica_ready(&mut cx, replica);
         }
         cx.replicas.on_status(is_prompt.then_some(now), replica, round, status);
@@ -731,7 +731,7 @@ fn entries_in<S: Service>(packet: &Packet<S>, codec: Codec) -> Option<usize> {
     match packet {
         Packet::Status(_, status) => Some(status.lag.len()).filter(|count| *count > 0),
         Packet::Message(Message::UpdateReply { ts, .. } | Message::QueryReply { ts, .. }) => {
-            Some(ts.len()).filter(|count| *count > codec.membership.writable.into())
+            Some(ts.len()).filter(|count| *count > codec.membership.replicas.into())
         }
         _ => None,
     }

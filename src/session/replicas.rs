@@ -299,7 +299,7 @@ impl Replicas {
             return Some(only).filter(is_allowed);
         }
         let is_able =
-            |replica: &Contact| to != Destination::AnyWritable || self.roster.is_member(*replica);
+            |replica: &Contact| to != Destination::AnyMember || self.roster.is_member(*replica);
         let allowed = || self.roster.in_use().filter(is_allowed).filter(is_able);
         let reachable = allowed().filter(|replica| self.address(*replica).is_some());
         self.fastest(reachable).or_else(|| self.fastest(allowed()))
@@ -337,11 +337,10 @@ impl Replicas {
         self.replicas[replica.index()].link
     }
 
-    /// Returns the round trip to the most distant writable replica, from here or from another replica.
+    /// Returns the round trip to the most distant member, from here or from another replica.
     pub fn longest_round_trip(&self) -> Duration {
-        let writable = self.roster.members().map(|member| &self.replicas[member.index()]);
-        let known =
-            writable.map(|replica| replica.link.round_trip.max(replica.reported_round_trip));
+        let members = self.roster.members().map(|member| &self.replicas[member.index()]);
+        let known = members.map(|replica| replica.link.round_trip.max(replica.reported_round_trip));
         known.max().unwrap_or_default()
     }
 

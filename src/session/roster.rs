@@ -50,8 +50,10 @@ pub(super) struct Roster {
     /// The configured addresses in their order, and then those from groups. The latter are used again after
     /// their member has gone, so there are at most twice as many as a group can have members.
     entries: Vec<Entry>,
-    /// The members and the readers according to the configuration.
+    /// The members according to the configuration.
     listed: Membership,
+    /// The number of configured readers. Their contacts follow those of `listed`.
+    readers: u16,
     founders: u16,
     known: Option<KnownGroup>,
     question: Option<Question>,
@@ -115,19 +117,24 @@ impl KnownGroup {
 }
 
 impl Roster {
+    /// `addresses` has those of the `listed` members, and then those of the readers.
     pub fn new(listed: Membership, founders: u16, addresses: &[Option<SocketAddr>]) -> Self {
+        let count = u16::try_from(addresses.len()).unwrap_or(u16::MAX).max(listed.replicas);
         let entry = |id: ReplicaId| {
-            let role = match () {
-                () if !listed.is_member(id) => Role::Spare,
-                () if listed.is_writable(id) => Role::Member(MemberName { id, generation: 0 }),
-                () => Role::Reader,
+            let role = if listed.is_member(id) {
+                Role::Member(MemberName { id, generation: 0 })
+            } else if listed.has_entry(id) {
+                Role::Spare
+            } else {
+                Role::Reader
             };
             let address = addresses.get(id.index()).copied().flatten();
             Entry { name: None, address, is_unresolved: false, role, heard: None }
         };
         Self {
-            entries: listed.places().map(entry).collect(),
+            entries: (0..count).map(ReplicaId).map(entry).collect(),
             listed,
+            readers: count - listed.replicas,
             founders,
             known: None,
             question: None,
@@ -177,7 +184,12 @@ impl Roster {
     }
 
     pub fn is_configured(&self, contact: Contact) -> bool {
-        contact.0 < self.listed.replicas
+        contact.0 < self.listed.replicas + self.readers
+    }
+
+    /// Returns the members and the readers of the configuration.
+    pub fn configured(&self) -> impl Iterator<Item = Contact> {
+        self.all().filter(|contact| self.is_configured(*contact))
     }
 
     pub fn is_heard(&self, contact: Contact) -> bool {
@@ -192,11 +204,14 @@ impl Roster {
         self.all().find(|contact| self.id_of(*contact) == Some(id))
     }
 
-    /// Returns the members, and after them the readers.
+    /// Returns the members, as far as they are known.
     pub fn membership(&self) -> Membership {
-        let readers = self.listed.replicas - self.listed.writable;
-        let known = self.known.as_ref();
-        known.map_or(self.listed, |known| known.group.membership().and_read_only(readers))
+        self.known.as_ref().map_or(self.listed, |known| known.group.membership())
+    }
+
+    /// Returns how many numbers the replicas use: the entries of members, and after them the readers.
+    pub fn number_count(&self) -> u16 {
+        self.membership().replicas + self.readers
     }
 
     /// Returns the members and the readers in the order of their numbers.
@@ -384,7 +399,8 @@ impl Roster {
         let Some(KnownGroup { group, .. }) = self.known.clone() else { return };
         let before: Vec<_> = self.entries.iter().map(|entry| entry.role).collect();
         for (number, entry) in (0..).zip(&mut self.entries) {
-            let is_reader = (self.listed.writable..self.listed.replicas).contains(&number);
+            let is_reader =
+                (self.listed.replicas..self.listed.replicas + self.readers).contains(&number);
             entry.role = if is_reader { Role::Reader } else { Role::Spare };
         }
         let mut unheard = Vec::new();
@@ -437,7 +453,7 @@ impl Roster {
         match self.entry(contact).role {
             Role::Member(name) => Some(name),
             Role::Reader => {
-                let id = self.membership().writable + contact.0 - self.listed.writable;
+                let id = self.membership().replicas + contact.0 - self.listed.replicas;
                 Some(MemberName { id: ReplicaId(id), generation: 0 })
             }
             Role::Spare => None,

@@ -346,7 +346,7 @@ fn reply_from_before_the_restore_acknowledges_nothing() {
 
 #[test]
 fn largest_list_of_restores_can_be_encoded() {
-    let entries = crate::wire::WRITABLE_MAX;
+    let entries = crate::wire::ENTRIES_MAX;
     let membership = Membership::of(entries.try_into().unwrap());
     let start = crate::wire::COUNT_MAX;
     let codec =

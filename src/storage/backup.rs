@@ -57,8 +57,9 @@ pub struct BackupHeader {
     pub cluster: String,
     /// The cluster's identity.
     pub cluster_id: String,
-    /// The number of replicas that accepted updates, which is the length of a timestamp.
-    pub writable: u16,
+    /// The number of founding members, which is the least length of a timestamp.
+    #[serde(rename = "writable")]
+    pub founders: u16,
     /// The replica that provided the backup.
     pub replica: u16,
     /// The number of updates in the backup, for each origin.
@@ -253,7 +254,7 @@ impl BackupHeader {
             service_version: identity.types.types().version,
             cluster: identity.cluster.clone(),
             cluster_id: identity.cluster_id.to_string(),
-            writable: identity.membership.writable,
+            founders: identity.membership.replicas,
             replica: identity.replica.0,
             holds: holds.clone(),
         }
@@ -381,7 +382,7 @@ impl Backup {
         let mut saved = self.replica::<S>()?;
         let same_cluster = identity.cluster_id.to_string() == self.header.cluster_id;
         let rules = ReplicaManager::new(identity.replica, identity.membership).rules();
-        let entries = identity.membership.writable.into();
+        let entries = identity.membership.replicas.into();
         let fill = |storage: &mut FileStorage<D>| {
             // Blocked updates read single rows, which the engine finds faster than the file.
             write_rows(storage, &mut saved)?;

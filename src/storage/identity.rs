@@ -38,7 +38,6 @@ struct IdentityFile {
     cluster: String,
     service: String,
     cluster_id: String,
-    writable: u16,
     replicas: u16,
     replica: u16,
     service_version: u32,
@@ -67,7 +66,6 @@ impl Identity {
             cluster,
             service,
             cluster_id: cluster_id.to_string(),
-            writable: membership.writable,
             replicas: membership.replicas,
             replica: replica.0,
             service_version: types.types().version,
@@ -101,10 +99,7 @@ impl Identity {
             cluster: written.cluster,
             service: written.service,
             cluster_id: ClusterId(cluster_id),
-            membership: Membership {
-                replicas: written.replicas,
-                ..Membership::of(written.writable)
-            },
+            membership: Membership::of(written.replicas),
             replica: ReplicaId(written.replica),
             types: Schema::new(written.service_version, &schema),
         };

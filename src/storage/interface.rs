@@ -10,7 +10,7 @@ use crate::{
 use std::{cmp::Ordering, io, path::PathBuf, sync::Arc};
 
 /// The version of the disk format. A directory of another version is refused.
-pub const FORMAT_VERSION: u16 = 7;
+pub const FORMAT_VERSION: u16 = 8;
 
 /// The advice for a damaged data directory.
 pub(super) const REMEDY: &str = "This replica cannot run with damaged data. Give its place to a new \

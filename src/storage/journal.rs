@@ -6,7 +6,7 @@ use crate::{
 };
 
 /// Maximum number of bytes by which journal changes exceed the message that caused them: the numbers of a
-/// record, and two timestamps of [`WRITABLE_MAX`](crate::wire::WRITABLE_MAX) entries.
+/// record, and two timestamps of [`ENTRIES_MAX`](crate::wire::ENTRIES_MAX) entries.
 pub const CHANGE_BYTES_EXTRA: usize = 512;
 
 /// Puts changes, in order, into one batch.

@@ -29,7 +29,7 @@ pub(crate) fn replay<S: Service>(
     let rules = node.rules();
     let attempt = |failures| {
         let mut replica = match &saved.snapshot {
-            None => Replica::empty(node.membership.writable.into()),
+            None => Replica::empty(node.membership.replicas.into()),
             Some(snapshot) => snapshot::decode(snapshot).map_err(|why| StateError::Unreadable {
                 what: "checkpoint",
                 why: why.to_string(),

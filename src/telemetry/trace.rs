@@ -83,7 +83,7 @@ impl TraceHeader {
             cluster: cluster.0,
             service: service.0.into(),
             service_version: service.1,
-            writable: node.membership.writable,
+            writable: node.membership.replicas,
             replicas: node.membership.replicas,
             addresses: node.addresses.clone(),
             node: node.id.0,
@@ -106,7 +106,7 @@ impl TraceHeader {
 
     /// Returns the founding members of the cluster.
     pub fn membership(&self) -> Membership {
-        Membership::of(self.writable).and_read_only(self.replicas - self.writable)
+        Membership::of(self.replicas)
     }
 
     /// Returns the replica that this header describes.

@@ -346,7 +346,7 @@ impl<S: Hashable> Party<S> {
     }
 
     fn emit(&self, fx: Effects<S>, o: &mut Out<Self>) {
-        let Membership { replicas, writable, .. } = self.membership();
+        let replicas = self.membership().replicas;
         for (copy, (to, message)) in fx.sends.into_iter().enumerate() {
             let message = Sortable(message);
             match to {
@@ -354,8 +354,9 @@ impl<S: Hashable> Party<S> {
                 Destination::FrontEnd(id) => {
                     self.send(usize::from(replicas) + id.0 as usize, message, o);
                 }
-                Destination::AnyReplica => choose(copy, replicas, message, o),
-                Destination::AnyWritable => choose(copy, writable, message, o),
+                Destination::AnyReplica | Destination::AnyMember => {
+                    choose(copy, replicas, message, o)
+                }
             }
         }
         for timer in fx.start_timers {
@@ -390,7 +391,7 @@ impl<S: Hashable> Actor for Party<S> {
             Role::Manager(manager) => {
                 let disk = match saved {
                     Some(Saved::Replica(replica)) => replica.clone(),
-                    _ => Replica::empty(manager.membership.writable.into()),
+                    _ => Replica::empty(manager.membership.replicas.into()),
                 };
                 PartyState::Manager { state: manager.start(disk.clone(), &mut fx), disk }
             }

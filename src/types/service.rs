@@ -93,7 +93,7 @@ pub enum Order {
     /// replicas that take updates is necessary.
     Forced,
     /// As `Forced`, and the same set of *all* updates is applied before it on every replica. So it need not
-    /// commute with any other update. The client gets the reply when every writable replica has applied it.
+    /// commute with any other update. The client gets the reply when every member has applied it.
     ///
     /// All replicas that take updates are necessary. If one does not answer, the update is refused. The
     /// service must have a [`fence`](Service::fence).

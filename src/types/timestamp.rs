@@ -13,8 +13,6 @@ use std::{
 };
 
 /// The number of a replica, which is also the position of its entry in timestamps: `rm0`, `rm1` and so on.
-///
-/// Read-only replicas come after the others and have no entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ReplicaId(pub u16);
 
@@ -79,7 +77,7 @@ impl Timestamp {
     }
 
     /// Returns the number of entries, without that of the ordered updates.
-    #[expect(clippy::len_without_is_empty, reason = "a group has at least one writable replica")]
+    #[expect(clippy::len_without_is_empty, reason = "a group has at least one member")]
     #[inline]
     pub fn len(&self) -> usize {
         self.0.len() - 1

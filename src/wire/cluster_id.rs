@@ -4,8 +4,8 @@ use crate::protocol::MEMBERS_MAX;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Maximum number of replicas that accept updates, because each has an entry in every timestamp.
-pub const WRITABLE_MAX: usize = MEMBERS_MAX as usize;
+/// Maximum number of members, because each has an entry in every timestamp.
+pub const ENTRIES_MAX: usize = MEMBERS_MAX as usize;
 
 /// Identifies a cluster on the wire and on disk.
 ///

@@ -6,7 +6,7 @@ use crate::{
     protocol::{
         ClientId, LogRecord, Period, RecordKey, ReplicaId, RequestId, Service, Timestamp, Update,
     },
-    wire::{COUNT_MAX, DecodeError, Reader, WRITABLE_MAX, Writer},
+    wire::{COUNT_MAX, DecodeError, ENTRIES_MAX, Reader, Writer},
 };
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ const WAITED: u8 = 0x40;
 const SAME_PAST: u8 = 0x80;
 
 const ORIGIN: u8 = 0x0f;
-const _: () = assert!(WRITABLE_MAX <= ORIGIN as usize + 1);
+const _: () = assert!(ENTRIES_MAX <= ORIGIN as usize + 1);
 
 /// Writes the number of records, and then each record relative to the previous one.
 pub(crate) fn write_records<'a, S: Service>(

@@ -339,7 +339,7 @@ impl<'a> Reader<'a> {
         if entries > MEMBERS_MAX {
             return Err(DecodeError::Count);
         }
-        let mut ts = Timestamp::zero(entries.max(self.membership.writable).into());
+        let mut ts = Timestamp::zero(entries.max(self.membership.replicas).into());
         for origin in 0..entries {
             ts.set(ReplicaId(origin), self.count()?);
         }

@@ -20,7 +20,7 @@ pub struct Flow {
     pub wanted: Origins,
 }
 
-/// A set of origins: writable replicas, and the sequencer.
+/// A set of origins: members, and the sequencer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origins(u32);
 
@@ -37,7 +37,7 @@ impl FromIterator<ReplicaId> for Origins {
     }
 }
 
-/// A read-only replica can have a higher number, but is no origin.
+/// A reader has a higher number, but is no origin.
 fn bit(origin: ReplicaId) -> u32 {
     if origin == ReplicaId::SEQUENCER { 1 } else { 2_u32.unbounded_shl(origin.0.into()) }
 }

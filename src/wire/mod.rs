@@ -44,7 +44,7 @@ pub use chunks::{
     CHUNK_BYTES_MAX, Chunk, ChunkRequest, IncomingSnapshot, SNAPSHOT_IDLE_TIMEOUT,
     TRANSFER_ID_BYTES, TransferId,
 };
-pub use cluster_id::{ClusterId, WRITABLE_MAX};
+pub use cluster_id::{ClusterId, ENTRIES_MAX};
 pub use codec::{Codec, SERVICE_VERSIONS_APART_MAX, WIRE_VERSION};
 pub use comparison::{AuditMessage, NoDigest, ValueReport};
 pub use conflict::{Conflict, Rejection};

@@ -202,7 +202,7 @@ pub enum Readiness {
     Full,
     /// The log is full, because a member is absent.
     LogFull,
-    /// The replica accepts updates, unless it is read-only, and answers queries.
+    /// The replica accepts updates, unless it is a reader, and answers queries.
     Ready,
 }
 

@@ -14,7 +14,7 @@ pub type Packet = test_cluster::Packet<Transcript>;
 pub type Texts = BTreeSet<String>;
 
 pub trait ClusterExt: Sized {
-    /// Creates a cluster of writable replicas that gossip to all others, and only by timer.
+    /// Creates a cluster of replicas that gossip to all others, and only by timer.
     fn of(replicas: u16) -> Self {
         Self::build(Membership::of(replicas), |_| ())
     }

@@ -185,7 +185,7 @@ impl Ghost {
             records: BTreeMap::new(),
             stamps: HashMap::new(),
             received: vec![BTreeSet::new(); n],
-            folded: vec![Replica::empty(membership.writable.into()); n],
+            folded: vec![Replica::empty(membership.replicas.into()); n],
             forgotten: vec![BTreeSet::new(); n],
             texts: BTreeMap::new(),
             seen: Vec::new(),
@@ -216,9 +216,8 @@ impl Ghost {
     fn discarded(&self, me: ReplicaId, upto: &Timestamp, replica: &Replica<Transcript>) {
         for key in self.received[me.index()].iter().filter(|k| k.seq <= upto.get(k.origin)) {
             for peer in self.membership.members() {
-                let matters = self.membership.is_writable(me) || self.membership.is_writable(peer);
                 let holds = self.received[peer.index()].contains(key);
-                assert!(holds || !matters, "{me:?} discards {key:?}, which {peer:?} lacks");
+                assert!(holds, "{me:?} discards {key:?}, which {peer:?} lacks");
             }
             if replica.pending().any(|record| record.key() == *key) {
                 continue;

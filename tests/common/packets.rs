@@ -18,7 +18,7 @@ use chinwag::{
 use proptest::{collection::vec, prelude::*};
 use std::sync::Arc;
 
-pub const GROUP: Membership = Membership::of(3).and_read_only(1);
+pub const GROUP: Membership = Membership::of(3);
 
 const TYPES: ServiceTypes = ServiceTypes { version: 3, fingerprint: 7 };
 
@@ -77,7 +77,7 @@ pub fn record() -> impl Strategy<Value = Arc<LogRecord<Store>>> {
 }
 
 pub fn gossip() -> impl Strategy<Value = Gossip<Store>> {
-    let table = prop_oneof![Just(Vec::new()), vec(timestamp(), 4)];
+    let table = prop_oneof![Just(Vec::new()), vec(timestamp(), 3)];
     (vec(record(), 0..6), timestamp(), any::<bool>(), any::<bool>(), table, report()).prop_map(
         |(mut log, ts, complete, asks, table, group)| {
             log.sort_by_key(|record| record.key());
@@ -349,7 +349,7 @@ pub fn from_front_end() -> impl Strategy<Value = Packet<Store>> {
 /// Returns a packet and a possible sender.
 pub fn packet() -> impl Strategy<Value = (Sender, Packet<Store>)> {
     prop_oneof![
-        (0..4u16, from_replica()).prop_map(|(id, packet)| (Sender::Replica(ReplicaId(id)), packet)),
+        (0..3u16, from_replica()).prop_map(|(id, packet)| (Sender::Replica(ReplicaId(id)), packet)),
         (any::<u64>(), from_front_end()).prop_map(|(other, packet)| {
             let front_end = match &packet {
                 Packet::Message(Message::Update(update)) => update.id.front_end,

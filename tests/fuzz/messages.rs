@@ -17,7 +17,7 @@ use chinwag::{
 use std::sync::Arc;
 
 /// The cluster of the messages.
-pub const GROUP: Membership = Membership::of(3).and_read_only(1);
+pub const GROUP: Membership = Membership::of(3);
 
 /// Returns the codec of this cluster.
 pub fn codec() -> Codec {
@@ -139,7 +139,7 @@ pub fn gossip(records: u64, with_table: bool) -> Gossip<Store> {
         let origin = ReplicaId(0);
         Arc::new(LogRecord::new(origin, update.prev.with(origin, seq), update))
     };
-    let table = if with_table { vec![ts.clone(); 4] } else { Vec::new() };
+    let table = if with_table { vec![ts.clone(); 3] } else { Vec::new() };
     Gossip {
         log: (1..=records).map(record).collect(),
         ts,

@@ -116,7 +116,7 @@ pub fn snapshot(bytes: &[u8]) -> bool {
 }
 
 pub fn snapshot_seeds() -> Vec<Vec<u8>> {
-    let mut replica = Replica::empty(GROUP.writable.into());
+    let mut replica = Replica::empty(GROUP.replicas.into());
     replica.commit(&STANDARD, &log());
     vec![encoding::encode::<Store, _>(&replica).unwrap()]
 }
@@ -146,7 +146,7 @@ pub fn backup(stream: &[u8]) -> bool {
 }
 
 pub fn backup_seeds() -> Vec<Vec<u8>> {
-    let mut replica = Replica::empty(GROUP.writable.into());
+    let mut replica = Replica::empty(GROUP.replicas.into());
     replica.commit(&STANDARD, &log());
     vec![StreamWriter::new(&mut replica, &Saved::default().rows).unwrap().read(usize::MAX).unwrap()]
 }

@@ -121,11 +121,6 @@ pub fn peers(manager: &ReplicaManager) -> impl Iterator<Item = ReplicaId> + use<
     manager.membership.members().filter(move |peer| *peer != me)
 }
 
-/// Returns whether the replica keeps records for the peer. A read-only replica keeps none for another one.
-pub fn keeps_records_for(manager: &ReplicaManager, peer: ReplicaId) -> bool {
-    manager.membership.is_writable(manager.id) || manager.membership.is_writable(peer)
-}
-
 fn has_no_holes(s: Step<'_>) -> bool {
     let replica = &s.after.replica;
     let due = replica.replica_ts().entries().flat_map(|(origin, held)| {
@@ -177,8 +172,8 @@ fn nothing_known_runs_again(s: Step<'_>) -> bool {
 }
 
 fn discarded_is_known_everywhere(s: Step<'_>) -> bool {
-    let mut needy = peers(s.manager).filter(|peer| keeps_records_for(s.manager, *peer));
-    needy.all(|peer| s.after.known_by_peer[peer.index()].covers(s.after.replica.discarded()))
+    peers(s.manager)
+        .all(|peer| s.after.known_by_peer[peer.index()].covers(s.after.replica.discarded()))
 }
 
 fn timestamps_grow(s: Step<'_>) -> bool {

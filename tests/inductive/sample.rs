@@ -8,7 +8,7 @@
 //! timestamp equals its dependencies with one higher count, and a relayed row is not ahead of the relaying
 //! replica.
 
-use super::invariants::{keeps_records_for, peers};
+use super::invariants::peers;
 use chinwag::{
     AppliedUpdate, ReplicaId, RequestId, Service, Timestamp,
     protocol::{
@@ -93,9 +93,9 @@ fn below(g: &mut Gen, bound: u64) -> u64 {
 }
 
 fn manager(g: &mut Gen) -> ReplicaManager {
-    let mut membership = Membership::of(2 + below(g, 2) as u16).and_read_only(below(g, 3) as u16);
-    // Sometimes, an entry has no member. This is only possible without read-only replicas.
-    if bool::arbitrary(g) && membership.writable == membership.replicas {
+    let mut membership = Membership::of(2 + below(g, 2) as u16);
+    // Sometimes, an entry has no member.
+    if below(g, 6) == 0 {
         membership =
             Membership { absent: 1 << below(g, 2), ..Membership::of(membership.replicas + 1) };
     }
@@ -151,7 +151,7 @@ fn records(g: &mut Gen, from: &Timestamp, upto: &Timestamp) -> Vec<Arc<LogRecord
 }
 
 fn replica(g: &mut Gen, membership: Membership) -> Replica<Ran> {
-    let entries = usize::from(membership.writable);
+    let entries = usize::from(membership.replicas);
     let mut replica = Replica::empty(entries);
     let replica_ts = vector(g, entries);
     let records = records(g, &membership.zero(), &replica_ts);
@@ -163,12 +163,12 @@ fn replica(g: &mut Gen, membership: Membership) -> Replica<Ran> {
 }
 
 fn state(g: &mut Gen, manager: &ReplicaManager) -> ManagerState<Ran> {
-    let entries = usize::from(manager.membership.writable);
+    let entries = usize::from(manager.membership.replicas);
     let mut state = manager.start(replica(g, manager.membership), &mut Effects::default());
     for peer in manager.membership.members() {
         let mut row = vector(g, entries);
         row.meet(state.replica.replica_ts());
-        if peer != manager.id && keeps_records_for(manager, peer) {
+        if peer != manager.id {
             row.merge(state.replica.discarded());
         }
         state.known_by_peer[peer.index()] = row;
@@ -188,7 +188,7 @@ fn state(g: &mut Gen, manager: &ReplicaManager) -> ManagerState<Ran> {
 }
 
 fn input(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> Input<Ran> {
-    let entries = usize::from(manager.membership.writable);
+    let entries = usize::from(manager.membership.replicas);
     let others: Vec<_> = peers(manager).collect();
     let peer = *g.choose(&others).expect("a group has two members at least");
     let front_end = Sender::FrontEnd(ClientId(below(g, 3)));
@@ -210,11 +210,11 @@ fn input(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> In
 
 /// Returns gossip that may leave a gap, repeat known records, or claim more records than it carries.
 fn gossip(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> Gossip<Ran> {
-    let entries = usize::from(manager.membership.writable);
+    let entries = usize::from(manager.membership.replicas);
     let held = state.replica.replica_ts();
     let mut from = if bool::arbitrary(g) { held.clone() } else { vector(g, entries) };
     let mut ts = vector(g, entries);
-    if bool::arbitrary(g) && manager.membership.is_writable(manager.id) {
+    if bool::arbitrary(g) {
         // Otherwise, most gossip would tell this replica that it has lost its state.
         ts.set(manager.id, ts.get(manager.id).min(held.get(manager.id)));
     }

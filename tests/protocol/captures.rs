@@ -115,8 +115,7 @@ fn play(cluster: &mut Cluster, random: &mut Xoshiro256PlusPlus, steps: usize) {
 fn compare(seed: u64, rules: &'static Rules) -> Option<usize> {
     let random = &mut Xoshiro256PlusPlus::seed_from_u64(seed);
     let setting = Setting {
-        writable: random.random_range(2..=4),
-        read_only: 0,
+        replicas: random.random_range(2..=4),
         clients: 3,
         copies: random.random_range(1..=2),
         batch: 0,

@@ -3,9 +3,7 @@
 use crate::common::*;
 use chinwag::{
     AppliedUpdate, RequestId, Service, Timestamp,
-    protocol::{
-        Change, ClientId, LogRecord, Membership, Replica, Routing, Serial, Update, rules::STANDARD,
-    },
+    protocol::{Change, ClientId, LogRecord, Membership, Replica, Serial, Update, rules::STANDARD},
 };
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -141,65 +139,6 @@ fn logs_do_not_drain_on_a_ring_without_relays() {
         assert_eq!(cluster.ran(manager), ["a"], "updates arrive all the same");
         assert_eq!(cluster.replica(manager).log_len(), 1);
     }
-}
-
-/// All logs would grow without limit if read-only replicas sent no acknowledgements.
-#[test]
-fn logs_drain_with_read_only_replicas_too() {
-    for read_only in 1..=3 {
-        let mut cluster = Cluster::build(Membership::of(2).and_read_only(read_only), |_| ());
-        let ann = cluster.client(rm(0));
-        cluster.post(ann, "a");
-
-        cluster.settle();
-
-        cluster.assert_converged();
-        assert_eq!(cluster.timestamps(rm(2)), (ts([1, 0]), ts([1, 0])));
-    }
-}
-
-/// A read-only replica discards without asking the others of its kind. After a crash, it must not treat this
-/// as an acknowledgement and relay it, or rm0 discards a record that rm3 never had.
-#[test]
-fn restarted_read_only_replica_acknowledges_nothing_for_others() {
-    let membership = Membership::of(2).and_read_only(2);
-    let mut cluster = Cluster::build(membership, |manager| manager.relays = true);
-    let ann = cluster.client(rm(0));
-    cluster.isolated.insert(rm(3));
-    cluster.post(ann, "a");
-    let gossip = |cluster: &mut Cluster| {
-        let rounds = [pairs(membership), pairs(membership), pairs(membership)].concat();
-        for (from, to) in rounds {
-            cluster.gossip(from, to);
-        }
-    };
-    gossip(&mut cluster);
-    assert_eq!(cluster.replica(rm(2)).log_len(), 0);
-
-    cluster.crash(rm(2));
-    cluster.recover(rm(2));
-    gossip(&mut cluster);
-    cluster.post(ann, "b");
-    gossip(&mut cluster);
-
-    assert_eq!(cluster.replica(rm(0)).log_len(), 2, "for rm3");
-    cluster.isolated.clear();
-    cluster.settle();
-    assert_eq!(cluster.ran(rm(3)), ["a", "b"]);
-}
-
-/// Clients send two copies of each repetition, to two read-only replicas. Rejections must not cause more and
-/// more messages.
-#[test]
-fn refusals_do_not_multiply() {
-    let mut cluster = Cluster::build(Membership::of(1).and_read_only(2), |_| ());
-    let ann = cluster.client_with(Routing::Home(rm(1)), |party| party.copies = 2);
-    cluster.crash(rm(0));
-    cluster.update(ann, "a");
-
-    cluster.deliver_all();
-
-    assert_eq!(cluster.count("update"), 2 + cluster.count("refused"), "one for each refusal");
 }
 
 /// A faulty client sends one identifier with two different dependencies. While one of the records is blocked,

@@ -131,31 +131,6 @@ fn a_replica_that_must_not_pull_waits_for_gossip() {
     }
 }
 
-/// All peers have heard from this replica, so none of them would acknowledge the records in its log by
-/// itself.
-#[test]
-fn read_only_replica_gossips_until_its_log_is_empty() {
-    let mut cluster = Cluster::build(Membership::of(2).and_read_only(1), |_| ());
-    let ann = cluster.client(rm(0));
-    cluster.post(ann, "a");
-    for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0), (2, 1)] {
-        cluster.gossip(rm(from), rm(to));
-    }
-    for (from, to) in [(0, 2), (1, 2), (0, 1), (1, 0)] {
-        cluster.tick(rm(from), rm(to));
-    }
-    cluster.take_where(|packet| packet.goes_to(rm(2))); // The acknowledgements are lost.
-    cluster.deliver_all();
-    assert_eq!(cluster.replica(rm(2)).log_len(), 1);
-    assert!(!cluster.has_reason(rm(0), rm(2)) && !cluster.has_reason(rm(1), rm(2)), "content");
-
-    assert!(cluster.has_reason(rm(2), rm(1)));
-    cluster.settle();
-
-    cluster.assert_converged();
-    assert!(!cluster.has_reason(rm(2), rm(1)), "it has nothing left to learn");
-}
-
 /// A correct client never acknowledges a request that it has not sent. The replica removes an acknowledged
 /// identifier anyway.
 #[test]

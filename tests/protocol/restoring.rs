@@ -18,7 +18,7 @@ fn node(id: u16, membership: Membership) -> ReplicaManager {
 }
 
 fn fresh<S: Service>(membership: Membership) -> ManagerState<S> {
-    node(0, membership).start(Replica::empty(membership.writable.into()), &mut Default::default())
+    node(0, membership).start(Replica::empty(membership.replicas.into()), &mut Default::default())
 }
 
 fn restored<S: Service>(
@@ -26,7 +26,7 @@ fn restored<S: Service>(
     membership: Membership,
     same_cluster: bool,
 ) -> ManagerState<S> {
-    let entries = membership.writable.into();
+    let entries = membership.replicas.into();
     let mut new = saved.restored(&STANDARD, entries, same_cluster, (7, START));
     new.agree(START, true);
     assert!(new.is_sound());

@@ -3,7 +3,7 @@
 use crate::common::*;
 use chinwag::{
     RequestId,
-    protocol::{Event, LogRecord, Membership, Message, RecordKey, Refusal, Sender, Update},
+    protocol::{Event, LogRecord, Membership, Message, RecordKey, Sender, Update},
 };
 use std::sync::Arc;
 
@@ -336,38 +336,6 @@ fn one_reachable_replica_is_enough() {
         cluster.post(ann, format!("a{n}"));
         assert_eq!(cluster.ask(ann).map(|answer| answer.len()), Some(n));
     }
-}
-
-/// Statement 47 of `docs/protocol.md`.
-#[test]
-fn a_read_only_replica_is_updated_by_gossip_only() {
-    let mut cluster = Cluster::build(Membership::of(2).and_read_only(1), |_| ());
-    let ann = cluster.client(rm(2));
-    let id = cluster.update(ann, "a");
-    cluster.exchange(id);
-    let refused = |p: &Packet| p.is("update") && p.goes_to(rm(0));
-    assert_eq!(cluster.network.iter().filter(|p| refused(p)).count(), 1, "rm2 refused it");
-    assert_eq!(cluster.records_of(id), []);
-
-    cluster.settle();
-
-    assert_eq!(cluster.ran(rm(2)), ["a"]);
-    cluster.turn_to(ann, rm(2));
-    assert_eq!(cluster.ask(ann), Some(vec!["a".into()]));
-    cluster.assert_converged();
-}
-
-/// Statement 47 of `docs/protocol.md`: the rejection of an update.
-#[test]
-fn read_only_replica_gives_its_reason_for_refusing() {
-    let mut cluster = Cluster::build(Membership::of(1).and_read_only(1), |_| ());
-    let ann = cluster.client(rm(1));
-    let id = cluster.update(ann, "a");
-
-    cluster.deliver(0);
-
-    let Message::Refused { id: refused, reason } = &cluster.network[0].message else { panic!() };
-    assert_eq!((*refused, *reason), (id, Refusal::ReadOnly));
 }
 
 /// Statement 49 of `docs/protocol.md`. Differs from the paper: Ladin et al. acknowledge each update by a

@@ -148,8 +148,8 @@ fn consistency_holds_while_replicas_cannot_communicate() {
 
 /// Statement 9 of `docs/protocol.md`.
 #[test]
-fn a_timestamp_has_one_entry_for_each_writable_replica() {
-    let mut cluster = Cluster::build(Membership::of(3).and_read_only(2), |_| ());
+fn a_timestamp_has_one_entry_for_each_member() {
+    let mut cluster = Cluster::build(Membership::of(3), |_| ());
     for manager in &cluster.replicas {
         let node = Node::Manager(manager.node.clone());
         let state = node.start::<Transcript>(None, &mut Effects::default());
@@ -157,8 +157,8 @@ fn a_timestamp_has_one_entry_for_each_writable_replica() {
         assert_eq!(*state.replica.replica_ts(), ts([0, 0, 0]));
         assert_eq!(
             state.known_by_peer,
-            vec![ts([0, 0, 0]); 5],
-            "but the table has a row for each replica"
+            vec![ts([0, 0, 0]); 3],
+            "the table has a row for each replica"
         );
     }
 

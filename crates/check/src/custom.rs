@@ -27,12 +27,12 @@ pub fn model(options: &Custom) -> Result<&'static Model, CliError> {
         if names.contains(&"one-replica") && replicas > 1 {
             return Err(CliError(format!("--with one-replica contradicts --replicas {replicas}")));
         }
-        if replicas < model.writable.max(model.ack_replicas)
-            && model.writable + model.ack_replicas > 3
+        if replicas < model.replicas.max(model.ack_replicas)
+            && model.replicas + model.ack_replicas > 3
         {
             return Err(CliError(format!("these features need more than {replicas} replicas")));
         }
-        model.writable = replicas;
+        model.replicas = replicas;
     }
     if let Some(reason) = pairs::conflict(&names) {
         return Err(CliError(format!("--with {}: {reason}", names.join(","))));
@@ -48,8 +48,7 @@ pub fn model(options: &Custom) -> Result<&'static Model, CliError> {
     if options.crashes == Some(0) && !model.crashes.is_empty() {
         return Err(CliError(format!("--with {} needs crashes, not --crashes 0", names.join(","))));
     }
-    let replicas =
-        usize::from(model.writable) + usize::from(model.read_only) + usize::from(model.has_reader);
+    let replicas = usize::from(model.replicas) + usize::from(model.has_reader);
     if replicas + requests.len() > NODES_MAX {
         return Err(CliError(format!("a model has at most {NODES_MAX} replicas and clients")));
     }

@@ -46,7 +46,7 @@ fn allowed(model: &Model) -> Vec<&'static str> {
     let updates =
         says(|line| matches!(line, ClientAction::Update(_) | ClientAction::Independent(_)));
     let queries = says(|line| matches!(line, ClientAction::Query | ClientAction::AsyncQuery));
-    let has_partners = model.writable + model.read_only > 1 && model.links != Links::Only(&[]);
+    let has_partners = model.replicas > 1 && model.links != Links::Only(&[]);
     let gossips =
         updates && has_partners && !model.late_gossip && model.changes.early_gossip.is_none();
     let kinds = [

@@ -335,7 +335,7 @@ mod tests {
 
         let Vacuous { untested, .. } = Vacuous::find(&all);
 
-        assert!(untested.contains(&"a read-only replica records no updates"), "{untested:?}");
+        assert!(untested.contains(&"a reader records no updates"), "{untested:?}");
         assert!(!untested.contains(&"every query is eventually answered"), "{untested:?}");
         let vacuous = Vacuous { unseen: Vec::new(), untested };
         assert_eq!(overall(&all, &vacuous), Exit::Violation);

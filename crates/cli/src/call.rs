@@ -447,7 +447,7 @@ fn session(
         joined.map_err(|error| CliError::usage(format!("--token: {error}")))?;
     }
     if let Some(at) = args.at {
-        if at >= config.membership_with_readers().replicas {
+        if at >= config.replica_count() {
             crate::status::find_replica(&mut client, at, timeout.unwrap_or(FIND_TIMEOUT))?;
         }
         client.set_route(Route::Only(ReplicaId(at)));

@@ -7,9 +7,9 @@ use chinwag::{
     Config, ReplicaId,
     config::{Origin, REPLICAS_MAX, ReplicaConfig},
     net::{self, Clock, SystemClock},
-    protocol::{MemberName, Membership},
+    protocol::MemberName,
     storage::{create_private_directory, replace_file},
-    wire::WRITABLE_MAX,
+    wire::ENTRIES_MAX,
 };
 use clap::Args;
 use rustix::process::{Pid, Signal, kill_process};
@@ -290,8 +290,8 @@ fn supervise(
 /// exist.
 fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliError> {
     let main = args.dir.join("cluster.toml");
-    let paths = |membership: Membership| {
-        let all = membership.members().map(|id| (id, replica_config(&main, id)));
+    let paths = |count: u16| {
+        let all = (0..count).map(ReplicaId).map(|id| (id, replica_config(&main, id)));
         all.filter(|(_, path)| !has_left(path)).collect::<Vec<_>>()
     };
     if main.exists() {
@@ -302,8 +302,8 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
                 "{there}, not {wanted}. Name another --dir or that --service"
             )));
         }
-        let membership = found.membership_with_readers();
-        let there = [membership.writable, membership.replicas - membership.writable];
+        let members = found.membership().replicas;
+        let there = [members, found.replica_count() - members];
         for (wanted, there) in [args.replicas, args.read_only].into_iter().zip(there) {
             if let Some(wanted) = wanted.filter(|wanted| *wanted != there) {
                 return Err(CliError::usage(format!(
@@ -313,7 +313,7 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
                 )));
             }
         }
-        let paths = paths(membership);
+        let paths = paths(found.replica_count());
         for (_, path) in &paths {
             check_origins(path, &args.api_origin)?;
         }
@@ -353,7 +353,7 @@ fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliE
         Config::parse(path, &text).map_err(CliError::usage)?;
         replace_file(path, text.as_bytes()).map_err(io)
     };
-    let paths = paths(config.membership_with_readers());
+    let paths = paths(config.replica_count());
     for (id, path) in &paths {
         let api = match args.api {
             Some(first) => first.saturating_add(id.0).to_string(),
@@ -400,8 +400,8 @@ pub fn replica_config(main: &Path, id: ReplicaId) -> PathBuf {
 fn replica_count(args: &ClusterArgs) -> Result<u16, CliError> {
     let replicas = args.replicas.unwrap_or(REPLICAS);
     let read_only = args.read_only.unwrap_or(0);
-    if !(1..=WRITABLE_MAX).contains(&replicas.into()) {
-        return Err(CliError::usage(format!("--replicas: use 1 to {WRITABLE_MAX}")));
+    if !(1..=ENTRIES_MAX).contains(&replicas.into()) {
+        return Err(CliError::usage(format!("--replicas: use 1 to {ENTRIES_MAX}")));
     }
     let most = REPLICAS_MAX - usize::from(replicas);
     if usize::from(read_only) > most {

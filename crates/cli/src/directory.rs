@@ -110,7 +110,6 @@ fn summary_json(found: &Inspection) -> Value {
         "service": identity.service,
         "replica": identity.replica.0,
         "replicas": identity.membership.replicas,
-        "writable": identity.membership.writable,
         "checkpoint": found.snapshot.as_ref().map(|(number, root)| {
             json!({ "number": number, "bytes": found.table_bytes(), "root_bytes": root.len() })
         }),

@@ -28,7 +28,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-const GROUP: Membership = Membership::of(2).and_read_only(1);
+const GROUP: Membership = Membership::of(3);
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A clock that the test sets.

@@ -210,12 +210,13 @@ impl Oracle {
         let noting = |body| {
             Value::Function(Rc::new(Closure { arity: 5, body, scope: None, given: Vec::new() }))
         };
-        let writable = u64::from(membership.writable).encode();
-        let read_only = u64::from(membership.replicas - membership.writable).encode();
+        let members = u64::from(membership.replicas).encode();
+        // The proofs also allow read-only members.
+        let read_only = 0_u64.encode();
         let nothing = Vec::<u64>::new().encode();
         let apply = noting(self.apply);
         let also = noting(self.also);
-        Value::made(Tag::PARAMS, [writable, read_only, apply, also, nothing])
+        Value::made(Tag::PARAMS, [members, read_only, apply, also, nothing])
     }
 }
 

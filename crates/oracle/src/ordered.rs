@@ -49,8 +49,6 @@ impl Oracle {
     /// Passes an input to a replica that orders updates, and compares the step with the proved one. Returns
     /// the state after the step and its effects.
     ///
-    /// The cluster must have no read-only replica.
-    ///
     /// # Panics
     ///
     /// If the cluster has immediate updates, because the proofs do not cover them.
@@ -120,8 +118,8 @@ impl Oracle {
         given: &Given,
     ) -> Result<OrderedWork, Error> {
         // In Coq, the entry of ordered updates is the place of a replica that does not exist.
-        let entry = u64::from(manager.membership.writable);
-        let params = self.params(Membership::of(manager.membership.writable + 1));
+        let entry = u64::from(manager.membership.replicas);
+        let params = self.params(Membership::of(manager.membership.replicas + 1));
         let mut config = translate::config(manager);
         config.absent.push(entry);
         let decide = decide(Rc::clone(names), manager.membership, value.clone());

@@ -62,7 +62,7 @@ impl Oracle {
         let to = 1;
         let message = Message::Gossip(whole.clone());
         let input = Input::Message(Sender::Replica(ReplicaId(from as u16)), message);
-        let nothing = Replica::empty(membership.writable.into());
+        let nothing = Replica::empty(membership.replicas.into());
         let names = Names::of(&nothing, std::iter::empty(), [&input]);
         let sizes = pieces.iter().map(|piece| piece.log.len() as u64);
         let sizes: Vec<_> = sizes.take(pieces.len().saturating_sub(1)).collect();

@@ -16,7 +16,7 @@ use chinwag::{
 /// A value of the proved map. It is empty at first.
 pub struct Registers<'a> {
     oracle: &'a Oracle,
-    writable: u64,
+    replicas: u64,
     value: Value,
 }
 
@@ -56,9 +56,9 @@ impl CoqValue for CoqSibling {
 }
 
 impl<'a> Registers<'a> {
-    /// Creates an empty map for a cluster with this many writable replicas.
-    pub fn new(oracle: &'a Oracle, writable: usize) -> Registers<'a> {
-        Registers { oracle, writable: writable as u64, value: Vec::<CoqSibling>::new().encode() }
+    /// Creates an empty map for a cluster with this many replicas.
+    pub fn new(oracle: &'a Oracle, replicas: usize) -> Registers<'a> {
+        Registers { oracle, replicas: replicas as u64, value: Vec::<CoqSibling>::new().encode() }
     }
 
     /// Executes an update, or processes a further record of an executed one. The incarnation of each serial
@@ -86,7 +86,7 @@ impl<'a> Registers<'a> {
         arguments.push(self.value.clone());
         let program = &self.oracle.program;
         let function = if first {
-            arguments.insert(0, self.writable.encode());
+            arguments.insert(0, self.replicas.encode());
             program.find("put_or_delete")?
         } else {
             program.find("stamp_again")?

@@ -128,7 +128,7 @@ impl<'a, S: Hashable> Checker<'a, S> {
                 _ => None,
             })
         };
-        let nothing = Replica::empty(membership.writable.into());
+        let nothing = Replica::empty(membership.replicas.into());
         let names = Names::of(&nothing, std::iter::empty(), inputs());
         let queries = inputs().filter_map(|input| match input {
             Input::Message(_, Message::Query { id, query, .. }) => Some((*id, query)),

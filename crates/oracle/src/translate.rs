@@ -388,7 +388,7 @@ pub(crate) fn replay<S: Hashable>(
 
 fn timestamp(membership: Membership, ts: &Ts) -> Result<Timestamp, Error> {
     let entries = ts.entries();
-    let length = usize::from(membership.writable);
+    let length = usize::from(membership.replicas);
     if entries.len() > length + 1 {
         let found = format!("{} entries", entries.len());
         return Err(Error::Shape { expected: "an entry for each replica", found });

@@ -33,8 +33,6 @@ enum Shows {
 #[derive(Clone, Copy)]
 enum At {
     Step(fn() -> Case),
-    /// A replica restarts.
-    Restarts(fn() -> Rm),
     /// A gossip message is cut into fragments.
     Cut,
 }
@@ -70,7 +68,7 @@ const CONTROLS: &[(&str, Shows)] = &[
         At::Cut, "fragments")),
     ("reads_too_early", Shows::Seeded("answers too early", early_query, "waiting queries")),
     ("uncounted_lost", Shows::Seeded("never advances the replica timestamp", first_update, "replica timestamp")),
-    ("taken_by_reader", Shows::Seeded("accepts updates although read-only", at_a_reader, "replica timestamp")),
+    ("taken_by_reader", Shows::Seeded("accepts updates as a reader", at_a_reader, "replica timestamp")),
     ("echoes", Shows::Function("all gossip asks", &[Change::Call("send_gossip", "negb", "True")],
         At::Step(receipt), "sent messages")),
     ("never_told", Shows::Seeded("never acknowledges gossip", asked_for_a_receipt, "pending acknowledgements")),
@@ -136,8 +134,7 @@ const FURTHER_CONTROLS: &[(&str, Shows)] = &[
     ("control-overwrites-with-update-replies", Shows::Not("front ends are not compared")),
     ("control-replies-with-more", Shows::Seeded("answers duplicates with the value's timestamp", waits_already,
         "sent messages")),
-    ("control-starts-from-too-much", Shows::Function("records are kept for everyone",
-        &[Change::Body("keeps", "True")], At::Restarts(reader), "timestamp table")),
+    ("control-starts-from-too-much", Shows::Not("only the proofs have read-only members")),
     ("control-timestamps-of-liars", Shows::Not("an assumption about clients")),
     ("control-values-in-between", Shows::Not("a handler is one step: intermediate values are invisible")),
 ];
@@ -185,7 +182,6 @@ fn differs(shows: &Shows) -> Option<[Option<&'static str>; 2]> {
             let wrong = changed(changes);
             Some([&right, &wrong].map(|oracle| match at {
                 At::Step(case) => step(oracle, &case(), &STANDARD),
-                At::Restarts(rm) => part(oracle.start_again(&rm().0, &rm().1)),
                 At::Cut => cut(oracle),
             }))
         }
@@ -212,7 +208,7 @@ fn every_negative_control_has_a_case_or_a_reason() {
             None => not += 1,
         }
     }
-    assert_eq!((shown, not), (29, 7));
+    assert_eq!((shown, not), (28, 8));
 }
 
 /// The controls `forged_is_no_run` and `dropped_refused`.

@@ -85,7 +85,7 @@ fn models(fits: impl Fn(&Model) -> bool) -> Vec<&'static Model> {
 fn steps_in_the_small_models_equal_the_proved_ones() {
     let is_proved = |model: &Model| model.limits == Limits::STANDARD;
     let small = models(|m| m.expected_size.0 <= SMALL_STATES_MAX && !m.deep && is_proved(m));
-    assert_eq!((small.len(), compare_all(&small)), (52, (90_787, 23_370_083)));
+    assert_eq!((small.len(), compare_all(&small)), (46, (90_787, 23_370_083)));
 }
 
 /// Run it with `cargo test --release -p chinwag-oracle --test all -- --ignored larger`.
@@ -107,10 +107,9 @@ fn steps_in_the_deep_models_equal_the_proved_ones() {
 // ---- seeded bugs ----
 
 /// Models of different kinds, in which the test looks for a seeded bug.
-const HUNTED_IN: [&str; 10] = [
+const HUNTED_IN: [&str; 9] = [
     "forged-timestamp",
     "forged-peer-entry",
-    "read-only-refusal",
     "monotonic-reads",
     "pull",
     "client-messages",
@@ -190,5 +189,5 @@ fn every_observable_seeded_bug_of_a_replica_is_found() {
     }
     let equivalent = MUTANTS.iter().filter(|m| matches!(m.expected, Expected::Equivalent(_)));
     assert_eq!(missed, equivalent.map(|m| m.name).collect());
-    assert_eq!(found, 68);
+    assert_eq!(found, 67);
 }

@@ -82,24 +82,14 @@ fn first_counts() -> BoxedStrategy<u64> {
     .boxed()
 }
 
-/// Clusters of up to seven writable replicas and two read-only ones.
+/// Clusters of up to seven replicas.
 fn clusters() -> BoxedStrategy<Setting> {
-    let membership = (1..=7u16, 0..=2u16, 1..=3usize, 1..=2u16);
+    let membership = (1..=7u16, 1..=3usize, 1..=2u16);
     let ways = (0..=3u32, any::<bool>(), any::<bool>(), any::<bool>());
     let setting = (membership, ways, first_counts()).prop_map(|(membership, ways, first)| {
-        let (writable, read_only, clients, copies) = membership;
+        let (replicas, clients, copies) = membership;
         let (batch, pulls, ring, relays) = ways;
-        Setting {
-            writable,
-            read_only,
-            clients,
-            copies,
-            batch,
-            pulls,
-            ring,
-            relays,
-            first_count: first,
-        }
+        Setting { replicas, clients, copies, batch, pulls, ring, relays, first_count: first }
     });
     setting.boxed()
 }
@@ -108,23 +98,12 @@ fn clusters() -> BoxedStrategy<Setting> {
 /// with an update that it depends on.
 fn three() -> BoxedStrategy<Setting> {
     let setting = |(batch, pulls, first)| {
-        let writable = 3;
-        let read_only = 0;
+        let replicas = 3;
         let clients = 3;
         let copies = 1;
         let ring = false;
         let relays = false;
-        Setting {
-            writable,
-            read_only,
-            clients,
-            copies,
-            batch,
-            pulls,
-            ring,
-            relays,
-            first_count: first,
-        }
+        Setting { replicas, clients, copies, batch, pulls, ring, relays, first_count: first }
     };
     (0..=3u32, any::<bool>(), first_counts()).prop_map(setting).boxed()
 }
@@ -319,14 +298,9 @@ fn each_strategy_finds_narrow_comparisons() {
 /// The reverse test: the protocol is correct, and the extracted function is changed.
 #[test]
 fn changed_function_is_found() {
-    for (function, body) in [
-        ("updatable", "True"),
-        ("keeps", "True"),
-        ("stable", "True"),
-        ("before_in_rank", "False"),
-        ("forgotten", "False"),
-        ("restart", "s"),
-    ] {
+    for (function, body) in
+        [("stable", "True"), ("before_in_rank", "False"), ("forgotten", "False"), ("restart", "s")]
+    {
         let oracle = changed(&[Change::Body(function, body)]);
         let found = hunt(&oracle, clusters(), runs(), &STANDARD)
             .or_else(|| hunt(&oracle, three(), runs(), &STANDARD));

@@ -13,18 +13,16 @@ use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 
 type Trace = Vec<(ReplicaManager, Vec<TraceEvent<Store>>)>;
 
-const GROUP: Membership = Membership::of(3).and_read_only(1);
+const GROUP: Membership = Membership::of(3);
 
 fn oracle() -> Oracle {
     Oracle::new().expect("the checked-in functions can be read")
 }
 
-/// Records a run of three writable replicas, a read-only one and two clients, with lost, repeated and
-/// fragmented messages and crashes.
+/// Records a run of three replicas and two clients, with lost, repeated and fragmented messages and crashes.
 fn recorded(oracle: &Oracle) -> Trace {
     let setting = Setting {
-        writable: 3,
-        read_only: 1,
+        replicas: 3,
         clients: 2,
         copies: 2,
         batch: 2,
@@ -50,7 +48,6 @@ fn recorded(oracle: &Oracle) -> Trace {
             Step::Gossip((at + 2) % 3, at % 3),
             Step::Read(round + 1, at + 1),
             Step::Restart(at),
-            Step::Gossip(at % 3, 3),
         ];
         steps
             .iter()
@@ -81,8 +78,9 @@ fn a_recorded_run_is_accepted() {
     let oracle = oracle();
     let trace = recorded(&oracle);
     let events: usize = trace.iter().map(|(_, events)| events.len()).sum();
-    // The trace has 149 events of replicas. The checker also counts the six updates that clients sent.
-    assert_eq!((events, oracle.accepts(GROUP, &trace)), (149, Ok(155)));
+    // The checker also counts the six updates that clients sent.
+    assert_eq!(oracle.accepts(GROUP, &trace), Ok(events + 6));
+    assert!(events > 80, "{events}");
 }
 
 #[test]

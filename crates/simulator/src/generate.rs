@@ -95,7 +95,7 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
     let mut random = Random::of(&[seed, u64::from(large), 0x5cea]);
     let length = if large { LARGE_MS } else { SMALL_MS };
     let replicas = random.between(1, u64::from(REPLICAS_MAX));
-    // The tests name seeds that were found when these numbers chose read-only replicas.
+    // The tests name seeds that were found with these numbers drawn.
     if random.chance(300) {
         random.below(replicas);
     }

@@ -35,7 +35,7 @@ pub const TRIM_DUPLICATES: Model = Model {
 pub const ABSENCE: Model = Model {
     name: "absence",
     purpose: "a majority that trims, and a third member that returns by a copy",
-    writable: 3,
+    replicas: 3,
     scripts: &["u", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 2]),
     crashes: &[1],
@@ -74,7 +74,7 @@ pub const REPAIR_IMMEDIATE: Model = Model {
 pub const PERIODS: Model = Model {
     name: "periods",
     purpose: "a single member whose periods end while a client repeats its updates",
-    writable: 1,
+    replicas: 1,
     scripts: &["uu"],
     retries: 2,
     changes: Changes::of(&[EndPeriod.at(0), EndPeriod.at(0), EndPeriod.at(0)]),

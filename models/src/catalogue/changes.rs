@@ -12,7 +12,7 @@ use crate::{
 pub const JOIN: Model = Model {
     name: "join",
     purpose: "a reader that joins a single member, while a session uses both",
-    writable: 1,
+    replicas: 1,
     scripts: &["uq"],
     replica_choice: ReplicaChoice::Route(&[&[0, 1]]),
     changes: Changes::of(&[Join.at(0)]),
@@ -35,7 +35,7 @@ pub const JOIN_TWO: Model = Model {
 pub const JOIN_DUPLICATES: Model = Model {
     name: "join-duplicates",
     purpose: "a join while each update is sent to the member and to the new replica",
-    writable: 1,
+    replicas: 1,
     scripts: &["uu"],
     replica_choice: ReplicaChoice::Home(&[0]),
     copies: 2,
@@ -48,7 +48,7 @@ pub const JOIN_DUPLICATES: Model = Model {
 pub const JOIN_IMMEDIATE: Model = Model {
     name: "join-immediate",
     purpose: "a join during an immediate update, and a deposit at the new member",
-    writable: 1,
+    replicas: 1,
     scripts: &["u", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     service: ServiceKind::Bank("id"),
@@ -130,7 +130,7 @@ pub const LEAVE_IMMEDIATE: Model = Model {
 pub const LEAVE_FOUR: Model = Model {
     name: "leave-four",
     purpose: "one of four members leaves and ends, while another one is lost",
-    writable: 4,
+    replicas: 4,
     scripts: &[],
     changes: Changes::of(&[Leave(0).at(0), Lose(1).at(2).after(1)])
         .with_gossip(&[])
@@ -144,7 +144,7 @@ pub const LEAVE_FOUR: Model = Model {
 pub const LEAVE_ONLY_COPY: Model = Model {
     name: "leave-only-copy",
     purpose: "a member that leaves with the only copy of a record of a lost member",
-    writable: 3,
+    replicas: 3,
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[0]),
     changes: Changes::of(&[Renew.at(2), Leave(1).at(1), Expel(0).at(2).after(1)])
@@ -180,7 +180,7 @@ pub const REMOVE_SUBSCRIBERS: Model = Model {
 pub const REMOVE_THREE: Model = Model {
     name: "remove-three",
     purpose: "one of three members is lost, and only one other has its record",
-    writable: 3,
+    replicas: 3,
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[0]),
     changes: Changes::of(&[Lose(0).at(1)]).with_gossip(&[(0, 2), (2, 1)]),
@@ -192,7 +192,7 @@ pub const REMOVE_THREE: Model = Model {
 pub const REMOVE_FOUR: Model = Model {
     name: "remove-four",
     purpose: "one of four members is removed, and its gossip to one other is late",
-    writable: 4,
+    replicas: 4,
     changes: Changes::of(&[Expel(0).at(1)])
         .with_gossip(&[(0, 3), (3, 1), (2, 1)])
         .with_prompt_votes(),
@@ -226,7 +226,7 @@ pub const REMOVE_DUPLICATES: Model = Model {
 pub const REMOVE_IMMEDIATE: Model = Model {
     name: "remove-immediate",
     purpose: "an immediate update while the entry of a lost member is not closed",
-    writable: 3,
+    replicas: 3,
     has_reader: true,
     scripts: &["u", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 1]),
@@ -240,7 +240,7 @@ pub const REMOVE_IMMEDIATE: Model = Model {
 pub const REMOVE_TWICE: Model = Model {
     name: "remove-twice",
     purpose: "two of three members are removed one after the other, while a reader is away",
-    writable: 3,
+    replicas: 3,
     has_reader: true,
     scripts: &[],
     changes: Changes::of(&[Expel(0).at(2), Expel(1).at(2).after(1)])
@@ -276,7 +276,7 @@ pub const RECOVER: Model = Model {
 pub const RECOVER_FOUR: Model = Model {
     name: "recover-four",
     purpose: "two of four members continue, each after a command of its own",
-    writable: 4,
+    replicas: 4,
     changes: Changes::of(&[Recover(&[2, 3]).at(2), Recover(&[2, 3]).at(3)])
         .with_gossip(&[(0, 3), (3, 2)])
         .with_prompt_votes(),

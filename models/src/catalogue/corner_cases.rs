@@ -88,7 +88,7 @@ pub const CONCURRENT_RETRIES: Model = Model {
 pub const LONG_TIMESTAMPS: Model = Model {
     name: "long-timestamps",
     purpose: "two replicas and five entries without a member: long timestamps",
-    writable: 7,
+    replicas: 7,
     absent: &[1, 2, 3, 4, 5],
     scripts: &["uu"],
     replica_choice: ReplicaChoice::Home(&[0]),
@@ -101,7 +101,7 @@ pub const LONG_TIMESTAMPS: Model = Model {
 pub const GOSSIP_FAN_OUT: Model = Model {
     name: "gossip-fan-out",
     purpose: "a full batch for two partners, and a missing update that only one partner has",
-    writable: 3,
+    replicas: 3,
     scripts: &["uu"],
     replica_choice: ReplicaChoice::Route(&[&[2, 0]]),
     links: Links::Only(&[(0, 1), (0, 2), (2, 0)]),
@@ -115,35 +115,9 @@ pub const GOSSIP_FAN_OUT: Model = Model {
 pub const SINGLE_REPLICA: Model = Model {
     name: "single-replica",
     purpose: "a single replica, which empties its log without a peer",
-    writable: 1,
+    replicas: 1,
     scripts: &["uu", "q"],
     expected_size: (27, 6),
-    ..DEFAULTS
-};
-
-/// A read-only replica refuses every copy of an update.
-pub const READ_ONLY_RETRY: Model = Model {
-    name: "read-only-retry",
-    purpose: "an update that is sent to a read-only replica first, and is repeated",
-    writable: 1,
-    read_only: 1,
-    retries: 1,
-    scripts: &["u"],
-    replica_choice: ReplicaChoice::Home(&[1]),
-    copies: 2,
-    expected_size: (182, 10),
-    ..DEFAULTS
-};
-
-/// Read-only replicas keep no records for each other.
-pub const TWO_READ_ONLY: Model = Model {
-    name: "two-read-only",
-    purpose: "two read-only replicas that can crash",
-    writable: 1,
-    read_only: 2,
-    scripts: &["u"],
-    crashes: &[0, 1],
-    expected_size: (132, 11),
     ..DEFAULTS
 };
 
@@ -205,7 +179,7 @@ pub const CLIENT_MESSAGE_RACE: Model = Model {
 pub const TWO_BLOCKED_RECORDS: Model = Model {
     name: "two-blocked-records",
     purpose: "two records of one update that are blocked at a third replica",
-    writable: 3,
+    replicas: 3,
     scripts: &["uu"],
     copies: 2,
     network: NetworkModel::CountsCopies,

@@ -37,25 +37,11 @@ pub const OLD_VOTES: Model = Model {
     ..DEFAULTS
 };
 
-/// A read-only peer has no entry in a timestamp. In its place is the entry of the ordered updates.
-pub const READ_ONLY: Model = Model {
-    name: "handshake-read-only",
-    purpose: "a read-only replica that crashes during a withdrawal, and asks the writable one",
-    writable: 1,
-    read_only: 1,
-    scripts: &["u"],
-    service: ServiceKind::Bank("w"),
-    replica_choice: ReplicaChoice::Home(&[0]),
-    crashes: &[0, 1],
-    expected_size: (98, 10),
-    ..CRASH
-};
-
 /// One answer is not enough for an empty disk, or for a vote of the other peer.
 pub const TWO_PEERS: Model = Model {
     name: "handshake-two-peers",
     purpose: "a voter that crashes and asks two peers",
-    writable: 3,
+    replicas: 3,
     scripts: &["u"],
     service: ServiceKind::Bank("w"),
     replica_choice: ReplicaChoice::Home(&[1]),

@@ -30,7 +30,7 @@ pub const SUBSCRIBERS_SENT_TWICE: Model = Model {
 pub const SUBSCRIBERS_SENT_THRICE: Model = Model {
     name: "subscribers-thrice",
     purpose: "subscribers, and an update that three replicas record",
-    writable: 3,
+    replicas: 3,
     scripts: &["u"],
     copies: 3,
     links: Links::Only(&[(1, 0), (2, 0)]),
@@ -53,7 +53,7 @@ pub const SETTLED: Model = Model {
 pub const HELD_REPLIES: Model = Model {
     name: "held-replies",
     purpose: "replies that wait until two of three replicas have the update",
-    writable: 3,
+    replicas: 3,
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[0]),
     ack_replicas: 2,

@@ -30,7 +30,7 @@ pub const CRASH: Model = Model {
 pub const THREE_REPLICAS: Model = Model {
     name: "bank-3-replicas",
     purpose: "three replicas that exchange the ordered updates only, with two leaders",
-    writable: 3,
+    replicas: 3,
     scripts: &["u", "u"],
     links: Links::Only(&[]),
     views: 2,
@@ -127,7 +127,7 @@ pub const INTEREST_TAKEOVER: Model = Model {
 pub const INTEREST_THREE_REPLICAS: Model = Model {
     name: "interest-3-replicas",
     purpose: "interest and a deposit at three replicas",
-    writable: 3,
+    replicas: 3,
     scripts: &["u", "u"],
     replica_choice: ReplicaChoice::Home(&[2, 0]),
     links: Links::Only(&[]),
@@ -164,7 +164,7 @@ pub const INTEREST_RETRY: Model = Model {
 pub const COMPETING: Model = Model {
     name: "bank-competing",
     purpose: "two of three replicas try to lead at once, each with its own withdrawal",
-    writable: 3,
+    replicas: 3,
     scripts: &["u", "u"],
     service: ServiceKind::Bank("w"),
     replica_choice: ReplicaChoice::Home(&[0, 2]),
@@ -202,7 +202,7 @@ pub const THREE_LEADERS: Model = Model {
 pub const FOUR_REPLICAS: Model = Model {
     name: "bank-4-replicas",
     purpose: "two of four replicas try to lead at once, and cannot reach each other",
-    writable: 4,
+    replicas: 4,
     replica_choice: ReplicaChoice::Home(&[0, 3]),
     broken_links: &[(0, 3), (3, 0)],
     expected_size: (9_348, 36),
@@ -229,7 +229,7 @@ pub const PARTIAL_BATCH: Model = Model {
 pub const OUTAGE: Model = Model {
     name: "bank-outage",
     purpose: "a deposit and two withdrawals while the first leader stops forever",
-    writable: 3,
+    replicas: 3,
     scripts: &["uuu"],
     service: ServiceKind::Bank("wdw"),
     replica_choice: ReplicaChoice::Home(&[0]),

@@ -30,11 +30,25 @@ pub const SENT_TWICE: Model = Model {
     ..DEFAULTS
 };
 
+/// A reader refuses every copy of an update.
+pub const REFUSAL: Model = Model {
+    name: "reader-refusal",
+    purpose: "an update that is sent to a reader first, and is repeated",
+    replicas: 1,
+    has_reader: true,
+    retries: 1,
+    scripts: &["u"],
+    replica_choice: ReplicaChoice::Home(&[1]),
+    copies: 2,
+    expected_size: (0, 0),
+    ..DEFAULTS
+};
+
 /// A member loses its recent records and the held poll in a crash.
 pub const CRASH: Model = Model {
     name: "reader-crash",
     purpose: "a reader and its only member that crash at any point, and loss",
-    writable: 1,
+    replicas: 1,
     has_reader: true,
     scripts: &["uuq"],
     crashes: &[UNLIMITED, UNLIMITED],

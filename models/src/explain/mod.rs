@@ -68,7 +68,7 @@ pub fn build_run(system: &System, trace: &Trace<System>, about: &Context<'_>) ->
         model: describe_model(&system.model, about.mutant),
         claim: about.property.map_or_else(String::new, claim),
         repeats_from,
-        notation: notation(system.model.writable),
+        notation: notation(system.model.replicas),
         replay: about.replay.to_owned(),
         ..builder.finish().run
     };
@@ -192,8 +192,8 @@ pub(crate) fn lane(name: String, local: &NodeState) -> Lane {
 }
 
 /// Returns the legend for the abbreviations in a run.
-pub fn notation(writable: u16) -> String {
-    let counts: Vec<_> = (0..writable).map(|rm| u16::from(rm == 0).to_string()).collect();
+pub fn notation(replicas: u16) -> String {
+    let counts: Vec<_> = (0..replicas).map(|rm| u16::from(rm == 0).to_string()).collect();
     format!(
         "rm0 is a replica and fe0 a client. [{}] is a timestamp: it counts the updates from each replica. \
          rm0:1 is the first log record of rm0, fe0#0 the first request of fe0, and <a b> the updates that a \
@@ -210,10 +210,7 @@ pub fn describe_model(model: &Model, mutant: Option<&Mutant>) -> String {
 
 /// Describes the bounds of a model, without its name.
 pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
-    let mut parts = vec![format!("{} replicas", model.writable)];
-    if model.read_only > 0 {
-        parts.push(format!("{} read-only", model.read_only));
-    }
+    let mut parts = vec![format!("{} replicas", model.replicas)];
     if model.has_reader {
         parts.push("a reader".into());
     }

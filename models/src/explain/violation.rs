@@ -110,7 +110,7 @@ pub fn explain_violation(
         "a reply covers every record of its update" => {
             well_formedness::reply_timestamp_too_small(was, view)
         }
-        "a read-only replica records no updates" => well_formedness::read_only_updates(was, view),
+        "a reader records no updates" => well_formedness::updates_at_readers(was, view),
         "an isolated replica still serves clients" => {
             well_formedness::unanswered_requests(was, view)
         }

@@ -169,7 +169,7 @@ impl ClientStep<'_> {
                 place
             }
             (Routing::Any, true) => Destination::AnyReplica,
-            (Routing::Any, false) => Destination::AnyWritable,
+            (Routing::Any, false) => Destination::AnyMember,
         };
         (0..copies).map(|_| place()).collect()
     }

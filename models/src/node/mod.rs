@@ -114,7 +114,7 @@ pub mod violation {
     pub const CLIENT_MESSAGE: u64 = 1 << 8;
     /// The timestamp of an answer does not cover the dependencies of the query.
     pub const FRESH: u64 = 1 << 9;
-    /// A read-only replica took an update.
+    /// A reader took an update.
     pub const READ_ONLY: u64 = 1 << 10;
     /// An update does not acknowledge exactly the finished requests.
     pub const ACKNOWLEDGED: u64 = 1 << 11;

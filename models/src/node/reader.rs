@@ -89,7 +89,7 @@ impl ReplicaNode {
 
     fn sources(&self) -> impl Iterator<Item = ReplicaId> {
         // In a model with changes, a reader finds each member, as if a name in the DNS led to all of them.
-        let places = self.changes.map_or(self.node.membership.writable, |role| role.places);
+        let places = self.changes.map_or(self.node.membership.replicas, |role| role.places);
         let own = self.changes.map(|role| ReplicaId(role.place));
         (0..places).map(ReplicaId).filter(move |place| Some(*place) != own)
     }

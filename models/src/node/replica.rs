@@ -216,7 +216,7 @@ impl ReplicaNode {
     }
 
     pub(super) fn empty_disk(&self) -> Replica<Application> {
-        Replica::empty(self.node.membership.writable.into())
+        Replica::empty(self.node.membership.replicas.into())
     }
 
     /// Returns the other members.
@@ -511,7 +511,7 @@ impl ReplicaNode {
                     if !records.all(|r| ts.covers(&r.ts)) {
                         found |= violation::REPLY;
                     }
-                    if !self.node.members(&before.state.replica).is_writable(self.node.id)
+                    if !self.node.members(&before.state.replica).has_entry(self.node.id)
                         && !before.state.replica.known(*id).executed
                         && !before.state.replica.known(*id).waiting
                     {

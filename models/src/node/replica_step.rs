@@ -69,13 +69,13 @@ impl ReplicaStep<'_> {
         self.node.membership.members().filter(move |peer| *peer != me)
     }
 
-    fn is_writable(&self) -> bool {
-        self.node.membership.is_writable(self.node.id)
+    fn has_entry(&self) -> bool {
+        self.node.membership.has_entry(self.node.id)
     }
 
     /// Returns whether the timestamp counts more updates of this replica than the replica has.
     pub(super) fn is_beyond(&self, ts: &Timestamp) -> bool {
-        self.is_writable() && ts.get(self.node.id) > self.before.replica.count_of(self.node.id)
+        self.has_entry() && ts.get(self.node.id) > self.before.replica.count_of(self.node.id)
     }
 
     /// Why an update must be refused, if it must.
@@ -83,7 +83,7 @@ impl ReplicaStep<'_> {
         let replica = &self.before.replica;
         let waits = !replica.value_ts().covers(&update.prev);
         match () {
-            () if !self.is_writable() => Some(Refusal::ReadOnly),
+            () if !self.has_entry() => Some(Refusal::ReadOnly),
             () if self.is_beyond(&update.prev) => Some(Refusal::MissingDependency),
             () if waits && replica.pending_count() >= self.node.limits.pending_updates => {
                 Some(Refusal::Overloaded)
@@ -206,13 +206,9 @@ impl ReplicaStep<'_> {
 
     /// Returns whether a peer must get gossip although it has not asked for an acknowledgement.
     fn has_news(&self, state: &State, to: ReplicaId) -> bool {
-        let drains = !self.is_writable()
-            && !self.node.is_reader()
-            && self.node.membership.is_writable(to)
-            && state.replica.log_len() > 0;
         // Without records, silence is harmless too, because a peer that needs the timestamp asks for it.
         let is_needed = state.replica.log_len() > 0 || self.node.has_reason(state, to);
-        (drains || self.node.partners.contains(&to)) && is_needed && self.is_unconfirmed(state, to)
+        self.node.partners.contains(&to) && is_needed && self.is_unconfirmed(state, to)
     }
 
     /// Returns whether this peer may lack a record. For a relaying replica, every peer counts.
@@ -527,9 +523,8 @@ impl ReplicaStep<'_> {
         }
     }
 
-    /// Each record that is left in the log still waits here, or some peer is not known to hold it. A
-    /// read-only replica keeps nothing for another one. If a model limits the discards, each change discards
-    /// one record, and the timer for gossip continues.
+    /// Each record that is left in the log still waits here, or some peer is not known to hold it. If a
+    /// model limits the discards, each change discards one record, and the timer for gossip continues.
     fn discards_all_it_can(&self) -> bool {
         let replica = &self.after.replica;
         if limits_discards(self.node) {
@@ -540,14 +535,12 @@ impl ReplicaStep<'_> {
                 return discarded <= changes.count() as u64;
             }
         }
-        let matters =
-            |peer: &ReplicaId| self.is_writable() || self.node.membership.is_writable(*peer);
         replica.log().map(|record| record.key()).all(|key| {
             let lacks = |peer: ReplicaId| {
                 self.after.known_by_peer[peer.index()].get(key.origin) < key.seq
                     && replica.discarded().get(key.origin) < key.seq
             };
-            replica.pending().any(|r| r.key() == key) || self.peers().filter(matters).any(lacks)
+            replica.pending().any(|r| r.key() == key) || self.peers().any(lacks)
         })
     }
 

@@ -40,8 +40,7 @@ impl<'a> VoteStep<'a> {
     /// Returns the properties that the step violates, as bits of [`violation`].
     pub fn check(step: &'a ReplicaStep<'a>) -> u64 {
         let ReplicaStep { node, before, after, .. } = *step;
-        let votes = |peer: &ReplicaId| *peer != node.id && node.membership.is_writable(*peer);
-        let voters = node.membership.members().filter(votes).collect();
+        let voters = node.membership.members().filter(|peer| *peer != node.id).collect();
         let was = before.replica.votes();
         let is = after.replica.votes();
         let vote = Self { step, me: node.id, before, after, was, is, voters };
@@ -88,7 +87,7 @@ impl<'a> VoteStep<'a> {
             && ballot(is).is_none_or(|ballot| ballot.view <= is.view)
             && (is.accepted == was.accepted || is.accepted.as_ref().is_some_and(accepts_rightly))
             && (self.after.sequencer.phase == Phase::Follower || is.view.leader == self.me)
-            && (self.is_writable() || is == was)
+            && (self.has_entry() || is == was)
     }
 
     /// Each message of the vote goes to a voter, and reports only durable promises.
@@ -110,7 +109,7 @@ impl<'a> VoteStep<'a> {
                 }
                 Vote::Command(_) => false,
             };
-            is_true && self.is_writable() && self.voters.contains(&to)
+            is_true && self.has_entry() && self.voters.contains(&to)
         })
     }
 
@@ -357,7 +356,7 @@ impl<'a> VoteStep<'a> {
         let is_known = is_known(self.before, update.id);
         let reason = match () {
             () if is_known => None,
-            () if !self.is_writable() => Some(Refusal::ReadOnly),
+            () if !self.has_entry() => Some(Refusal::ReadOnly),
             () if is_from_client && self.step.is_beyond(&update.prev) => {
                 Some(Refusal::MissingDependency)
             }
@@ -661,8 +660,8 @@ impl<'a> VoteStep<'a> {
 
     // ---- the parts of a step ----
 
-    fn is_writable(&self) -> bool {
-        self.step.node.membership.is_writable(self.me)
+    fn has_entry(&self) -> bool {
+        self.step.node.membership.has_entry(self.me)
     }
 
     /// Returns whether this many replicas are more than half of all that vote.

@@ -7,11 +7,11 @@ use crate::{
 };
 use chinwag::{ReplicaId, Timestamp, protocol::RecordKey};
 
-/// Timestamps have one entry for each founding writable replica until the members change. Tables have one row
+/// Timestamps have one entry for each founding member until the members change. Tables have one row
 /// for each entry, and the value agrees with the deduplication table.
 /// See `docs/properties.md#replica-state-is-well-formed`.
 pub fn is_well_formed(view: &View<'_>) -> bool {
-    let entries = usize::from(view.constants.membership.writable);
+    let entries = usize::from(view.constants.membership.replicas);
     holds_in_steps(view, violation::MALFORMED)
         && view.replicas.iter().all(|(_, m)| {
             let replica = &m.state.replica;
@@ -32,7 +32,7 @@ pub fn is_well_formed(view: &View<'_>) -> bool {
 pub fn timestamps_count_existing_updates(view: &View<'_>) -> bool {
     let issued = |k: ReplicaId, m: &ReplicaNodeState, ts: &Timestamp| {
         // After its removal, the numbers of a member continue with a gap or with another member.
-        !view.constants.membership.is_writable(k)
+        !view.constants.membership.has_entry(k)
             || m.changes.as_ref().is_some_and(|state| state.goal != Goal::Member)
             || ts.get(k) <= m.state.replica.replica_ts().get(k)
     };
@@ -129,12 +129,12 @@ pub fn timestamp_table_is_sound(view: &View<'_>) -> bool {
     })
 }
 
-/// A record is discarded only after every replica that needs it has it. Read-only replicas keep no records
-/// for each other, and no replica keeps any for a reader. Trimmed records do not count as discarded here.
+/// A record is discarded only after every replica that needs it has it. No replica keeps records for a
+/// reader. Trimmed records do not count as discarded here.
 /// See `docs/properties.md#a-log-record-is-discarded-only-after-every-replica-has-it`.
 pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
-    view.replica_pairs().all(|((i, a), (j, b))| {
-        !view.waits_for(i, j)
+    view.replica_pairs().all(|((_, a), (j, b))| {
+        !view.waits_for(j)
             || a.has_removed(b)
             || b.state.replica.replica_ts().covers(a.state.replica.everywhere())
     })
@@ -159,9 +159,9 @@ pub fn replies_cover(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::REPLY)
 }
 
-/// A read-only replica takes no update: it has no entry to count it in.
-/// See `docs/properties.md#a-read-only-replica-records-no-updates`.
-pub fn read_only_makes_no_record(view: &View<'_>) -> bool {
+/// A reader takes no update: it has no entry to count it in.
+/// See `docs/properties.md#a-reader-records-no-updates`.
+pub fn reader_makes_no_record(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::READ_ONLY)
 }
 

@@ -159,7 +159,7 @@ pub fn majority_makes_progress(view: &View<'_>) -> bool {
         return true;
     }
     let membership = view.constants.membership;
-    let voters = || view.replicas.iter().filter(|(id, _)| membership.is_writable(*id));
+    let voters = || view.replicas.iter().filter(|(id, _)| membership.has_entry(*id));
     voters().all(|(_, m)| {
         let replica = &m.state.replica;
         let may_wait = |sent: &InFlight<Application>| {

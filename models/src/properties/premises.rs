@@ -121,7 +121,7 @@ const PREMISES: &[(Premise, &[&str])] = &[
         &[
             "an immediate update has one place among all updates",
             "an immediate update is proposed after all barriers are raised",
-            "the reply to an immediate update waits for all writable replicas",
+            "the reply to an immediate update waits for all members",
         ],
     ),
     (
@@ -217,7 +217,7 @@ const PREMISES: &[(Premise, &[&str])] = &[
     ),
     (
         Premise::Action("refused"),
-        &["a read-only replica records no updates", "client requests never exceed a limit"],
+        &["a reader records no updates", "client requests never exceed a limit"],
     ),
     (Premise::Action("vote timer"), &["a timer runs while a replica waits for the vote"]),
     (Premise::Action("restored"), &["a replica that lost updates reports it"]),

@@ -77,8 +77,8 @@ holds_in_steps! {
     /// A leader proposes an immediate update alone, after all barriers, or declines it after the last try.
     /// See `docs/properties.md#an-immediate-update-is-proposed-after-all-barriers-are-raised`.
     barriers_are_awaited => BARRIER;
-    /// The client of an immediate update gets the reply when all writable replicas are known to have it.
-    /// See `docs/properties.md#the-reply-to-an-immediate-update-waits-for-all-writable-replicas`.
+    /// The client of an immediate update gets the reply when all members are known to have it.
+    /// See `docs/properties.md#the-reply-to-an-immediate-update-waits-for-all-members`.
     immediate_replies_wait => EVERYWHERE;
     /// A replica answers, announces and repeats the messages of the vote, and waits only for a reason.
     /// See `docs/properties.md#the-vote-takes-each-step-that-is-due`.

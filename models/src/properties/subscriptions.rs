@@ -69,8 +69,8 @@ fn unseen(replica: &ReplicaNodeState, seen: Tags) -> impl Iterator<Item = Tag> {
 /// Of a trimmed update, this is only true for the reporting replica.
 /// See `docs/properties.md#a-settled-update-is-applied-everywhere`.
 pub fn settled_updates_are_applied(view: &View<'_>) -> bool {
-    view.replica_pairs().all(|((i, a), (j, b))| {
-        let matters = view.waits_for(i, j) && !a.has_removed(b);
+    view.replica_pairs().all(|((_, a), (j, b))| {
+        let matters = view.waits_for(j) && !a.has_removed(b);
         let replica = &a.state.replica;
         let is_trimmed = |ts| replica.discarded().covers(ts) && !replica.everywhere().covers(ts);
         settled(a).all(|r| {

@@ -155,7 +155,7 @@ impl<F: SystemUnderTest> Cluster<F> {
         self.model.forges_dependencies |= claims.is_some();
         let seen = claims.unwrap_or(membership.zero());
         let is_there = home.is_none_or(|home| home < membership.replicas);
-        if seen.len() != usize::from(membership.writable) || !is_there {
+        if seen.len() != usize::from(membership.replicas) || !is_there {
             return Err(StopReason::InvalidCommand(
                 "the cluster has another number of replicas".into(),
             ));

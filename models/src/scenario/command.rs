@@ -12,10 +12,8 @@ pub const CLIENTS_MAX: usize = 8;
 /// A command of a scenario.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Replicas that take updates.
+    /// The number of replicas.
     Replicas(u16),
-    /// Read-only replicas.
-    ReadOnly(u16),
     /// One log record fills a message.
     Fragments,
     /// Replicas request missing updates.
@@ -209,8 +207,7 @@ impl Command {
     pub fn read(line: &str) -> Result<Self, String> {
         let words: Vec<_> = line.split_whitespace().collect();
         let command = match words[..] {
-            ["replicas", n] => Self::Replicas(some(n, "writable replica")?),
-            ["read-only", n] => Self::ReadOnly(number(n)?),
+            ["replicas", n] => Self::Replicas(some(n, "replica")?),
             ["fragments"] => Self::Fragments,
             ["pulls"] => Self::Pulls,
             ["ring"] => Self::Ring,

@@ -51,7 +51,6 @@ pub const SCENARIOS: &[NamedScenario] = scenarios!(
     "c21b_retry_keeps_dependencies"
     "c21c_client_message_during_a_query"
     "c22_leader_is_lost_after_its_reply"
-    "c23_read_only"
     "c24_blocked_queries"
     "c24b_pull"
     "c25_conditional_updates_diverge"

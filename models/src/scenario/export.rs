@@ -100,9 +100,8 @@ fn about(
 
 /// The cluster and its clients.
 fn set_up(model: &Model, mutant: Option<&Mutant>, claim: Option<&PropertyInfo>) -> Vec<String> {
-    let mut lines = vec![format!("replicas {}", model.writable)];
+    let mut lines = vec![format!("replicas {}", model.replicas)];
     let mut also = |says: bool, line: String| lines.extend(says.then_some(line));
-    also(model.read_only > 0, format!("read-only {}", model.read_only));
     also(model.service != ServiceKind::Transcript, format!("service {}", service(model)));
     also(model.links == Links::Ring, "ring".into());
     if let Links::Only(links) = model.links {
@@ -129,7 +128,7 @@ fn client(model: &Model, index: usize) -> String {
     let copies = if model.copies > 1 { format!(" copies {}", model.copies) } else { String::new() };
     let lies = model.forges_dependencies && index + 1 == model.scripts.len();
     let claims = if lies {
-        format!(" claims {:?}", Timestamp::zero(model.writable.into()).with(ReplicaId(0), 1))
+        format!(" claims {:?}", Timestamp::zero(model.replicas.into()).with(ReplicaId(0), 1))
     } else {
         String::new()
     };

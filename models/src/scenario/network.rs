@@ -21,8 +21,7 @@ impl<F: SystemUnderTest> Cluster<F> {
                 let client = replicas + id.0 as usize;
                 client..client + 1
             }
-            Destination::AnyReplica => 0..replicas,
-            Destination::AnyWritable => 0..self.model.writable.into(),
+            Destination::AnyReplica | Destination::AnyMember => 0..replicas,
         };
         let contact = match &self.locals[from] {
             NodeState::Client(client) => client.state.contact.index(),

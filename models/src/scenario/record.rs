@@ -16,10 +16,9 @@ use crate::{
 impl<F: SystemUnderTest> Cluster<F> {
     /// The cluster in one line.
     pub(super) fn summary(&self) -> String {
-        let Model { writable, read_only, links, batch, pulls, .. } = &self.model;
-        let mut parts = vec![format!("{writable} replicas")];
+        let Model { replicas, links, batch, pulls, .. } = &self.model;
+        let mut parts = vec![format!("{replicas} replicas")];
         let mut also = |says: bool, text: String| parts.extend(says.then_some(text));
-        also(*read_only > 0, format!("{read_only} read-only"));
         also(*links == Links::Ring, "gossip along a ring".into());
         let links: Vec<_> =
             self.links.iter().flatten().map(|(a, b)| format!("rm{a} to rm{b}")).collect();

@@ -45,10 +45,10 @@ impl<F: SystemUnderTest> Run<F> {
     /// Returns the recording.
     pub(super) fn recording(self) -> Recording {
         let model = self.cluster.summary();
-        let writable = self.cluster.model.writable;
+        let replicas = self.cluster.model.replicas;
         let mut recording = self.cluster.builder.map(RunBuilder::finish).unwrap_or_default();
         recording.run.model = model;
-        recording.run.notation = explain::notation(writable);
+        recording.run.notation = explain::notation(replicas);
         recording
     }
 
@@ -56,8 +56,7 @@ impl<F: SystemUnderTest> Run<F> {
     pub fn execute(&mut self, command: &Command, out: &mut Vec<String>) -> Result<(), StopReason> {
         let cluster = &mut self.cluster;
         match command {
-            Command::Replicas(n) => cluster.set_up(|s| s.model.writable = *n),
-            Command::ReadOnly(n) => cluster.set_up(|s| s.model.read_only = *n),
+            Command::Replicas(n) => cluster.set_up(|s| s.model.replicas = *n),
             Command::Fragments => cluster.set_up(|s| s.fragments = true),
             Command::Pulls => cluster.set_up(|s| s.model.pulls = true),
             Command::Ring => cluster.set_up(Cluster::set_ring),

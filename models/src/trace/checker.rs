@@ -211,9 +211,8 @@ impl<S: Service> Checker<S> {
         upto: &Timestamp,
     ) -> CheckResult {
         let me = self.histories[node].id;
-        let is_read_only = |id| self.founders.is_member(id) && !self.founders.is_writable(id);
         for (peer, index) in self.epochs.members(self.epochs.group_of(&state.replica)) {
-            let needs = index != node && !(is_read_only(me) && is_read_only(peer.id));
+            let needs = index != node;
             let held = states[index].map(|state| state.replica.replica_ts());
             ensure(!needs || held.is_some_and(|ts| ts.covers(upto)), || {
                 let held = held.map_or_else(|| "nothing".into(), |ts| format!("{ts:?}"));

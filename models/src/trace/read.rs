@@ -5,7 +5,7 @@ use chinwag::{
     config::REPLICAS_MAX,
     protocol::Membership,
     telemetry::{TRACE_FORMAT, TraceHeader, TraceInput, TraceLine, TraceOwner, TraceStep},
-    wire::WRITABLE_MAX,
+    wire::ENTRIES_MAX,
 };
 use std::{
     collections::BTreeSet,
@@ -204,10 +204,10 @@ impl<S: Service> Boot<S> {
         let has_place = match self.header.owner() {
             TraceOwner::Founder(_) => node < replicas,
             TraceOwner::Joined { .. } => {
-                usize::from(*node) < WRITABLE_MAX || *node == ReplicaId::READER.0
+                usize::from(*node) < ENTRIES_MAX || *node == ReplicaId::READER.0
             }
         };
-        let sizes = (1..=WRITABLE_MAX.min((*replicas).into())).contains(&(*writable).into())
+        let sizes = (1..=ENTRIES_MAX.min((*replicas).into())).contains(&(*writable).into())
             && usize::from(*replicas) <= REPLICAS_MAX
             && has_place
             && partners.iter().all(|peer| peer.0 < *replicas && peer.0 != *node);
@@ -230,8 +230,8 @@ impl<S: Service> Boot<S> {
                 return wrong(format!("batch {} after batch {commit}", step.commit));
             }
             commit = step.commit;
-            if !(entries..=WRITABLE_MAX).contains(&step.after.replica_ts.len()) {
-                return wrong(format!("a timestamp has {entries} to {WRITABLE_MAX} entries here"));
+            if !(entries..=ENTRIES_MAX).contains(&step.after.replica_ts.len()) {
+                return wrong(format!("a timestamp has {entries} to {ENTRIES_MAX} entries here"));
             }
         }
         let count = self.steps.len();

@@ -126,7 +126,7 @@ impl TraceRecorder {
             }
         }
         let mut recording = self.builder.finish();
-        recording.run.notation = explain::notation(trace.membership().writable);
+        recording.run.notation = explain::notation(trace.membership().replicas);
         if self.idle > 0 {
             let many = self.idle;
             recording.notes.push(format!("Timer steps without an effect are omitted: {many}."));
@@ -164,7 +164,7 @@ impl TraceRecorder {
     ) -> SentMessage {
         let to = match to {
             Destination::Replica(id) => self.lane_of(id),
-            Destination::FrontEnd(_) | Destination::AnyReplica | Destination::AnyWritable => {
+            Destination::FrontEnd(_) | Destination::AnyReplica | Destination::AnyMember => {
                 self.clients
             }
         };

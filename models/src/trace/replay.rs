@@ -80,7 +80,7 @@ impl<S: Service> Replayer<S> {
     /// Saves the replica for the next start, because the following steps did not reach the journal.
     pub fn keep(&mut self) {
         if self.kept.is_none() {
-            let empty = || Replica::empty(self.node.membership.writable.into());
+            let empty = || Replica::empty(self.node.membership.replicas.into());
             let replica = self.state.as_ref().map_or_else(empty, |state| state.replica.clone());
             self.kept = Some(replica);
         }
@@ -312,7 +312,7 @@ fn sent<S: Service>((to, message): &(Destination, Message<Instrumented<S>>)) -> 
     let to = match to {
         Destination::Replica(id) => format!("{id:?}"),
         Destination::FrontEnd(id) => format!("{id:?}"),
-        Destination::AnyReplica | Destination::AnyWritable => "any".to_owned(),
+        Destination::AnyReplica | Destination::AnyMember => "any".to_owned(),
     };
     format!("{message:?} to {to}")
 }

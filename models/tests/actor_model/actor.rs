@@ -19,12 +19,12 @@ pub type Msg = Sortable<Application>;
 #[derive(Clone, Debug)]
 pub struct NodeActor(pub(super) Node);
 
-/// The addresses for a request to any replica, and to any writable replica. No actor has these addresses,
+/// The addresses for a request to any replica, and to any member. No actor has these addresses,
 /// so stateright leaves the messages to this module.
 ///
 /// The alternative, to choose when the request is sent, has the same behaviours and more states.
 pub(super) const ANY_REPLICA: usize = 1_000;
-pub(super) const ANY_WRITABLE: usize = 1_001;
+pub(super) const ANY_MEMBER: usize = 1_001;
 
 impl NodeActor {
     fn membership(&self) -> Membership {
@@ -50,7 +50,7 @@ impl NodeActor {
                     usize::from(self.membership().replicas) + id.0 as usize
                 }
                 Destination::AnyReplica => ANY_REPLICA,
-                Destination::AnyWritable => ANY_WRITABLE,
+                Destination::AnyMember => ANY_MEMBER,
             };
             o.send(Id::from(dst), Sortable(message));
         }

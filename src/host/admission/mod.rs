@@ -249,10 +249,8 @@ impl Admission {
         }
         // A causal update can stay blocked forever, and then never leaves the log. All replicas together
         // accept only half a log of them, so that other updates always have room.
-        let membership = machine.node().membership;
-        let writable =
-            membership.members().filter(|member| membership.is_writable(*member)).count();
-        let blocked_max = self.blocked_max() / (2 * writable.max(1) as u64);
+        let members = machine.node().membership.members().count();
+        let blocked_max = self.blocked_max() / (2 * members.max(1) as u64);
         order != Order::Causal || (replica.pending_count() as u64) < blocked_max.max(1)
     }
 
@@ -296,13 +294,13 @@ impl Admission {
         is_silent: impl Fn(ReplicaId) -> bool,
     ) {
         let membership = machine.node().membership;
-        let mut writable = 0;
+        let mut members = 0;
         let mut heard = 0;
-        for member in membership.members().filter(|member| membership.is_writable(*member)) {
-            writable += 1;
+        for member in membership.members() {
+            members += 1;
             heard += u128::from(!is_silent(member));
         }
-        let share = u128::from(self.log_records_max) * heard / u128::max(writable, 1);
+        let share = u128::from(self.log_records_max) * heard / u128::max(members, 1);
         self.log_room = u64::try_from(share).unwrap_or(u64::MAX);
         let free = if self.is_log_full { share / LOG_FREE_ONE_IN } else { 0 };
         self.is_log_full = machine.replica().log_len() as u128 >= (share - free).max(1);
@@ -338,7 +336,7 @@ fn is_impossible<S: Service>(
         return false;
     };
     let me = machine.node().id;
-    machine.node().membership.is_writable(me) && replica_ts.get(me) > machine.replica().count_of(me)
+    machine.node().membership.has_entry(me) && replica_ts.get(me) > machine.replica().count_of(me)
 }
 
 /// Returns whether the replica knows the idempotency key of an update only with other operations.
@@ -450,12 +448,12 @@ mod tests {
     fn protocol_gives_its_own_reasons() {
         let rejecting =
             HostConfig { missing_dependencies: MissingDependencies::Reject, ..config() };
-        let node = ReplicaManager::new(ReplicaId(2), MEMBERS.and_read_only(1));
-        let read_only = HostConfig { node, ..rejecting.clone() };
+        let node = ReplicaManager::new(ReplicaId::READER, MEMBERS);
+        let reader = HostConfig { node, ..rejecting.clone() };
         let implausible = Update { prev: MEMBERS.zero().with(ReplicaId(0), 1), ..update(1, 0) };
 
         assert_eq!(Fixture::new(&rejecting).denial(update(1, 1)), Some(Denial::BLOCKED));
         assert_eq!(Fixture::new(&rejecting).denial(implausible), None);
-        assert_eq!(Fixture::new(&read_only).denial(update(1, 1)), None);
+        assert_eq!(Fixture::new(&reader).denial(update(1, 1)), None);
     }
 }

@@ -83,7 +83,6 @@ struct Peer {
     is_active: bool,
     /// Whether the peer is a member only by its own word, in a group that this replica has not entered yet.
     is_newer: bool,
-    is_writable: bool,
     /// The configured address, once its name is resolved.
     address: Option<SocketAddr>,
     /// When a verified message of the peer arrived last, and from which address.
@@ -154,10 +153,8 @@ impl Peers {
         let directory = |id: ReplicaId| directories.get(id.index()).copied().unwrap_or_default();
         let is_reader = config.node.is_reader();
         let members = membership.members().map(|_| 1).sum();
-        let is_voter = !is_reader && (membership.is_writable(me) || me.0 >= membership.replicas);
         let peer = |id| Peer {
             is_active: id != me && membership.is_member(id) && !is_reader,
-            is_writable: membership.is_writable(id) || id.0 >= membership.replicas,
             identity: PeerIdentity::new(directory(id)),
             ..Peer::new(
                 id,
@@ -170,7 +167,7 @@ impl Peers {
             me,
             is_reader,
             gossip_interval: config.gossip_interval,
-            sources: Sources::new(me, is_voter, membership.zero(), config.gossip_interval),
+            sources: Sources::new(me, !is_reader, membership.zero(), config.gossip_interval),
             verifies_identities: directory(me) != 0,
             sweep_conflicts_at: now + CONFLICT_SWEEP_INTERVAL,
             report_lost_at: None,
@@ -494,10 +491,9 @@ impl Peers {
         self.all[peer.index()].link
     }
 
-    /// Returns the round trip to the most distant voter.
+    /// Returns the round trip to the most distant peer.
     pub fn longest_round_trip(&self) -> Duration {
-        let voters = self.active().filter(|peer| peer.is_writable);
-        voters.map(|peer| peer.link.round_trip).max().unwrap_or_default()
+        self.active().map(|peer| peer.link.round_trip).max().unwrap_or_default()
     }
 
     /// Returns the measurements for the peers that were ever connected.
@@ -665,7 +661,7 @@ impl Peers {
                 reported.any(|(origin, count)| wanted.contains(origin) && count > held.get(origin))
             };
             let is_requested = requested.contains(&peer.id);
-            let need = Need { is_behind, is_requested, held: peer.count_in(held) };
+            let need = Need { is_behind, is_requested, held: held.get(peer.id) };
             if peer.pulls.try_pull(now, need, peer.link.round_trip) || changed.contains(&peer.id) {
                 let pull = Message::Pull { replica_ts: held.clone() };
                 messages.push((Destination::Replica(peer.id), pull));
@@ -730,7 +726,6 @@ impl Peer {
             generation: 0,
             is_active: false,
             is_newer: false,
-            is_writable: true,
             address: None,
             heard: None,
             link: Link::default(),
@@ -768,11 +763,6 @@ impl Peer {
             let seconds = u32::try_from(waited.as_secs()).unwrap_or(u32::MAX);
             Some(LostPeer { peer: self.id, seconds, link_error: LinkError::Stalled })
         })
-    }
-
-    /// Returns how many of this peer's own updates a timestamp counts: zero for a read-only peer.
-    fn count_in(&self, ts: &Timestamp) -> u64 {
-        if self.is_writable { ts.get(self.id) } else { 0 }
     }
 
     fn verify_identity<S: Service>(

@@ -236,7 +236,7 @@ mod tests {
     /// A replica with this number of updates, whose log needs several chunks.
     fn replica(updates: u64) -> Replica<Counter> {
         let node = ReplicaManager::new(MEMBERS[0], GROUP);
-        let mut state = node.start(Replica::empty(GROUP.writable.into()), &mut Default::default());
+        let mut state = node.start(Replica::empty(GROUP.replicas.into()), &mut Default::default());
         for number in 1..=updates {
             let front_end = ClientId(number);
             let serial = Serial { incarnation: 0, number };
@@ -321,7 +321,7 @@ mod tests {
             let mut altered = snapshot.clone();
             altered[place] = byte;
             let Ok(replica) = snapshot::decode::<Counter>(&altered) else { continue };
-            let foreign = replica.log().any(|record| record.origin.0 >= GROUP.writable);
+            let foreign = replica.log().any(|record| record.origin.0 >= GROUP.replicas);
             assert!(!(foreign && replica.is_sound()), "byte {place} as {byte}");
             read += 1;
             sound += usize::from(replica.is_sound());

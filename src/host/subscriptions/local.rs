@@ -419,7 +419,7 @@ impl Issuer {
                     claim.verify(self.secret.ok_or(SessionError::Unverified)?)?;
                     self.check_kept(claim.ts())?;
                 }
-                Ok(Cursor::Session(Claim::merged(&claims, codec.membership.writable.into())))
+                Ok(Cursor::Session(Claim::merged(&claims, codec.membership.replicas.into())))
             }
             Since::Position(position) => {
                 let (place, proof) = position.open(codec)?;

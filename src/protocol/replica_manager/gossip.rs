@@ -186,19 +186,12 @@ impl ReplicaManager {
         state.pending_acks[to.index()] || self.has_own_reason(state, to)
     }
 
-    /// A read-only replica has no partners. It still sends gossip while its log is not empty, because only
-    /// its peers can confirm that they have the records, and they may assume that they have done so.
     fn has_own_reason<S: Service>(&self, state: &ManagerState<S>, to: ReplicaId) -> bool {
         let known = self.known_through(state, to);
         let replica = &state.replica;
-        let membership = self.members(replica);
-        let drains = !membership.is_writable(self.id)
-            && !self.is_reader()
-            && self.keeps_records_for(membership, to)
-            && replica.log_len() > 0;
         let has_news = self.rules.has_news(&known, replica.replica_ts(), replica.log_len())
             || state.epoch_by_peer[to.index()] < replica.epoch();
-        has_news && (drains || self.partners_of(replica).any(|partner| partner == to))
+        has_news && self.partners_of(replica).any(|partner| partner == to)
     }
 
     fn partners_of<S: Service>(
@@ -217,9 +210,7 @@ impl ReplicaManager {
     fn known_through<S: Service>(&self, state: &ManagerState<S>, to: ReplicaId) -> Timestamp {
         let mut known = state.known_by_peer[to.index()].clone();
         if self.relays {
-            let membership = self.members(&state.replica);
-            let peers = self.peers(&state.replica);
-            for peer in peers.filter(|peer| self.keeps_records_for(membership, *peer)) {
+            for peer in self.peers(&state.replica) {
                 known.meet(&state.known_by_peer[peer.index()]);
             }
         }

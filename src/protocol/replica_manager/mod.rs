@@ -123,9 +123,9 @@ pub(crate) enum UpdateClass {
 impl ReplicaManager {
     /// Creates a replica that sends gossip to all others, one message for each peer and interval.
     ///
-    /// A read-only replica sends gossip only when asked, because it has no updates of its own.
+    /// A reader sends no gossip, because it has no updates of its own.
     pub fn new(id: ReplicaId, membership: Membership) -> Self {
-        let partners = if membership.is_writable(id) {
+        let partners = if membership.has_entry(id) {
             membership.members().filter(|peer| *peer != id).collect()
         } else {
             Vec::new()
@@ -166,10 +166,8 @@ impl ReplicaManager {
         fx.start_timers.extend(self.peers(&saved).map(|to| Timer::Gossip { to }));
         let membership = self.members(&saved);
         let members = usize::from(membership.replicas);
-        // This is true only for replicas for which records were kept. Another read-only replica can still
-        // lack them, and the table can be forwarded to replicas that keep records for it.
         let known = |peer| {
-            if self.keeps_records_for(membership, peer) && membership.is_member(peer) {
+            if membership.is_member(peer) {
                 self.rules.knows_at_start(saved.everywhere(), saved.discarded(), saved.replica_ts())
             } else {
                 membership.zero()
@@ -251,7 +249,7 @@ impl ReplicaManager {
         }
         let may_record =
             self.rules.may_record(replica.leave().is_some()) && !self.is_removed(replica);
-        let entry = self.rules.own_entry(self.id, self.members(replica).writable);
+        let entry = self.rules.own_entry(self.id, self.members(replica).replicas);
         let Some(origin) = entry.filter(|_| may_record) else {
             return UpdateClass::ReadOnly;
         };
@@ -432,17 +430,10 @@ impl ReplicaManager {
         state: &'a ManagerState<S>,
     ) -> impl Iterator<Item = &'a Timestamp> {
         let membership = self.members(&state.replica);
-        let needy = membership.places().filter(move |peer| {
-            *peer != self.id
-                && self.keeps_records_for(membership, *peer)
-                && self.rules.blocks_discard(*peer, membership)
-        });
+        let needy = membership
+            .places()
+            .filter(move |peer| *peer != self.id && self.rules.blocks_discard(*peer, membership));
         needy.map(|peer| &state.known_by_peer[peer.index()])
-    }
-
-    /// A read-only replica forwards nothing, so no other read-only replica depends on its log.
-    fn keeps_records_for(&self, membership: Membership, peer: ReplicaId) -> bool {
-        membership.is_writable(self.id) || membership.is_writable(peer)
     }
 
     pub(super) fn answer_waiting<S: Service>(

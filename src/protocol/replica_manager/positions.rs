@@ -258,7 +258,7 @@ impl ReplicaManager {
             && !self.rules.barrier_awaits_lost(self.members(&state.replica))
             && self
                 .rules
-                .is_barrier_complete(barrier.raised_by.len(), self.voters(&state.replica).count())
+                .is_barrier_complete(barrier.raised_by.len(), self.peers(&state.replica).count())
             && barrier.raised_by.values().all(|reported| self.rules.has_caught_up(reported, held))
     }
 
@@ -286,9 +286,8 @@ impl ReplicaManager {
         self.propose_next(state, fx);
     }
 
-    /// Whether the client can get the reply to a recorded update. After an immediate update, no writable
-    /// replica may answer a query without it. Read-only replicas do not count, so that their absence blocks
-    /// no client.
+    /// Whether the client can get the reply to a recorded update. After an immediate update, no member
+    /// may answer a query without it. Readers do not count, so that their absence blocks no client.
     pub(super) fn is_settled<S: Service>(
         &self,
         replica: &Replica<S>,
@@ -300,7 +299,7 @@ impl ReplicaManager {
             || replica.is_void(update.id)
             || S::declined(&update.op).is_some_and(|op| replica.decided(update.id) == Some(op))
             || self
-                .voters(replica)
+                .peers(replica)
                 .all(|peer| self.rules.is_everywhere(&known_by_peer[peer.index()], ts))
     }
 

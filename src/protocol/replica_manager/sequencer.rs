@@ -8,18 +8,9 @@ use crate::protocol::{
 use std::{collections::BTreeSet, sync::Arc};
 
 impl ReplicaManager {
-    /// The other replicas that vote: all members that take updates.
-    pub(super) fn voters<S: Service>(
-        &self,
-        replica: &Replica<S>,
-    ) -> impl Iterator<Item = ReplicaId> + use<S> {
-        let membership = self.members(replica);
-        self.peers(replica).filter(move |peer| membership.is_writable(*peer))
-    }
-
     /// Whether this replica takes part in the vote.
     pub(super) fn is_voter<S: Service>(&self, replica: &Replica<S>) -> bool {
-        self.members(replica).is_writable(self.id) && !self.is_removed(replica)
+        self.members(replica).has_entry(self.id) && !self.is_removed(replica)
     }
 
     /// Whether the replicas that have answered in the present phase are a majority, including this one.
@@ -29,7 +20,7 @@ impl ReplicaManager {
             Phase::Leader { accepted_by, .. } => accepted_by.len() + 1,
             Phase::Follower => 0,
         };
-        self.rules.is_majority(answers, self.voters(&state.replica).count() + 1)
+        self.rules.is_majority(answers, self.peers(&state.replica).count() + 1)
     }
 
     /// Whether the answers in the present phase suffice: those of a majority, or of all survivors for their
@@ -61,7 +52,7 @@ impl ReplicaManager {
         message: Sequencing<S>,
         fx: &mut Effects<S>,
     ) {
-        for peer in self.voters(replica) {
+        for peer in self.peers(replica) {
             send(peer, message.clone(), fx);
         }
     }
@@ -522,14 +513,14 @@ impl ReplicaManager {
             }
             Phase::Leader { .. } if self.is_outdated(state) => return self.start_view(state, fx),
             Phase::Candidate { joined } => {
-                let silent = self.voters(replica).filter(|peer| !joined.contains_key(peer));
+                let silent = self.peers(replica).filter(|peer| !joined.contains_key(peer));
                 for peer in silent {
                     send(peer, Sequencing::NewView { view }, fx);
                 }
                 self.lead_if_joined(state, fx);
             }
             Phase::Leader { proposal: Some(proposal), accepted_by, .. } => {
-                let silent = self.voters(replica).filter(|peer| !accepted_by.contains(peer));
+                let silent = self.peers(replica).filter(|peer| !accepted_by.contains(peer));
                 let again = || Sequencing::Propose(Arc::clone(proposal));
                 for peer in silent {
                     send(peer, again(), fx);

@@ -2,7 +2,7 @@
 //!
 //! A replica keeps an update beside all others that its session has not seen. A new session has seen nothing,
 //! so its first `put` or `delete` would replace nothing. The session therefore *catches up* first: it asks
-//! all writable replicas for their timestamps. This costs one round trip, and only for the first update.
+//! all members for their timestamps. This costs one round trip, and only for the first update.
 
 use crate::{
     protocol::{Order, ReplicaId, Timestamp},
@@ -112,7 +112,7 @@ impl CatchUp {
         Ok(None)
     }
 
-    /// Returns whether to ask a replica. A read-only one has no updates of its own, so it matters only if it
+    /// Returns whether to ask a replica. A reader has no updates of its own, so it matters only if it
     /// may serve the request.
     fn is_asked(&self, replicas: &Replicas, replica: Contact) -> bool {
         let is_near = || {
@@ -248,7 +248,7 @@ impl StatusRound {
         let has_begun = self.repeat_at.is_some();
         let roster = replicas.roster();
         let status = |id| replicas.status(roster.contact_of(id)?).filter(|_| has_begun).cloned();
-        roster.membership().places().map(status).collect()
+        (0..roster.number_count()).map(ReplicaId).map(status).collect()
     }
 
     /// Returns the replicas to ask. These are all as long as the session may not know the wanted ones.

@@ -448,9 +448,9 @@ impl<S: Service> Dispatcher<S> {
         if !cx.replicas.is_on_route(replica) {
             return;
         }
-        let is_writable = cx.replicas.roster().is_member(replica);
+        let is_member = cx.replicas.roster().is_member(replica);
         for (number, attempts) in &mut self.attempts {
-            if is_writable || is_query(&self.state, *number) {
+            if is_member || is_query(&self.state, *number) {
                 send_copy(cx, attempts, replica);
             }
         }
@@ -477,13 +477,13 @@ impl<S: Service> Dispatcher<S> {
     pub fn release_held(&mut self, cx: &mut Context<'_>, fastest: Contact) {
         let may_switch = cx.replicas.may_choose();
         let is_in_use = cx.replicas.roster().is_in_use(fastest);
-        let is_writable = cx.replicas.roster().takes_updates(fastest);
+        let takes_updates = cx.replicas.roster().takes_updates(fastest);
         for (number, held) in self.attempts.iter_mut().filter(|(_, attempts)| attempts.is_unsent())
         {
             held.set_refutation(cx.trust.refutation());
             // An update waits for the nearest replica that can take it.
             let is_unable =
-                may_switch && !(is_writable || is_in_use && is_query(&self.state, *number));
+                may_switch && !(takes_updates || is_in_use && is_query(&self.state, *number));
             if !cx.trust.is_verified() || is_unable || cx.replicas.is_route_unsure() {
                 continue;
             }
@@ -581,7 +581,7 @@ impl<S: Service> Dispatcher<S> {
     /// can still answer.
     fn hedge(&mut self, cx: &mut Context<'_>, number: u64) {
         let to =
-            if self.is_query(number) { Destination::AnyReplica } else { Destination::AnyWritable };
+            if self.is_query(number) { Destination::AnyReplica } else { Destination::AnyMember };
         if self.hedge_budget >= HEDGE_ONE_IN
             && cx.replicas.route() == Route::Fastest
             && let Some(attempts) = self.attempts.get_mut(&number)

@@ -575,7 +575,7 @@ fn ordered_fence<S: Service>() -> Option<S::Op> {
 
 /// Returns the update that a fresh read needs after the session has caught up.
 ///
-/// A service without a fence needs none if all writable replicas have just reported that no ordered update
+/// A service without a fence needs none if all members have just reported that no ordered update
 /// exists. Otherwise the error is [`ClientError::NoFence`].
 fn required_fence<S: Service>(replicas: &Replicas) -> Result<Option<S::Op>, ClientError> {
     let mut voters = replicas.roster().members();

@@ -145,8 +145,7 @@ type Ended = Option<Result<Output<Counter>, ClientError>>;
 /// Returns a session as a client creates it from a configuration.
 fn configured(replicas: &[u16], readers: &[u16]) -> Session<Counter> {
     let members = Membership::of(replicas.len().try_into().unwrap());
-    let membership = members.and_read_only(readers.len().try_into().unwrap());
-    let codec = Codec { membership, ..Codec::new(ClusterId(7), members) };
+    let codec = Codec::new(ClusterId(7), members);
     let replicas = replicas.iter().chain(readers).map(|port| Some(address(*port))).collect();
     let mut session = Session::new(ClientSetup { codec, replicas, ..setup(None) }, members.zero());
     session.begin_at_nearest();

@@ -100,7 +100,7 @@ impl Cluster {
         for (to, message) in fx.sends {
             let to = match to {
                 Destination::Replica(to) => Sender::Replica(to),
-                Destination::AnyReplica | Destination::AnyWritable => Sender::Replica(ReplicaId(0)),
+                Destination::AnyReplica | Destination::AnyMember => Sender::Replica(ReplicaId(0)),
                 Destination::FrontEnd(to) => Sender::FrontEnd(to),
             };
             self.messages += 1;

@@ -183,7 +183,7 @@ impl Cluster {
 
     /// Returns the numbers of the founding members and the readers.
     pub fn ids(&self) -> Vec<u16> {
-        self.config.membership_with_readers().members().map(|id| id.0).collect()
+        (0..self.config.replica_count()).collect()
     }
 
     /// Returns the path of a file in the cluster's directory.

@@ -24,7 +24,7 @@ impl Rm {
 
     pub fn of(membership: Membership, id: u16) -> Rm {
         let node = ReplicaManager::new(ReplicaId(id), membership);
-        let replica = Replica::empty(membership.writable.into());
+        let replica = Replica::empty(membership.replicas.into());
         let state = node.start(replica, &mut Effects::default());
         Rm(node, state)
     }
@@ -243,9 +243,9 @@ pub fn asked_before() -> Case {
     (rm1, heard(0, rm0.tells(1)))
 }
 
-/// `taken_by_reader`: an update arrives at a read-only replica.
+/// `taken_by_reader`: an update arrives at a replica without an entry.
 pub fn at_a_reader() -> Case {
-    (Rm::of(Membership::of(2).and_read_only(1), 2), update(CLIENT, 1, 0, [0; 2]))
+    (Rm::of(Membership::of(2), 2), update(CLIENT, 1, 0, [0; 2]))
 }
 
 // ---- cases for the further controls ----
@@ -281,17 +281,4 @@ pub fn news() -> Case {
 pub fn waits_already() -> Case {
     let again = || update(CLIENT, 1, 0, [0, 1, 0]);
     (Rm::new(0).after(again()), again())
-}
-
-/// One of two read-only replicas has discarded a record.
-pub fn reader() -> Rm {
-    let membership = Membership::of(2).and_read_only(2);
-    let mut rm0 = Rm::of(membership, 0).after(update(CLIENT, 1, 0, [0; 2]));
-    let mut rm1 = Rm::of(membership, 1);
-    let mut rm2 = Rm::of(membership, 2);
-    rm1.hears(&mut rm0);
-    rm2.hears(&mut rm0);
-    rm2.hears(&mut rm1);
-    assert_eq!(rm2.1.replica.discarded(), &ts([1, 0]));
-    rm2
 }

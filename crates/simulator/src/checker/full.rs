@@ -66,7 +66,7 @@ impl Checker for FullChecker {
             outage: false,
         };
         let local = |id| {
-            let empty = Replica::empty(membership.writable.into());
+            let empty = Replica::empty(membership.replicas.into());
             let node = ReplicaManager::new(id, membership);
             ReplicaNodeState {
                 clock: None,

@@ -297,11 +297,11 @@ fn held_by_running_replicas(cluster: &Replicas) -> Tags {
 /// key can. It stays blocked, but must stop nothing else.
 fn send_blocked_update(cluster: &mut Replicas, oracle: &mut Oracle, id: ReplicaId) -> bool {
     let membership = cluster.config.membership;
-    if membership.writable < 2 {
+    if membership.replicas < 2 {
         return false;
     }
     let (front_end, address) = cluster.open_socket(0);
-    let other = ReplicaId((id.0 + 1) % membership.writable);
+    let other = ReplicaId((id.0 + 1) % membership.replicas);
     let serial = Serial::default();
     let update = Update::<Ledger> {
         id: RequestId { front_end, serial },

@@ -12,7 +12,7 @@ use chinwag_models::model::ServiceKind;
 pub(super) fn plan(seed: u64) -> Plan {
     let random = &mut Random::of(&[seed, 0xe2e]);
     let replicas = random.pick(&[1, 2, 2, 3, 3, 3, 3, 4, 5]);
-    // The tests name seeds that were found when this number chose a read-only replica.
+    // The tests name seeds that were found with this number drawn.
     if replicas > 2 {
         random.chance(150);
     }

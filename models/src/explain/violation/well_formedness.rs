@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 pub fn malformed_state(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    let entries = usize::from(view.constants.membership.writable);
+    let entries = usize::from(view.constants.membership.replicas);
     for (id, m) in &view.replicas {
         let replica = &m.state.replica;
         let value_ts = m.state.replica.value_ts();
@@ -34,7 +34,7 @@ pub fn malformed_state(view: &View<'_>) -> Vec<String> {
 
 pub fn nonexistent_updates(view: &View<'_>) -> Vec<String> {
     let made = |ts: &Timestamp, k: ReplicaId, m: &ReplicaNodeState| {
-        if !view.constants.membership.is_writable(k) {
+        if !view.constants.membership.has_entry(k) {
             return None; // It has no entry.
         }
         let says = ts.get(k);
@@ -274,11 +274,11 @@ pub fn reply_timestamp_too_small(was: &View<'_>, view: &View<'_>) -> Vec<String>
     told.collect()
 }
 
-pub fn read_only_updates(was: &View<'_>, view: &View<'_>) -> Vec<String> {
+pub fn updates_at_readers(was: &View<'_>, view: &View<'_>) -> Vec<String> {
     let told = new_violators(was, view, violation::READ_ONLY).map(|(id, m)| {
         let keys: Vec<_> = m.records().filter(|r| r.origin == id).map(|r| r.key()).collect();
         let recorded = if keys.is_empty() { String::new() } else { format!(", as {keys:?}") };
-        format!("{id:?} is read-only, but has accepted an update{recorded}.")
+        format!("{id:?} is a reader, but has accepted an update{recorded}.")
     });
     told.collect()
 }
