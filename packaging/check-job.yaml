@@ -3,8 +3,7 @@
 #   kubectl apply -f check-job.yaml && kubectl wait --for=condition=complete --timeout=2h job/chinwag-check
 #   check merge REPORTS/*.json        # one verdict; a missing report makes it incomplete
 #
-# Set `image` to one that has the programs `check` and `simulate`, or the program of your service: then use
-# `todo check` and `todo simulate` instead.
+# Set `image` to one that has the programs `check` and `simulate`.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

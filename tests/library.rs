@@ -28,7 +28,6 @@ mod replication;
 mod scenarios;
 mod schedules;
 mod services;
-mod simulated_service;
 mod statements;
 mod store;
 mod tables;

@@ -4,10 +4,7 @@
 //! So properties can tell which operation was applied where, in which order and how often, without
 //! timestamps.
 
-use crate::{
-    store::{self, FIRST_TICK, StoreBug, StoreUpdate},
-    user_service::{UserOp, UserValue},
-};
+use crate::store::{self, FIRST_TICK, StoreBug, StoreUpdate};
 use chinwag::{
     AppliedUpdate, Encoding, Order, Service, Timestamp,
     encoding::ValueDigest,
@@ -108,8 +105,6 @@ pub enum Operations {
     Settling(&'static str),
     /// The operations of [`ServiceKind::Store`], with a seeded bug.
     Store(&'static str, Option<StoreBug>),
-    /// The operations of a user's model, repeated if there are more tags.
-    User(&'static [UserOp]),
 }
 
 impl Operations {
@@ -136,9 +131,6 @@ impl Operations {
             Self::Store(letters, bug) => {
                 let letter = letters.as_bytes()[usize::from(tag) % letters.len()];
                 Op { tag, payload: Payload::Store(StoreUpdate::of(letter, tag, bug)) }
-            }
-            Self::User(all) => {
-                Op { tag, payload: Payload::User(all[usize::from(tag) % all.len()]) }
             }
         }
     }
@@ -171,15 +163,12 @@ pub enum ServiceKind {
     /// `v` replaces the version of the first update. `w` writes two keys, `W` does so if they are absent, and
     /// `d` deletes them.
     Store(&'static str),
-    /// A service that a user wrote, with the operations of all updates.
-    User(&'static [UserOp]),
 }
 
 impl ServiceKind {
     /// Whether the service has ordered updates.
     pub fn has_order(self) -> bool {
         match self {
-            Self::User(all) => all.iter().any(|op| op.order() != Order::Causal),
             Self::Settling(letters) => letters.contains(['w', 'i']),
             _ => matches!(self, Self::Bank(_) | Self::Store(_)),
         }
@@ -189,7 +178,6 @@ impl ServiceKind {
 /// Returns the operation for each tag.
 pub(crate) fn operation(service: ServiceKind, bug: Option<StoreBug>) -> Operations {
     Operations::Of(match service {
-        ServiceKind::User(all) => return Operations::User(all),
         ServiceKind::Transcript => |tag| Op { tag, payload: Payload::Noop },
         ServiceKind::Counter => |tag| Op { tag, payload: Payload::Count(1 << tag) },
         ServiceKind::Set => |tag| {
@@ -239,8 +227,6 @@ pub enum Payload {
     Ordered,
     /// An immediate operation that changes no value.
     Immediate,
-    /// A service that a user wrote.
-    User(UserOp),
     /// A causal operation of [`ServiceKind::Settling`].
     Settling,
     /// The store with deadlines, conditions and batches.
@@ -265,8 +251,6 @@ pub enum Value {
     Bank(BankAccount),
     /// Bank account without forced withdrawals.
     NaiveBank(NaiveAccount),
-    /// A service that a user wrote.
-    User(UserValue),
     /// The entries of the timestamp that was last reported as settled.
     Settled(Vec<(u16, u64)>),
     /// The store with deadlines, conditions and batches.
@@ -311,18 +295,13 @@ impl Service for Application {
             (Value::Store(store), Payload::Store(own)) => {
                 store.merge_duplicate(update.with_op(&own.repeated()))
             }
-            (Value::User(value), Payload::User(op)) => {
-                value.merge_duplicate(*op, update.with_op(&()))
-            }
             _ => {}
         }
     }
 
     fn settled(&mut self, everywhere: &Timestamp) {
-        match &mut self.value {
-            Value::User(value) => value.settled(everywhere),
-            Value::Settled(all) => *all = everywhere.entries().map(|(k, n)| (k.0, n)).collect(),
-            _ => {}
+        if let Value::Settled(all) = &mut self.value {
+            *all = everywhere.entries().map(|(k, n)| (k.0, n)).collect();
         }
     }
 
@@ -335,8 +314,8 @@ impl Service for Application {
             Value::Registers(value) | Value::Store(value) => ValueDigest::of(value, applied),
             Value::Board(value) => ValueDigest::of(value, applied),
             Value::Bank(value) => ValueDigest::of(value, applied),
-            // The properties compare the answers of these services.
-            Value::NaiveBank(_) | Value::User(_) => return None,
+            // The properties compare the answers of this service.
+            Value::NaiveBank(_) => return None,
         };
         let tags: Tags = self.order.iter().copied().collect();
         Some((tags, digest.expect("a ready-made service has a digest")))
@@ -365,7 +344,6 @@ impl Service for Application {
     fn order(op: &Op) -> Order {
         match &op.payload {
             Payload::Bank(op) => BankAccount::order(op),
-            Payload::User(op) => op.order(),
             Payload::Store(update) => update.order(),
             Payload::Ordered => Order::Forced,
             Payload::Immediate => Order::Immediate,
@@ -383,15 +361,6 @@ impl Service for Application {
                 let none = BankAccount::default();
                 let account = if let Value::Bank(account) = &self.value { account } else { &none };
                 Payload::Bank(account.decide(&earlier.collect::<Vec<_>>(), op))
-            }
-            Payload::User(op) => {
-                let earlier = so_far.iter().filter_map(|op| match op.payload {
-                    Payload::User(op) => Some(op),
-                    _ => None,
-                });
-                let start = op.start();
-                let value = if let Value::User(value) = &self.value { value } else { &start };
-                Payload::User(value.decide(&earlier.collect::<Vec<_>>(), *op))
             }
             Payload::Store(update) => {
                 let earlier = so_far.iter().filter_map(|op| match &op.payload {
@@ -425,7 +394,6 @@ impl Value {
             Payload::Post(_) => Value::Board(BulletinBoard::default()),
             Payload::Bank(_) => Value::Bank(BankAccount::default()),
             Payload::NaiveBank(_) => Value::NaiveBank(NaiveAccount::default()),
-            Payload::User(op) => Value::User(op.start()),
         }
     }
 
@@ -443,7 +411,6 @@ impl Value {
             (Value::Board(value), Payload::Post(op)) => value.apply(update.with_op(op)),
             (Value::Bank(value), Payload::Bank(op)) => value.apply(update.with_op(op)),
             (Value::NaiveBank(value), Payload::NaiveBank(op)) => value.apply(update.with_op(op)),
-            (Value::User(value), Payload::User(op)) => value.apply(*op, update.with_op(&())),
             (Value::Store(value), Payload::Store(own)) => {
                 value.apply(update.with_op(&own.applied()))
             }
@@ -467,14 +434,12 @@ impl Value {
             Value::Bank(value) => format!("{}", value.answer(&())),
             Value::NaiveBank(value) => format!("{}", value.answer(&())),
             Value::Store(value) => store::show(value),
-            Value::User(value) => value.show(),
         }
     }
 
     /// Returns the name of a property of the service itself that the value violates.
     pub fn violated(&self) -> Option<&'static str> {
         match self {
-            Value::User(value) => value.violated(),
             Value::Bank(value) if value.answer(&()) < 0 => Some("no balance is ever negative"),
             _ => None,
         }
@@ -496,7 +461,6 @@ impl fmt::Debug for Op {
             Payload::Post(post) => write!(f, "({:?})", post.text),
             Payload::Bank(op) => write!(f, "({op:?})"),
             Payload::NaiveBank(op) => write!(f, "({op:?})"),
-            Payload::User(op) => write!(f, " = {op:?}"),
         }
     }
 }

@@ -354,11 +354,8 @@ impl Model {
         let whole = !matches!(self.links, Links::Only(_))
             && self.outage.is_empty()
             && self.restart != Restart::OldCopy;
-        // The values of the last two may contain more than their answers show.
-        let lawful = !matches!(
-            self.service,
-            ServiceKind::NaiveBank | ServiceKind::Settling(_) | ServiceKind::User(_)
-        );
+        // The updates of the first do not commute, and a value of the second has more than its answers show.
+        let lawful = !matches!(self.service, ServiceKind::NaiveBank | ServiceKind::Settling(_));
         Constants {
             membership: self.membership(),
             honest_clients: !self.forges_dependencies,

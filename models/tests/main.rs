@@ -14,4 +14,3 @@ mod exported;
 mod histories;
 mod reductions;
 mod trace_checkers;
-mod user;

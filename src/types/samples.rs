@@ -9,7 +9,7 @@ type Operations<S> = Arc<dyn Fn(&S, u64) -> Vec<<S as Service>::Op> + Send + Syn
 type ValueTest<S> = Arc<dyn Fn(&S) -> bool + Send + Sync>;
 type EndTest<S> = Arc<dyn Fn(&S, &[Completed<<S as Service>::Op>]) -> bool + Send + Sync>;
 
-/// A few operations and queries of a service, from which `check` and the simulator generate their runs.
+/// A few operations and queries of a service, from which `check` generates its runs.
 ///
 /// Few operations on one or two keys find most mistakes, because only operations on the same data conflict.
 ///
@@ -97,12 +97,6 @@ pub struct Model<S: Service> {
     /// The properties, with their names.
     #[doc(hidden)]
     pub properties: Vec<(String, Property<S>)>,
-    /// Whether any replica can crash in the search of the protocol.
-    #[doc(hidden)]
-    pub crashes: bool,
-    /// Whether any message can be lost in the search of the protocol.
-    #[doc(hidden)]
-    pub losses: bool,
 }
 
 /// Begins the description of a [`Model`].
@@ -113,8 +107,6 @@ pub fn model<S: Service>(name: impl Into<String>) -> Model<S> {
         clients: Vec::new(),
         queries: Vec::new(),
         properties: Vec::new(),
-        crashes: false,
-        losses: false,
     }
 }
 
@@ -222,26 +214,13 @@ impl<S: Service> Model<S> {
         self
     }
 
-    /// Sets the number of replicas. The default is 3, and 2 for `check --protocol`.
+    /// Sets the number of replicas. The default is 3.
     pub fn replicas(mut self, replicas: u16) -> Self {
         self.replicas = Some(replicas);
         self
     }
 
     property_methods!();
-
-    /// Lets any replica crash in `check --protocol`. The default search always has restarts.
-    pub fn crashes(mut self) -> Self {
-        self.crashes = true;
-        self
-    }
-
-    /// Lets any message get lost in `check --protocol`, where a client then repeats one request. The default
-    /// search always has a repetition.
-    pub fn losses(mut self) -> Self {
-        self.losses = true;
-        self
-    }
 
     /// Returns the queries by which values are compared, each one once.
     #[doc(hidden)]
@@ -260,8 +239,7 @@ impl<S: Service> Model<S> {
     }
 
     /// Returns the operations of all clients, in order.
-    #[doc(hidden)]
-    pub fn all_operations(&self) -> impl Iterator<Item = &S::Op> {
+    fn all_operations(&self) -> impl Iterator<Item = &S::Op> {
         self.clients.iter().flatten().filter_map(|request| match request {
             Request::Update(op) | Request::Independent(op) => Some(op),
             Request::Query(_) | Request::Tell { .. } => None,

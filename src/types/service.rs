@@ -385,8 +385,8 @@ pub trait Service: Datum + Default {
         Migrations::none()
     }
 
-    /// Lists a few operations and queries, from which the commands `check` and `simulate` of the service's
-    /// program generate their runs. In a test, `Self::samples().check()` does the same as `check`.
+    /// Lists a few operations and queries, from which the command `check` of the service's program generates
+    /// its runs. In a test, `Self::samples().check()` does the same.
     fn samples() -> Samples<Self> {
         Samples::new()
     }

@@ -13,7 +13,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// `check` is replaced by the words that start the program.
 const EXAMPLES: &str = "\
 Examples:
   check
@@ -24,18 +23,6 @@ Examples:
       judge the reads and writes of any store
   check explore MODEL
       click through the states in a browser";
-
-/// The same for the program of a service.
-const SERVICE_EXAMPLES: &str = "\
-Examples:
-  check
-      find the mistakes of the service with its samples
-  check --updates 5
-      the same with longer scripts
-  check --protocol --model MODEL
-      one model on the whole protocol
-  check explore MODEL
-      click through its states in a browser";
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -60,13 +47,6 @@ pub struct Cli {
     /// Verify this model only; may be repeated
     #[arg(long = "model", value_name = "MODEL")]
     pub models: Vec<String>,
-    /// Search the generated scripts up to this number of updates [default: 3, or more if that is quick]
-    #[arg(long, value_name = "N", value_parser = parse_positive::<usize>,
-        conflicts_with_all = ["list", "models", "protocol", "mutant"])]
-    pub updates: Option<usize>,
-    /// Run the models on the whole protocol, with every order of its messages
-    #[arg(long, conflicts_with = "list")]
-    pub protocol: bool,
     /// Verify the large models too: minutes and gigabytes
     #[arg(long)]
     pub deep: bool,
@@ -340,17 +320,12 @@ fn ignores(command: &str, option: &str) -> bool {
 impl Cli {
     /// Parses the words after the name of the program; ends the process with help, or with exit code 2 and
     /// the mistake.
-    pub fn read(program: &str, words: impl IntoIterator<Item = OsString>) -> Self {
-        let has_service = program != "check";
-        let examples = if has_service { SERVICE_EXAMPLES } else { EXAMPLES };
-        let examples = examples.replace("\n  check", &format!("\n  {program}"));
+    pub fn read(words: impl IntoIterator<Item = OsString>) -> Self {
         // `--help` is as short as `-h`, so that it fits on one screen.
         let help = clap::Arg::new("help").short('h').long("help").global(true).help("Print help");
         let mut command = Cli::command()
-            .bin_name(program)
-            .after_help(format!("{examples}\n\n{EXIT_CODES}"))
-            .mut_arg("updates", |option| option.hide(!has_service))
-            .mut_arg("protocol", |option| option.hide(!has_service))
+            .bin_name("check")
+            .after_help(format!("{EXAMPLES}\n\n{EXIT_CODES}"))
             .disable_help_flag(true)
             .arg(help.action(ArgAction::HelpShort));
         let common: Vec<clap::Arg> =
@@ -384,8 +359,6 @@ impl Cli {
         let options = [
             ("--list", self.list),
             ("--model", !self.models.is_empty()),
-            ("--updates", self.updates.is_some()),
-            ("--protocol", self.protocol),
             ("--deep", self.deep),
             ("--verbose", self.verbose),
             ("--engine", self.engine.is_some()),

@@ -1,6 +1,6 @@
 //! Builds a model from the options of the command line.
 
-use crate::{CliError, cli::Custom, subject::subject};
+use crate::{CliError, cli::Custom};
 use chinwag_models::{
     engine::NODES_MAX,
     model::{DEFAULTS, Model},
@@ -12,9 +12,6 @@ pub const NAME: &str = "custom";
 
 /// Returns the model that the options define.
 pub fn model(options: &Custom) -> Result<&'static Model, CliError> {
-    if subject().is_user_service {
-        return Err(CliError("the models of a service are defined in `Service::samples`".into()));
-    }
     let mut model = Model { name: NAME, purpose: "the model of the command line", ..DEFAULTS };
     let names: Vec<_> = options.with.iter().map(String::as_str).collect();
     for name in &names {

@@ -21,9 +21,7 @@ mod progress;
 mod report;
 mod runner;
 mod scenario;
-mod service;
 mod show;
-mod subject;
 mod summary;
 mod table;
 mod trace;
@@ -32,12 +30,13 @@ mod verify;
 mod walk;
 mod with_stateright;
 
-use chinwag::encoding::erased::ServiceTable;
 use cli::{Cli, Command};
 use console::Console;
 use runner::SearchLimits;
-use std::{env, ffi::OsString, panic, process::ExitCode};
-use subject::Subject;
+use std::{env, panic, process::ExitCode};
+
+/// The words that start this program, for the commands that it recommends.
+const COMMAND: &str = "cargo run --bin check --";
 
 /// How a command ended: the exit code of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,38 +63,11 @@ pub type CommandResult = Result<Exit, CliError>;
 
 /// Runs the program `check`, and returns the exit code of the process.
 pub fn main() -> ExitCode {
-    execute(&Cli::read("check", env::args_os().skip(1)), |cli, console| {
-        if cli.updates.is_some() {
-            return Err(CliError(
-                "--updates belongs to the program of a service: see --requests".into(),
-            ));
-        }
-        command(cli, console)
-    })
-}
-
-/// Runs the commands of `check` for the services of another program: `words` are those that follow its word
-/// `check`.
-pub fn check(
-    program: &str,
-    services: &[&'static ServiceTable],
-    words: impl IntoIterator<Item = OsString>,
-) -> ExitCode {
-    let cli = Cli::read(&format!("{program} check"), words);
-    execute(&cli, |cli, console| {
-        if service::is_wanted(cli) {
-            return service::check(cli, services, console);
-        }
-        Subject::of(program, services, cli.command.as_ref())?.install();
-        command(cli, console)
-    })
-}
-
-fn execute(cli: &Cli, command: impl Fn(&Cli, &Console) -> CommandResult) -> ExitCode {
+    let cli = Cli::read(env::args_os().skip(1));
     let console = Console::of(&cli.common);
     progress::handle_interrupts();
     runner::capture_panics();
-    let ended = panic::catch_unwind(panic::AssertUnwindSafe(|| run(cli, &console, &command)));
+    let ended = panic::catch_unwind(panic::AssertUnwindSafe(|| run(&cli, &console)));
     let exit = match ended {
         Ok(Ok(exit)) => exit,
         Ok(Err(CliError(text))) => {
@@ -116,11 +88,7 @@ fn execute(cli: &Cli, command: impl Fn(&Cli, &Console) -> CommandResult) -> Exit
     }
 }
 
-fn run(
-    cli: &Cli,
-    console: &Console,
-    command: &dyn Fn(&Cli, &Console) -> CommandResult,
-) -> CommandResult {
+fn run(cli: &Cli, console: &Console) -> CommandResult {
     let common = &cli.common;
     if let Some(mistake) = cli.usage_error() {
         return Err(CliError(mistake));

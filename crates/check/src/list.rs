@@ -4,7 +4,7 @@ use crate::{
     CommandResult, Exit,
     cli::Common,
     console::{Console, Style, count},
-    subject::subject,
+    names,
 };
 use chinwag_models::{
     explain,
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 /// Models with their bounds, properties with their sources, mutants with their expected results.
 pub fn list(console: &Console, _: &Common) -> CommandResult {
     console.print_line(&console.style(Style::Bold, "Models"));
-    for model in subject().models.iter().filter(|model| model.family() != Family::Pairs) {
+    for model in names::models().filter(|model| model.family() != Family::Pairs) {
         let deep = if model.deep { " (deep)" } else { "" };
         console.print_line(&format!("  {}{deep}: {}", model.name, model.purpose));
         console.print_line(&format!("      {}", explain::describe_bounds(model, None)));
@@ -35,17 +35,15 @@ pub fn list(console: &Console, _: &Common) -> CommandResult {
             console.print_line(&format!("      expected: {} states, depth {depth}", count(unique)));
         }
     }
-    if !subject().is_user_service {
-        let names: Vec<_> = FEATURES.iter().map(|feature| feature.name).collect();
-        console.print_line("");
-        console.print_line(&console.style(Style::Bold, "Features"));
-        console.paragraph(&format!(
-            "{} further models, with names such as forced+crash, combine two of these: {}.",
-            PAIRS.len(),
-            names.join(", ")
-        ));
-        pairs_left_out(console);
-    }
+    let names: Vec<_> = FEATURES.iter().map(|feature| feature.name).collect();
+    console.print_line("");
+    console.print_line(&console.style(Style::Bold, "Features"));
+    console.paragraph(&format!(
+        "{} further models, with names such as forced+crash, combine two of these: {}.",
+        PAIRS.len(),
+        names.join(", ")
+    ));
+    pairs_left_out(console);
     let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes);
     let witnesses = witnesses.map(|p| p.name).collect();
     let promised: Vec<_> = invariants().map(|p| p.name).collect();

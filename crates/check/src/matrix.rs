@@ -57,11 +57,7 @@ pub fn kills(all: &[MutantResult]) -> Vec<(&'static str, Vec<&'static str>)> {
             all.iter().filter(|one| one.killers.iter().any(|(by, _)| *by == property_name));
         (property_name, killed.map(|one| one.mutant.name).collect())
     };
-    // One property checks only the properties that users write. A service of `models/tests/user.rs`
-    // violates it.
-    let is_of_a_bug =
-        |invariant: &properties::Invariant| invariant.name != properties::SERVICE_INVARIANTS;
-    properties::invariants().filter(is_of_a_bug).map(|invariant| of(invariant.name)).collect()
+    properties::invariants().map(|invariant| of(invariant.name)).collect()
 }
 
 /// Prints the seeded bugs that each property finds.

@@ -1,22 +1,26 @@
 //! Finds models, mutants and properties by name, and has suggestions when there is none.
 
-use crate::{CliError, subject::subject};
+use crate::CliError;
 use chinwag_models::{
-    catalogue,
+    catalogue::{self, CATALOGUE},
     engine::{Expectation, PropertyInfo, System as _, TERMINATION},
     model::Model,
     mutants::{self, MUTANTS, Mutant},
+    pairs::PAIRS,
     properties,
     system::System,
 };
 
+/// Returns all models: those of the catalogue, and then the pairs of features.
+pub fn models() -> impl Iterator<Item = &'static Model> {
+    CATALOGUE.iter().chain(PAIRS.iter())
+}
+
 /// The model of this name.
 pub fn model(name: &str) -> Result<&'static Model, CliError> {
-    let models = subject().models;
-    let found = models.iter().find(|model| model.name == name).or_else(|| catalogue::find(name));
+    let found = models().find(|model| model.name == name).or_else(|| catalogue::find(name));
     // Hundreds of pairs contain each part of a name.
-    let likely =
-        models.iter().map(|m| m.name).filter(|known| known.contains('+') == name.contains('+'));
+    let likely = models().map(|m| m.name).filter(|known| known.contains('+') == name.contains('+'));
     found.ok_or_else(|| unknown("model", name, likely.collect()))
 }
 

@@ -1,12 +1,11 @@
 //! Shows the shortest way to a violation or to a witness.
 
 use crate::{
-    CliError, CommandResult, Exit,
+    COMMAND, CliError, CommandResult, Exit,
     cli::Common,
     console::{Console, Style},
     json, names,
     runner::{self, Panicked, PathResult, SearchLimits, SearchRunner},
-    subject::subject,
     table,
 };
 use chinwag_models::{
@@ -55,7 +54,7 @@ impl Counterexample {
         if self.scenario.is_ok() {
             let file = dir.join(format!("{}.{SCENARIO}", self.stem));
             let file = quoted(&file.to_string_lossy());
-            self.run.replay = format!("{} scenario {file}", subject().command);
+            self.run.replay = format!("{COMMAND} scenario {file}");
         }
         self
     }
@@ -92,8 +91,7 @@ impl Counterexample {
 
 /// The command that finds the same trace again.
 fn recompute(model: &Model, mutant: Option<&Mutant>, property: &PropertyInfo) -> String {
-    let mut command =
-        format!("{} show {} {}", subject().command, model.name, quoted(property.name));
+    let mut command = format!("{COMMAND} show {} {}", model.name, quoted(property.name));
     if let Some(mutant) = mutant {
         command += &format!(" --mutant {}", quoted(mutant.name));
     }

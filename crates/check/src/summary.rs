@@ -6,7 +6,6 @@ use crate::{
     console::{Console, Style, bytes, count, plural, seconds},
     list, progress,
     runner::SearchRunner,
-    subject::subject,
     vacuity,
     verify::ModelResult,
 };
@@ -85,7 +84,7 @@ pub fn summary(
     if !is_brief {
         witnesses(console, all, &vacuous.unseen, cli);
     }
-    if cli.verbose && !subject().is_user_service {
+    if cli.verbose {
         list::pairs_left_out(console);
         console.print_line("");
     }
@@ -130,9 +129,6 @@ pub fn where_seen(
 }
 
 fn witnesses(console: &Console, all: &[ModelResult], unseen: &[&str], cli: &Cli) {
-    if subject().is_user_service {
-        return;
-    }
     console.print_line(&console.style(
         Style::Bold,
         "Reachability checks: situations that must occur, and where each occurred first",

@@ -4,7 +4,6 @@ use crate::{
     cli::Cli,
     console::{Console, Style, count, plural, seconds},
     progress,
-    subject::subject,
     verify::ModelResult,
 };
 use chinwag_models::{
@@ -169,7 +168,7 @@ pub fn outcome(one: &ModelResult, report: &Report) -> (Style, String) {
         ExpectedVerdict::Violated(_) => "refuted, as expected",
     };
     match one.model.expected_size {
-        (0, 0) if catalogue::find(one.model.name).is_some() && !subject().is_user_service => {
+        (0, 0) if catalogue::find(one.model.name).is_some() => {
             (Style::Warn, format!("{words} (no expected count)"))
         }
         _ => (Style::Good, words.into()),

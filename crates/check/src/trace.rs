@@ -5,7 +5,6 @@ use crate::{
     cli::Common,
     console::{Console, Style, count, plural, seconds},
     json,
-    subject::subject,
 };
 use chinwag_models::trace::{Conformance, Refused, Summary};
 use serde_json::{Value, json};
@@ -14,7 +13,7 @@ use std::{path::Path, time::Instant};
 /// Checks a directory: exit 0 if the run is one of the model's, 1 if not, 3 if the trace is incomplete.
 pub fn trace(directory: &Path, common: &Common, console: &Console) -> CommandResult {
     let started = Instant::now();
-    let verdict = chinwag_models::trace::check_directory(directory, &subject().services);
+    let verdict = chinwag_models::trace::check_directory(directory, &chinwag::services::READY_MADE);
     let verdict = verdict.map_err(|error| CliError(error.to_string()))?;
     let elapsed = started.elapsed().as_secs_f64();
     let exit = match &verdict {

@@ -7,7 +7,6 @@ use crate::{
     custom, json, names, report,
     runner::{self, Panicked, PathResult, SearchLimits, SearchRunner},
     show,
-    subject::subject,
     summary::{self, Vacuous},
     table, with_stateright,
 };
@@ -74,7 +73,7 @@ pub fn verify(cli: &Cli, console: &Console) -> CommandResult {
     }
     let runner = SearchRunner::new(&cli.common);
     let is_whole = cli.models.is_empty() && cli.custom == Custom::default();
-    let is_brief = is_whole && !cli.verbose && !subject().is_user_service;
+    let is_brief = is_whole && !cli.verbose;
     table::heading(console, &models, mutant, cli, is_brief);
     let mut all: Vec<ModelResult> = Vec::new();
     for family in models.chunk_by(|a, b| a.family() == b.family()) {
@@ -98,7 +97,7 @@ pub fn verify(cli: &Cli, console: &Console) -> CommandResult {
     for one in all.iter().filter(|one| !is_pair(one)).chain(pairs) {
         shown.extend(counterexamples(cli, console, &runner, one, mutant)?);
     }
-    let must_reach = is_whole && mutant.is_none() && !subject().is_user_service;
+    let must_reach = is_whole && mutant.is_none();
     // The test for vacuity needs all models, without a bug.
     let vacuous =
         if must_reach && shard == Shard::ALL { Vacuous::find(&all) } else { Vacuous::default() };
@@ -126,9 +125,7 @@ fn work(models: &[&Model], mutant: Option<&Mutant>) -> String {
     let bug = mutant.map_or_else(String::new, |mutant| format!(" with \"{}\"", mutant.name));
     let version = env!("CARGO_PKG_VERSION");
     let models = plural(models.len(), "model");
-    let service = subject().services.first().filter(|_| subject().is_user_service);
-    let service = service.map_or_else(String::new, |service| format!(" of {}", service.name()));
-    format!("check {version}: {models}{service} ({:08x}){bug}", fingerprint(&names))
+    format!("check {version}: {models} ({:08x}){bug}", fingerprint(&names))
 }
 
 fn fingerprint(text: &str) -> u32 {
@@ -144,10 +141,8 @@ fn chosen(cli: &Cli) -> Result<Vec<&'static Model>, CliError> {
             cli.models.iter().enumerate().filter(|(at, name)| !cli.models[..*at].contains(name));
         return named.map(|(_, name)| names::model(name)).collect();
     }
-    let mut all: Vec<_> = subject().models.iter().filter(|model| cli.deep || !model.deep).collect();
-    if !subject().is_user_service {
-        all.sort_by_key(|model| model.family());
-    }
+    let mut all: Vec<_> = names::models().filter(|model| cli.deep || !model.deep).collect();
+    all.sort_by_key(|model| model.family());
     Ok(all)
 }
 

@@ -1,13 +1,12 @@
 //! Random walks. They prove nothing, but reach greater depths than a complete search.
 
 use crate::{
-    CliError, CommandResult, Exit, actions,
+    COMMAND, CliError, CommandResult, Exit, actions,
     cli::{Common, WalkArgs},
     console::{Console, Style, count},
     json, names,
     runner::{self, Panicked, SearchRunner},
     show::{self, Counterexample},
-    subject::subject,
     table,
 };
 use chinwag_models::{
@@ -79,7 +78,7 @@ pub fn walk(args: &WalkArgs, common: &Common, console: &Console) -> CommandResul
 /// The command that repeats the walk.
 fn command(args: &WalkArgs, seed: u64) -> String {
     let mut command =
-        format!("{} random {} --seed {seed} --steps {}", subject().command, args.model, args.steps);
+        format!("{COMMAND} random {} --seed {seed} --steps {}", args.model, args.steps);
     if let Some(mutant) = &args.mutant {
         command += &format!(" --mutant {}", show::quoted(mutant));
     }

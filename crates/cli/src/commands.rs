@@ -87,18 +87,9 @@ commands! {
     Repair(repair::RepairArgs) => repair::repair;
     /// Find the problems of a cluster, and print their remedies.
     Doctor(health::DoctorArgs) => health::doctor;
-    /// Find the mistakes of the service, and more: see `check --help`.
-    #[command(disable_help_flag = true)]
-    Check(crate::check::RawArgs) => crate::check::check, if "check";
-    /// Click through the states of a model in a browser.
-    #[command(disable_help_flag = true)]
-    Explore(crate::check::RawArgs) => crate::check::explore, if "check";
-    /// Check that a recorded cluster behaved like the model.
-    #[command(disable_help_flag = true)]
-    Conformance(crate::check::RawArgs) => crate::check::conformance, if "check";
-    /// Simulate replicas of the service with faults of the network, disks and clocks.
-    #[command(disable_help_flag = true)]
-    Simulate(crate::check::RawArgs) => crate::check::simulate, if "check";
+    /// Find the mistakes of the service with its samples.
+    #[command(after_help = crate::check::EXIT_CODES, hide = crate::check::is_hidden())]
+    Check(crate::check::CheckArgs) => crate::check::check, if "check";
     /// Print completions for a shell.
     #[command(hide = true)]
     Completions(generate::CompletionsArgs) => generate::completions;

@@ -10,13 +10,22 @@ use crate::{
 use chinwag::{
     Config, Encoding, Service,
     encoding::erased::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceTable},
-    services::{BankAccount, BulletinBoard, Counter, OrSet, READY_MADE, Store},
+    services::{BankAccount, BulletinBoard, Counter, OrSet, Store},
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{path::Path, sync::OnceLock};
 
 /// The stack of the main thread for a service with the compact encoding, in bytes.
 const COMPACT_STACK_BYTES: u64 = 64 << 20;
+
+/// The services of the program `chinwag`.
+static READY_MADE: [&ServiceTable; 5] = [
+    ServiceTable::of::<Store>(),
+    ServiceTable::of::<Counter>(),
+    ServiceTable::of::<OrSet>(),
+    ServiceTable::of::<BulletinBoard>(),
+    ServiceTable::of::<BankAccount>(),
+];
 
 static SERVICES: OnceLock<Vec<ErasedSyntax>> = OnceLock::new();
 

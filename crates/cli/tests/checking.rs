@@ -1,7 +1,10 @@
-//! The commands that check a service, in the programs of `examples/`.
+//! The command that checks a service, in the programs of `examples/`.
 
-use crate::{common::processes::text, upgrade::program};
-use std::process::Output;
+use crate::{
+    common::processes::{chinwag, text},
+    upgrade::program,
+};
+use std::process::{Command, Output};
 
 fn run(name: &str, words: &[&str]) -> Output {
     program(name).args(words).output().unwrap()
@@ -22,10 +25,9 @@ fn check_searches_scripts_models_and_the_upgrade() {
 
 #[test]
 fn check_names_the_remedy_for_a_wrong_option() {
-    let cases: [(&[&str], _, _); 4] = [
+    let cases: [(&[&str], _, _); 3] = [
         (&["check", "--model", "nine"], 2, "only the models [\"two-editors\"]"),
-        (&["check", "--deep"], 2, "add --protocol"),
-        (&["check", "mutants"], 2, "todo check --mutant NAME"),
+        (&["check", "--json", "none/report.json"], 2, "--json none/report.json"),
         (&["check", "--updates", "9", "--timeout", "0.1"], 3, "CUT OFF"),
     ];
 
@@ -38,10 +40,13 @@ fn check_names_the_remedy_for_a_wrong_option() {
 }
 
 #[test]
-fn samples_without_a_model_run_on_the_protocol() {
-    let output = text(&run("todo_v1", &["check", "--protocol", "--no-color"]));
+fn only_the_program_of_a_service_lists_check() {
+    let lists_check = |mut program: Command| {
+        let help = text(&program.arg("--help").output().unwrap());
+        help.lines().any(|line| line.starts_with("  check "))
+    };
 
-    assert!(output.contains("samples-1") && output.contains("exhaustive"), "{output}");
+    assert_eq!([program("todo"), chinwag()].map(lists_check), [true, false]);
 }
 
 #[test]

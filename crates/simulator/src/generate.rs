@@ -9,7 +9,6 @@ use crate::{
     fault::{Fault, Kind},
     plan::{Action, CLIENTS_MAX, Operation, Plan, REPLICAS_MAX, Settings},
     random::Random,
-    user_services,
 };
 use chinwag::wire::DurabilityLevel;
 use chinwag_models::model::ServiceKind;
@@ -51,8 +50,7 @@ impl Plan {
 
 /// Returns the plan of a seed. Every third plan of few updates is end-to-end.
 pub fn plan(seed: u64, large: bool) -> Plan {
-    // End-to-end runs have a service of their own, which cannot stand for that of a user.
-    if !large && seed.is_multiple_of(3) && user_services::operations(seed).is_none() {
+    if !large && seed.is_multiple_of(3) {
         return with_connections(end_to_end::plan(seed));
     }
     let is_bank = Random::of(&[seed, u64::from(large), 0xba4c]).chance(150);
@@ -139,7 +137,6 @@ fn of_service(seed: u64, large: bool, is_bank: bool) -> Plan {
     } else {
         BANK
     };
-    let serves = user_services::operations(seed).unwrap_or(serves);
     let level = if serves.has_order() { DurabilityLevel::Fsync } else { level };
     // Short intervals between updates put several of them into one gossip message.
     let busy = if settings.fragment > 0 { length / 6 } else { length };

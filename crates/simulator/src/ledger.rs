@@ -288,7 +288,6 @@ pub fn entry(serves: ServiceKind, tag: u32) -> Entry {
             let key = if tag.is_multiple_of(9) { "x".to_owned() } else { word(tag) };
             Payload::Register(StoreOp::Put { key, value: tag.to_string() })
         }
-        ServiceKind::User(all) => Payload::User(all[tag as usize % all.len()]),
         ServiceKind::Board => {
             let first = RequestId { front_end: ClientId(0), serial: Default::default() };
             let text = tag.to_string();

@@ -25,7 +25,6 @@ pub mod random;
 pub mod run;
 pub mod scenario;
 pub mod shrink;
-pub mod user_services;
 mod version;
 
 pub use outcome::{End, Feature, RunResult};

@@ -7,14 +7,12 @@ use crate::{
     campaign::{self, Search, Summary},
     generate,
     mutations::{self, Mutation},
-    recorded, run, shrink, user_services,
+    recorded, run, shrink,
 };
-use chinwag::encoding::erased::ServiceTable;
 use chinwag_models::shard::Shard;
 use clap::Parser;
 use serde_json::json;
 use std::{
-    ffi::OsString,
     path::{Path, PathBuf},
     process::ExitCode,
     sync::{
@@ -114,28 +112,9 @@ impl Cli {
 
 /// Runs the program `simulate`, and returns the exit code of the process.
 pub fn main() -> ExitCode {
-    execute(&Cli::parse())
-}
-
-/// Runs the simulation for the services of another program. `words` are the arguments after the word
-/// `simulate`.
-pub fn simulate(
-    program: &str,
-    services: &[&'static ServiceTable],
-    words: impl IntoIterator<Item = OsString>,
-) -> ExitCode {
-    let name = format!("{program} simulate");
-    let cli = Cli::parse_from([OsString::from(name)].into_iter().chain(words));
-    if let Err(why) = user_services::install(services) {
-        eprintln!("error: {why}");
-        return ExitCode::from(2);
-    }
-    execute(&cli)
-}
-
-fn execute(cli: &Cli) -> ExitCode {
+    let cli = Cli::parse();
     campaign::quiet_panics();
-    let ended = std::panic::catch_unwind(|| perform(cli));
+    let ended = std::panic::catch_unwind(|| perform(&cli));
     let ended = ended.unwrap_or_else(|cause| match unwritten(&*cause) {
         Some(why) => Err((4, why)),
         None => Err((4, "internal error".into())),
@@ -202,8 +181,8 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
         println!("\nthe first failing seed, {seed}:");
         if one(&cli.generate(*seed), mutation, cli)? == 0 {
             println!(
-                "This seed has failed before, so the service is not deterministic. It must not use a clock, \
-                 random numbers or the order in a `HashMap`. `check` shows the place."
+                "This seed has failed before, so the run is not deterministic. No code in it may use a \
+                 clock, random numbers or the order in a `HashMap`."
             );
         }
         return Ok(1);
@@ -327,10 +306,9 @@ fn write_json(path: &Path, summary: &Summary, first: u64, cli: &Cli) -> Result<(
     let broken =
         summary.failures.iter().take(100).map(|(seed, what)| json!({ "seed": seed, "what": what }));
     let version = env!("CARGO_PKG_VERSION");
-    let service = user_services::name().map_or_else(String::new, |name| format!(" of {name}"));
     let told = json!({
         "format": "chinwag-simulate/1",
-        "work": format!("simulate {version}: {} seeds{service} from {first}{size}{leaders}{bug}", cli.seeds),
+        "work": format!("simulate {version}: {} seeds from {first}{size}{leaders}{bug}", cli.seeds),
         "shard": cli.shard.unwrap_or(Shard::ALL).to_string(),
         "exit": exit,
         "runs": summary.runs,

@@ -213,9 +213,6 @@ pub const PROPERTIES: &[Property] = properties! {
 /// The property that the engine checks itself, because a run that violates it has no final state.
 pub const TERMINATION: Invariant = Invariant { name: "gossip terminates" };
 
-/// The property that checks the `always(..)` of users' models.
-pub const SERVICE_INVARIANTS: &str = "values have the properties of their service";
-
 /// The property of final states that is also judged if some replicas cannot reach each other.
 pub const MAJORITY_PROGRESS: &str = "a majority makes progress while a minority stays down";
 

@@ -1,6 +1,6 @@
 //! Parses the lines of a scenario into commands.
 
-use crate::{application::Tag, model::ServiceKind, user_service};
+use crate::{application::Tag, model::ServiceKind};
 use chinwag::Timestamp;
 
 /// Maximum number of replicas in a scenario, and of copies of an update.
@@ -217,7 +217,6 @@ impl Command {
             ["no", "links"] => Self::NoLinks,
             ["link", from, "->", to] => Self::Link(number(from)?, number(to)?),
             ["batch", n] => Self::Batch(number(n)?.into()),
-            ["service", "of", ref model @ ..] => Self::Service(service_of(&model.join(" "))?),
             ["service", "bank", letters] => Self::Service(bank(letters)?),
             ["service", name] => Self::Service(service(name)?),
             ["bug", ref name @ ..] => Self::Bug(name.join(" ")),
@@ -288,16 +287,6 @@ fn bank(letters: &str) -> Result<ServiceKind, String> {
         Some(other) => Err(format!("{other:?} is not d (deposit), w (withdrawal) or i (interest)")),
         None => Ok(ServiceKind::Bank(letters.to_owned().leak())),
     }
-}
-
-/// Finds the service of a user by the model that has its updates.
-fn service_of(model: &str) -> Result<ServiceKind, String> {
-    let operations = user_service::operations(model).ok_or_else(|| {
-        format!(
-            "this program has no model {model:?}; run the scenario with the program of its service"
-        )
-    })?;
-    Ok(ServiceKind::User(operations))
 }
 
 /// Parses a retry: `c1` means all unanswered requests of this client, and `c1#0` means one request.

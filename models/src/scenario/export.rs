@@ -66,6 +66,7 @@ pub fn is_exportable(model: &Model) -> bool {
         && model.restart == crate::model::Restart::AtOnce
         && model.outage.is_empty()
         && !matches!(model.family(), Family::Observed | Family::Store)
+        && service(model).is_some()
         && !model.has_reader
         && model.limits == Limits::STANDARD
         && model.scripts.iter().all(waits)
@@ -103,7 +104,8 @@ fn set_up(model: &Model, mutant: Option<&Mutant>, claim: Option<&PropertyInfo>) 
     let mut lines = vec![format!("replicas {}", model.writable)];
     let mut also = |says: bool, line: String| lines.extend(says.then_some(line));
     also(model.read_only > 0, format!("read-only {}", model.read_only));
-    also(model.service != ServiceKind::Transcript, format!("service {}", service(model)));
+    let service = service(model).expect("the model is exportable");
+    also(model.service != ServiceKind::Transcript, format!("service {service}"));
     also(model.links == Links::Ring, "ring".into());
     if let Links::Only(links) = model.links {
         also(links.is_empty(), "no links".into());
@@ -136,20 +138,19 @@ fn client(model: &Model, index: usize) -> String {
     format!("client fe{index} at {home}{copies}{claims}")
 }
 
-fn service(model: &Model) -> String {
+/// Returns the words for the service, if the language has any.
+fn service(model: &Model) -> Option<String> {
     let name = match model.service {
         ServiceKind::Transcript => "transcript",
         ServiceKind::Counter => "counter",
         ServiceKind::Set => "set",
         ServiceKind::Registers => "registers",
         ServiceKind::Board => "board",
-        ServiceKind::Bank(letters) => return format!("bank {letters}"),
+        ServiceKind::Bank(letters) => return Some(format!("bank {letters}")),
         ServiceKind::NaiveBank => "bank-naive",
-        ServiceKind::Settling(_) | ServiceKind::Store(_) | ServiceKind::User(_) => {
-            return format!("of {}", model.name);
-        }
+        ServiceKind::Settling(_) | ServiceKind::Store(_) => return None,
     };
-    name.to_owned()
+    Some(name.to_owned())
 }
 
 /// Returns all requests of the clients. Each client continues as soon as possible.

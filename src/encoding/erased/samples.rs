@@ -32,7 +32,7 @@ pub(crate) fn erase_samples<S: Service>(samples: Samples<S>) -> Samples<ErasedSe
 }
 
 fn erase_model<S: Service>(model: Model<S>) -> Model<ErasedService> {
-    let Model { name, replicas, clients, queries, properties, crashes, losses } = model;
+    let Model { name, replicas, clients, queries, properties } = model;
     let erase = |request| match request {
         Request::<S>::Update(op) => Request::Update(ErasedOp::new::<S>(op)),
         Request::Independent(op) => Request::Independent(ErasedOp::new::<S>(op)),
@@ -42,7 +42,7 @@ fn erase_model<S: Service>(model: Model<S>) -> Model<ErasedService> {
     let clients = clients.into_iter().map(|own| own.into_iter().map(erase).collect()).collect();
     let queries = queries.into_iter().map(ErasedQuery::new::<S>).collect();
     let properties = properties.into_iter().map(erase_property).collect();
-    Model { name, replicas, clients, queries, properties, crashes, losses }
+    Model { name, replicas, clients, queries, properties }
 }
 
 fn erase_property<S: Service>(

@@ -135,7 +135,7 @@ impl Service for Notes {
 
     fn samples() -> crate::types::Samples<Self> {
         let update = crate::protocol::Request::Update(write("a", json!(1)));
-        let model = model("one note").replicas(3).losses().client([update]);
+        let model = model("one note").replicas(3).client([update]);
         let samples = crate::types::Samples::new().operations(|_| vec![write("b", json!(2))]);
         samples.model(model.always("is empty", |value: &Self| value.notes.is_empty()))
     }
@@ -226,7 +226,7 @@ fn observe<S: Service>(ops: &[S::Op], queries: &[S::Query]) -> Vec<String> {
     note!(serde_json::to_string(replica.value()).ok());
     note!(S::samples().operations.map(|list| list(replica.value(), 0)));
     for model in S::samples().models {
-        note!(model, model.crashes, model.losses);
+        note!(model, model.replicas);
         for (name, property) in &model.properties {
             let crate::types::Property::Always(holds) = property else { continue };
             note!(name, holds(&S::default()), holds(replica.value()));

@@ -2,7 +2,7 @@
 //!
 //! The search does not run the protocol, which has its own models and proofs. It uses their result: each
 //! replica applies each update once and after its dependencies, forced updates have one order, and an
-//! immediate update has one place among all updates. `models/tests/user.rs` compares both searches.
+//! immediate update has one place among all updates.
 //!
 //! | Module | Task |
 //! |---|---|

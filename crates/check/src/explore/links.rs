@@ -1,7 +1,7 @@
 //! The links of the page: every model, every seeded bug with its counterexample, and every corner case.
 
 use super::FIRST_MODEL;
-use crate::subject::subject;
+use crate::names;
 use chinwag_models::{
     model::{ExpectedVerdict, Family, Model},
     mutants::{Expected, MUTANTS},
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 /// Everything that the page lists.
 pub fn catalogue() -> Value {
     let is_listed = |model: &&Model| !model.deep && model.family() != Family::Pairs;
-    let models = subject().models.iter().filter(is_listed).map(|model| {
+    let models = names::models().filter(is_listed).map(|model| {
         let refutes = match model.expected {
             ExpectedVerdict::Violated(property_name) => Some(property_name),
             ExpectedVerdict::Holds => None,

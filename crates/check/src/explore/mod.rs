@@ -21,7 +21,6 @@ use crate::{
     input::STANDARD_INPUT,
     names, progress, scenario,
     show::SCENARIO,
-    subject::subject,
 };
 use chinwag_models::{
     explain, model::Model, mutants::Mutant, render::FORMATS, scenario::ProtocolVariant,
@@ -104,7 +103,7 @@ fn start_page(args: &ExploreArgs) -> Result<StartPage, CliError> {
     {
         return from_file(Path::new(file), mutant);
     }
-    let model = names::model(named.unwrap_or(subject().models[0].name))?;
+    let model = names::model(named.unwrap_or(FIRST_MODEL))?;
     Ok(StartPage::place(model, mutant, &Location::start(model, mutant)))
 }
 
@@ -115,8 +114,9 @@ fn from_file(file: &Path, mutant: Option<&'static Mutant>) -> Result<StartPage, 
         if mutant.is_some() {
             return Err(complain("--mutant has no effect on recorded traces".to_owned()));
         }
-        let mut recording = chinwag_models::trace::record_directory(file, &subject().services)
-            .map_err(|error| CliError(error.to_string()))?;
+        let mut recording =
+            chinwag_models::trace::record_directory(file, &chinwag::services::READY_MADE)
+                .map_err(|error| CliError(error.to_string()))?;
         recording.run.title = format!("the trace in {}", file.display());
         recording.notes.insert(0, TRACED.to_owned());
         return StartPage::run(recording.run.title.clone(), Opened::Recording(Box::new(recording)));

@@ -54,7 +54,7 @@ impl Checker for FullChecker {
 
     fn new(plan: &Plan, config: &ClusterConfig) -> Self {
         let membership = config.membership;
-        let lawful = !matches!(plan.serves, ServiceKind::Transcript | ServiceKind::User(_));
+        let lawful = plan.serves != ServiceKind::Transcript;
         let asked = Tags::default();
         let setting = Constants {
             membership,

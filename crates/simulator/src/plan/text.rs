@@ -6,7 +6,6 @@ use crate::{
         Action, BANK, CLIENTS_MAX, INTEREST, LINES_MAX, MILLISECONDS_MAX, Operation, PLAN_BEGINS,
         Plan, Settings,
     },
-    user_services,
 };
 use chinwag::wire::DurabilityLevel;
 use chinwag_models::model::ServiceKind;
@@ -82,10 +81,6 @@ impl Plan {
     fn line(&mut self, words: &[&str]) -> Result<(), String> {
         match words {
             [] => {}
-            ["service", "model", model] => {
-                let there = user_services::operations(whole(model, u64::MAX)?);
-                self.serves = there.ok_or("only the program of that service can run this plan")?;
-            }
             ["service", name] => self.serves = known(SERVICES, name)?,
             ["durability", name] => self.level = known(LEVELS, name)?,
             ["seed", value] => self.seed = whole(value, u64::MAX)?,
@@ -141,12 +136,7 @@ impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |serves| SERVICES.iter().find(|(known, _)| *known == serves).map(|(_, n)| *n);
         writeln!(f, "seed {}", self.seed)?;
-        match self.serves {
-            ServiceKind::User(_) => {
-                writeln!(f, "service model {}", user_services::number(self.serves))?
-            }
-            serves => writeln!(f, "service {}", name(serves).unwrap_or("transcript"))?,
-        }
+        writeln!(f, "service {}", name(self.serves).unwrap_or("transcript"))?;
         writeln!(f, "durability {}", self.level)?;
         let mut set = self.settings;
         for ((name, ..), value) in Settings::NAMES.iter().zip(set.all()) {

@@ -173,7 +173,6 @@ impl FullClient {
 /// Returns the operation of each update.
 pub(super) fn operation(serves: ServiceKind) -> Operations {
     Operations::Of(match serves {
-        ServiceKind::User(all) => return Operations::User(all),
         ServiceKind::Transcript
         | ServiceKind::NaiveBank
         | ServiceKind::Settling(_)
