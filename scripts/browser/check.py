@@ -129,7 +129,7 @@ def a_counterexample_file_is_opened(page, program):
     with tempfile.TemporaryDirectory() as directory:
         subprocess.run([program, "mutants", "applies duplicates", "--trace-dir", directory, "--quiet"],
                        check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        traces = [name for name in os.listdir(directory) if name.endswith(".itf.json")]
+        traces = [name for name in os.listdir(directory) if name.endswith(".json")]
         equal(len(traces), 1)
         explorer = Explorer(program, os.path.join(directory, traces[0]))
         try:
@@ -247,12 +247,12 @@ def record(chinwag, directory, trace):
 def files_are_saved(explorer):
     found = explorer.post("/api/find", {"model": "sent-twice", "mutant": "applies duplicates",
                                         "until": "an update is applied at most once"})
-    begins = {"svg": "<svg", "itf.json": "{", "txt": "Seeded bug", "json": "{",
+    begins = {"svg": "<svg", "txt": "Seeded bug", "json": "{",
               "scenario.txt": "# The seeded bug"}
     for form, start in begins.items():
         file = explorer.post("/api/export", {"place": found["place"], "format": form})
         assert file["name"].endswith(form) and file["text"].startswith(start) and len(file["text"]) > 300, file
-    for form in ["svg", "itf.json", "txt", "scenario.txt"]:
+    for form in ["svg", "txt", "scenario.txt"]:
         file = explorer.post("/api/run", {"run": "c10_recorded_twice", "format": form})
         assert file["name"] == f"c10-recorded-twice.{form}" and len(file["text"]) > 300, file
 
@@ -263,7 +263,7 @@ def a_path_is_saved_as_a_scenario_and_opened_again(page, explorer, program):
     value = "[...document.querySelectorAll('[data-party^=rm]')].map((card) => card.innerText.replaceAll('●', '')).join()"
     saved = ("[...document.querySelectorAll('[data-format]')].filter((b) => !b.hidden)"
              ".map((b) => b.textContent).join()")
-    equal(page.evaluate(saved), "SVG,ITF,text,scenario")
+    equal(page.evaluate(saved), "SVG,text,scenario")
     path = page.evaluate("location.hash.match(/path=([0-9.]*)/)[1].split('.').map(Number)")
     place = {"model": "counter", "mutant": "scans blocked updates only once", "path": path}
     file = explorer.post("/api/export", {"place": place, "format": "scenario.txt"})

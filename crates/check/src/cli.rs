@@ -245,7 +245,7 @@ pub struct HistoryArgs {
     /// Histories in a format of crates/history/tests/histories/README.md; `-`: standard input
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// lines, itf, elle, dbcop or plume; otherwise detected from the content
+    /// lines, or elle for the histories of Jepsen; otherwise detected from the content
     #[arg(long)]
     pub format: Option<Format>,
     /// The value of all keys before the first write, such as 0

@@ -389,7 +389,7 @@ fn a_counterexample_is_written_in_every_format_and_repeated() {
     assert!(said.contains("Violated: a read reflects everything its session has seen"), "{said}");
     let names = fs::read_dir(dir).expect("it was just written");
     let names: Vec<_> = names.map(|e| e.expect("listed").file_name()).collect();
-    for end in [".txt", ".svg", ".itf.json", ".json"] {
+    for end in [".txt", ".svg", ".json"] {
         assert!(names.iter().any(|n| n.to_string_lossy().ends_with(end)), "no {end} in {names:?}");
     }
 }

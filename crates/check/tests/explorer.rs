@@ -170,7 +170,7 @@ fn a_counterexample_file_is_where_the_explorer_begins() {
     assert!(status.expect("the program was built for this test").success());
     let files = std::fs::read_dir(&dir).expect("it was just written");
     let mut names = files.map(|file| file.expect("it can be listed").path());
-    let trace = names.find(|path| path.to_string_lossy().ends_with(".itf.json"));
+    let trace = names.find(|path| path.to_string_lossy().ends_with(".json"));
     let trace = trace.expect("a trace was written").to_string_lossy().into_owned();
 
     let explorer = explorer(&[&trace]);

@@ -59,25 +59,6 @@ fn invalid_number_is_not_reported_as_unknown_option() {
 }
 
 #[test]
-fn typing_error_in_dbcop_history_is_named() {
-    let right = example("stale-initial.dbcop.json");
-    for (what, typed, words) in [
-        ("\"Write\"", "\"Wirte\"", "an event must be"),
-        ("\"variable\": 0, \"version\": 1", "\"varable\": 0, \"version\": 1", "an event must be"),
-        ("[\"r\", 1, 1]", "[\"x\", 1, 1]", "an event must be"),
-        ("[\"r\", 1, 1]", "[\"w\", 1]", "an event must be"),
-        ("[\"r\", 1, 1]", "7", "an event must be"),
-    ] {
-        assert!(right.contains(what), "the example has no {what}");
-        let path = file("typed.json", &right.replacen(what, typed, 1));
-        let (code, said) = said(&["history", &path.to_string_lossy(), "--format", "dbcop"]);
-        assert_eq!(code, Some(2), "{typed}: {said}");
-        assert!(said.contains(words) && !said.contains("untagged"), "{typed}: {said}");
-        assert!(said.contains("line "), "{typed}: {said}");
-    }
-}
-
-#[test]
 fn byte_order_mark_is_ignored() {
     let path = file("marked.jsonl", &format!("\u{feff}{}", example("fine.jsonl")));
     let (code, told) = said(&["history", &path.to_string_lossy()]);

@@ -12,8 +12,6 @@ use hashbrown::HashMap;
 use std::{ops::Range, sync::Arc};
 
 const UNKNOWN_READS: &str = "reads of transactions with an unknown outcome";
-const WRITTEN_INITIAL: &str = "reads of the usual initial value that count as reads of a write, because the \
-                               history writes that value (--initial changes this)";
 
 /// The writer of each value of a key: its place in `recorded`, and the operation.
 type Sources = HashMap<(u32, u32), (usize, usize)>;
@@ -31,7 +29,6 @@ impl Recorder {
         }
         self.set_up()?;
         let mut sources = self.sources()?;
-        self.read_initials(&sources);
         let is_read = self.committed(&sources);
         self.count_unchecked(&is_read);
         let (txns, renumbered) = self.transactions(&is_read);
@@ -126,8 +123,9 @@ impl Recorder {
 
     /// Turns writes that only set up the store into reads of the initial value, which say nothing there.
     fn set_up(&mut self) -> Result<(), HistoryError> {
-        let initial = self.initial.as_ref().filter(|initial| initial.is_certain);
-        let Some(initial) = initial.and_then(|initial| self.values.ids.get(&*initial.value)) else {
+        let Some(initial) =
+            self.initial.as_deref().and_then(|initial| self.values.ids.get(initial))
+        else {
             return Ok(());
         };
         let initial = *initial;
@@ -153,23 +151,6 @@ impl Recorder {
             op.is_write = false;
         }
         Ok(())
-    }
-
-    fn read_initials(&mut self, sources: &Sources) {
-        let initial =
-            self.initial.as_ref().and_then(|initial| self.values.ids.get(&*initial.value));
-        let Some(initial) = initial.copied() else { return };
-        for op in 0..self.ops.len() {
-            let Op { key, value, is_write } = self.ops[op];
-            let source =
-                sources.get(&(key, value)).filter(|(recorded, _)| !self.has_failed(*recorded));
-            if !is_write && value == initial {
-                match source {
-                    None => self.ops[op].value = NONE,
-                    Some(_) => self.ignore(WRITTEN_INITIAL),
-                }
-            }
-        }
     }
 
     /// Counts the parts of the recording that are not checked.

@@ -57,17 +57,9 @@ pub struct Recorder {
     pub(super) values: Names,
     pub(super) ops: Vec<Op>,
     pub(super) recorded: Vec<RecordedTxn>,
-    pub(super) initial: Option<Initial>,
+    /// A value that stands for the initial one.
+    pub(super) initial: Option<String>,
     pub(super) ignored: BTreeMap<&'static str, usize>,
-}
-
-/// A value that stands for the initial one.
-#[derive(Clone, Debug)]
-pub(super) struct Initial {
-    pub value: String,
-    /// Writes of it only set up the store. Otherwise a read of a value that was written is a read of that
-    /// write.
-    pub is_certain: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -140,17 +132,10 @@ impl Recorder {
         Self::default()
     }
 
-    /// Reads of this value are reads of the initial one, unless a transaction writes it. Some formats have no
-    /// other way to say it.
-    pub fn initial_is(mut self, value: &str) -> Self {
-        self.initial = Some(Initial { value: value.to_owned(), is_certain: false });
-        self
-    }
-
     /// Reads of this value are always reads of the initial one. Transactions at the beginning of a session
     /// may write it, to set up the store; any other write of it is a mistake.
-    pub fn initial_is_certainly(mut self, value: &str) -> Self {
-        self.initial = Some(Initial { value: value.to_owned(), is_certain: true });
+    pub fn initial_is(mut self, value: &str) -> Self {
+        self.initial = Some(value.to_owned());
         self
     }
 

@@ -5,6 +5,7 @@ use chinwag_history::{
     formats::{self, Format},
 };
 use proptest::prelude::*;
+use serde_json::json;
 use std::{fs, path::Path};
 
 fn file(name: &str) -> String {
@@ -27,6 +28,19 @@ fn verdicts(text: &str) -> Vec<String> {
     told.collect()
 }
 
+/// Returns JSON lines for words such as `a:x=1` (session a writes 1 to x), `a:x?1` (it reads 1) and `a:x?`
+/// (it reads the initial value).
+fn json_lines(words: &str) -> String {
+    let line = |word: &str| {
+        let (session, access) = word.split_once(':').expect("the word names a session");
+        let (key, value) = access.split_once(['=', '?']).expect("the word is a write or a read");
+        let op = if access.contains('=') { "write" } else { "read" };
+        let value = value.parse::<u8>().ok();
+        format!("{}\n", json!({ "session": session, "op": op, "key": key, "value": value }))
+    };
+    words.split(' ').map(line).collect()
+}
+
 fn refused(text: &str, format: Format) -> (usize, String) {
     let HistoryError { line, what } =
         formats::read(text, format, None).expect_err("it cannot be read");
@@ -37,11 +51,8 @@ fn refused(text: &str, format: Format) -> (usize, String) {
 fn stale_initial_read_is_detected_in_every_format() {
     for (name, format) in [
         ("stale-initial.jsonl", Format::Lines),
-        ("stale-initial.itf.json", Format::Itf),
         ("stale-initial.edn", Format::Elle),
         ("stale-initial.elle.jsonl", Format::Elle),
-        ("stale-initial.dbcop.json", Format::Dbcop),
-        ("stale-initial.plume.txt", Format::Plume),
     ] {
         let text = file(name);
         assert_eq!(Format::guess(&text), Some(format), "{name}");
@@ -60,18 +71,18 @@ fn example_files_have_their_documented_verdicts() {
 
 #[test]
 fn session_guarantees_are_distinguished() {
-    let plume = |text: &str| verdicts(&text.replace(' ', "\n"))[3..].join(" ");
+    let guarantees = |words: &str| verdicts(&json_lines(words))[3..].join(" ");
 
-    assert_eq!(plume("w(x,1,a,1) r(x,0,a,2)"), "WriteCOInitRead - - -");
-    assert_eq!(plume("w(x,1,a,1) w(x,2,a,2) r(x,1,a,3)"), "WriteCORead - - -");
-    assert_eq!(plume("w(x,1,a,1) r(x,1,b,1) r(x,0,b,2)"), "- WriteCOInitRead - -");
-    assert_eq!(plume("w(x,1,a,1) w(y,1,a,2) r(y,1,b,1) r(x,0,b,2)"), "- - WriteCOInitRead -");
-    let reply = "w(x,1,a,1) r(x,1,b,1) w(y,1,b,2) r(y,1,c,1) r(x,0,c,2)";
-    assert_eq!(plume(reply), "- - - WriteCOInitRead");
+    assert_eq!(guarantees("a:x=1 a:x?"), "WriteCOInitRead - - -");
+    assert_eq!(guarantees("a:x=1 a:x=2 a:x?1"), "WriteCORead - - -");
+    assert_eq!(guarantees("a:x=1 b:x?1 b:x?"), "- WriteCOInitRead - -");
+    assert_eq!(guarantees("a:x=1 a:y=1 b:y?1 b:x?"), "- - WriteCOInitRead -");
+    let reply = "a:x=1 b:x?1 b:y=1 c:y?1 c:x?";
+    assert_eq!(guarantees(reply), "- - - WriteCOInitRead");
     // Over three sessions it is causality alone that is broken.
-    let chain = "w(x,1,a,1) r(x,1,b,1) w(y,1,b,2) r(y,1,c,1) w(z,1,c,2) r(z,1,d,1) r(x,0,d,2)";
-    assert_eq!(plume(chain), "- - - -");
-    assert_eq!(verdicts(&chain.replace(' ', "\n"))[0], "WriteCOInitRead");
+    let chain = "a:x=1 b:x?1 b:y=1 c:y?1 c:z=1 d:z?1 d:x?";
+    assert_eq!(guarantees(chain), "- - - -");
+    assert_eq!(verdicts(&json_lines(chain))[0], "WriteCOInitRead");
 }
 
 #[test]
@@ -102,8 +113,8 @@ fn retried_writes_and_written_zeros_are_valid() {
         ["-"; 7]
     );
 
-    assert_eq!(verdicts("w(x,0,a,1)\nr(x,0,a,2)"), ["-"; 7]);
-    assert_eq!(verdicts("w(x,1,a,1)\nw(x,0,a,2)\nr(x,1,b,1)\nr(x,0,b,2)"), ["-"; 7]);
+    assert_eq!(verdicts(&json_lines("a:x=0 a:x?0")), ["-"; 7]);
+    assert_eq!(verdicts(&json_lines("a:x=1 a:x=0 b:x?1 b:x?0")), ["-"; 7]);
 }
 
 #[test]
@@ -136,19 +147,8 @@ fn invalid_input_is_rejected_with_its_line() {
         assert_eq!(line, 3, "{bad}: {what}");
         assert!(what.contains(why), "{bad}: {what}");
     }
-    let (line, what) = refused("w(x,1,a,1)\nr(x,1,a)", Format::Plume);
-    assert_eq!(
-        (line, what.as_str()),
-        (2, "a line must be r(KEY,VALUE,SESSION,TRANSACTION) or w(..), not `r(x,1,a)`")
-    );
-    let (line, what) = refused("w(x,1,a,1)\nw(x,2,a,2)\nw(x,3,a,1)", Format::Plume);
-    assert_eq!((line, what.as_str()), (3, "transaction 1 of session a had ended before"));
     let (line, what) = refused("{:type :ok, :process 0, :value [[:append 0 1]]}", Format::Elle);
     assert!(line == 1 && what.contains("an operation on a list: only registers"), "{what}");
-    let (line, _) =
-        refused("{\n\"data\": [[\n{\"events\": [7], \"committed\": true}]]}", Format::Dbcop);
-    assert_eq!(line, 3);
-    assert!(refused("{\"states\": []}", Format::Itf).1.contains("a list `states`"));
     for (_, format) in Format::ALL {
         let (_, what) = refused("", format);
         assert!(!what.is_empty());
@@ -171,19 +171,6 @@ fn every_container_of_a_tool_is_read() {
     let read = r#"{"type":"ok","process":"1","f":"txn","value":[["r","x",1]]}"#;
     let edn =
         "{:type :ok, :process 0, :value [[:w x 1]]}\n{:type :ok :process 1\n :value [[:r x 1]]}";
-    let [sent, got] = [
-        r#"{"events":[{"Write":{"variable":0,"version":1}}],"committed":true}"#,
-        r#"{"events":[["r",0,1]],"committed":true}"#,
-    ];
-    let old =
-        r#"{"events":[{"write":false,"variable":0,"value":1,"success":true}],"success":true}"#;
-    let entry = |op: &str, n: u8| {
-        format!(
-            r##"{{"session":{n},"op":{op},"key":"x","value":{{"tag":"Some","value":{{"#bigint":"1"}}}}}}"##
-        )
-    };
-    let variant = |name: &str| format!(r##"{{"tag":"{name}","value":{{"#tup":[]}}}}"##);
-    let history = [entry(&variant("Write"), 1), entry(r#""read""#, 2)].join(",");
     for text in [
         format!("{write}\r\n{read}"),
         format!("[{write},\n{read}]\n"),
@@ -191,10 +178,6 @@ fn every_container_of_a_tool_is_read() {
         format!("[{edn}] ; done"),
         format!("({edn} #_{{:type :what}})"),
         format!("#jepsen.history.Op{edn}"),
-        format!("[[{sent}],[{got}]]"),
-        format!("{{\"data\":[[{sent}],[{old}]]}}"),
-        "// one\n[x:=1] [y==?]\n---\n[x==1 x==1] [x:=7]!\n".to_owned(),
-        format!(r##"{{"vars":["a::history"],"states":[{{"a::history":[{history}]}}]}}"##),
         format!("[{}]", fine_lines().trim_end().replace('\n', ",")),
     ] {
         assert_eq!(signs(&text), "+++++++", "{text}");
@@ -220,8 +203,6 @@ fn incomplete_or_unsupported_histories_are_refused() {
         (event("write", "1") + &event("read", "[1 2]"), Format::Elle, "some operations name a key"),
         ("{:type :ok, :type :fail}".to_owned(), Format::Elle, "duplicate field `type`"),
         ("{:type :ok, :value [[:w x 1]]}".to_owned(), Format::Elle, "no `process`"),
-        ("{\"states\":[{\"a::seen\":[]}]}".to_owned(), Format::Itf, "its variables are a::seen"),
-        ("[x:=1 y]".to_owned(), Format::Dbcop, "transactions such as"),
     ] {
         let (_, what) = refused(&text, format);
         assert!(what.contains(why), "{text}: {what}");
@@ -229,10 +210,18 @@ fn incomplete_or_unsupported_histories_are_refused() {
 }
 
 #[test]
-fn aborted_transactions_of_plume_did_not_take_place() {
-    assert_eq!(verdicts("w(x,7,a,-1)\nw(y,1,a,0)\nr(x,7,b,1)")[0], "AbortedRead");
-    assert_eq!(signs("w(x,7,a,-1)\nr(x,0,a,1)\nw(x,8,a,-1)\nr(x,0,a,1)"), "+++++++");
-    assert_eq!(signs("w(x,0,-1,-1)\nr(x,0,a,1)"), "+++++++");
+fn failed_writes_did_not_take_place() {
+    let failed = |session: &str, value: u8| {
+        let line = json!({
+            "session": session, "op": "write", "key": "x", "value": value, "outcome": "failed",
+        });
+        format!("{line}\n")
+    };
+    let initial = json_lines("a:x?");
+
+    assert_eq!(verdicts(&(failed("a", 7) + &json_lines("a:y=1 b:x?7")))[0], "AbortedRead");
+    assert_eq!(signs(&(failed("a", 7) + &initial + &failed("a", 8) + &initial)), "+++++++");
+    assert_eq!(signs(&(failed("b", 0) + &initial)), "+++++++");
 }
 
 #[test]
@@ -279,14 +268,14 @@ fn guarantees_do_not_hold_by_leaving_out_impossible_reads() {
 
 #[test]
 fn a_value_can_stand_for_the_initial_one() {
-    let set_up = "w(x,0,s,1)\nw(y,0,s,1)\nw(x,1,a,2)\nr(x,0,a,3)";
+    let set_up = &json_lines("s:x=0 s:y=0 a:x=1 a:x?0");
     let judged = |text: &str| {
-        let history = formats::read(text, Format::Plume, Some("0"))?;
+        let history = formats::read(text, Format::Lines, Some("0"))?;
         Ok::<_, HistoryError>(check(&history, &ConsistencyModel::ALL).is_violated())
     };
     assert_eq!(verdicts(set_up)[3], "-", "the order of the two writes of x is unknown");
     assert_eq!(judged(set_up), Ok(true));
-    let why = judged("w(x,1,a,1)\nw(x,0,a,2)").expect_err("0 is written later").what;
+    let why = judged(&json_lines("a:x=1 a:x=0")).expect_err("0 is written later").what;
     assert!(why.contains("x=0 is written here"), "{why}");
 }
 
@@ -295,8 +284,6 @@ fn deep_nesting_is_refused_without_stack_overflow() {
     let deep = "[".repeat(1_000_000);
     for (text, format) in [
         (format!("{{:value {deep}"), Format::Elle),
-        (format!("{{\"data\":{deep}"), Format::Dbcop),
-        (format!("{{\"states\":{deep}"), Format::Itf),
         (format!("{{\"txn\":{deep}"), Format::Lines),
         ("#_".repeat(1_000_000), Format::Elle),
         ("#a ".repeat(1_000_000), Format::Elle),

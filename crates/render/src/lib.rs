@@ -1,12 +1,11 @@
 //! Shows one run of a model, or of a deployed cluster, to people and to other tools.
 //!
 //! This module knows lanes, steps and messages, but none of the protocol's types. A [`Run`] becomes a
-//! terminal diagram ([`text`]), a picture ([`svg`]) or a trace for Apalache and Quint ([`itf`]).
+//! terminal diagram ([`text`]) or a picture ([`svg`]).
 
 mod canvas;
 mod chart;
 mod diff;
-mod itf;
 mod message_paths;
 mod svg;
 mod text;
@@ -19,7 +18,6 @@ mod tests;
 
 pub use chart::{Scale, Series, bar_chart, chart};
 pub use diff::diff;
-pub use itf::itf;
 pub use svg::{Cycle, CycleArrow, CycleBox, cycle_svg, svg};
 pub use text::{TextStyle, text};
 pub use width::{legible, visible};
@@ -250,7 +248,7 @@ impl Run {
     }
 }
 
-/// Writes the run as `STEM.txt`, `STEM.svg`, `STEM.itf.json` and `STEM.json`.
+/// Writes the run as `STEM.txt`, `STEM.svg` and `STEM.json`.
 ///
 /// Creates `dir` when it is missing and overwrites files of the same names. Returns the paths in
 /// that order. `stem` is used as it is: the caller keeps path separators out of it.
@@ -265,14 +263,13 @@ pub fn write_all(dir: &Path, stem: &str, run: &Run) -> io::Result<Vec<PathBuf>> 
 }
 
 /// The formats of [`file`](fn@file), which are also the endings of the files' names.
-pub const FORMATS: [&str; 4] = ["txt", "svg", "itf.json", "json"];
+pub const FORMATS: [&str; 3] = ["txt", "svg", "json"];
 
 /// Returns the run as a file in one of the [`FORMATS`], or nothing for another format.
 pub fn file(run: &Run, format: &str) -> Option<String> {
     Some(match format {
         "txt" => text(run, &TextStyle::plain(100)),
         "svg" => svg(run),
-        "itf.json" => format!("{:#}\n", itf(run)),
         "json" => format!("{:#}\n", serde_json::json!(run)),
         _ => return None,
     })

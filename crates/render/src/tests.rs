@@ -2,9 +2,7 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use super::{
-    Change, FORMATS, Run, TextStyle, diff, file, itf, sample, svg, text, width, write_all,
-};
+use super::{Change, FORMATS, Run, TextStyle, diff, file, sample, svg, text, width, write_all};
 
 fn golden_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("golden")
@@ -59,7 +57,6 @@ fn an_empty_run_says_that_nothing_happened() {
 
     assert_eq!(text(&run, &TextStyle::plain(80)), "This run has no steps.\n\n");
     assert!(svg(&run).contains("This run has no steps."));
-    assert_eq!(itf(&run)["states"].as_array().map(Vec::len), Some(1));
 }
 
 #[test]
@@ -75,7 +72,6 @@ fn invalid_indices_are_harmless() {
             }
             assert!(!text(&run, &TextStyle::plain(80)).is_empty());
             assert_eq!(well_formed(&svg(&run)), Ok(()));
-            assert!(itf(&run).is_object());
         }
     }
 }
@@ -264,43 +260,13 @@ fn diff_lists_added_removed_and_moved_records() {
 }
 
 #[test]
-fn itf_trace_has_all_states_and_no_bare_numbers() {
-    for run in all_runs() {
-        let trace = itf(&run);
-        let states = trace["states"].as_array().expect("states are an array");
-        assert_eq!(states.len(), run.steps.len() + 1);
-        let vars: Vec<&str> =
-            trace["vars"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-        for state in states {
-            assert_eq!(state.as_object().map(|state| state.len()), Some(vars.len() + 1));
-            assert!(vars.iter().all(|var| !has_bare_number(&state[var])), "{state}");
-        }
-    }
-    let trace = itf(&sample::stale_read());
-    assert_eq!(
-        trace["states"][3]["rm0"]["value_ts"],
-        json!([{ "#bigint": "1" }, { "#bigint": "0" }])
-    );
-    assert_eq!(trace["states"][3]["fe0"], trace["states"][1]["fe0"], "others stay as they are");
-}
-
-fn has_bare_number(value: &Value) -> bool {
-    match value {
-        Value::Number(_) | Value::Null => true,
-        Value::Array(elements) => elements.iter().any(has_bare_number),
-        Value::Object(entries) => entries.values().any(has_bare_number),
-        Value::Bool(_) | Value::String(_) => false,
-    }
-}
-
-#[test]
 fn all_files_are_written() {
     let dir = std::env::temp_dir().join(format!("chinwag-render-{}", std::process::id()));
     let paths =
         write_all(&dir, "run", &sample::stale_read()).expect("the temporary directory is writable");
 
     let names: Vec<_> = paths.iter().filter_map(|path| path.file_name()?.to_str()).collect();
-    assert_eq!(names, ["run.txt", "run.svg", "run.itf.json", "run.json"]);
+    assert_eq!(names, ["run.txt", "run.svg", "run.json"]);
     assert!(paths.iter().all(|path| path.is_file()));
     std::fs::remove_dir_all(dir).expect("the directory can be removed");
 }

@@ -64,23 +64,6 @@ fn is_invisible_format(c: char) -> bool {
         || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}')
 }
 
-/// Returns a different identifier for each name, made of ASCII letters, digits and `_`.
-pub fn identifiers<'a>(names: impl Iterator<Item = &'a str>) -> Vec<String> {
-    let mut words: Vec<String> = Vec::new();
-    for name in names {
-        let mut word: String =
-            name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
-        if !word.starts_with(|c: char| c.is_ascii_alphabetic()) {
-            word.insert_str(0, "lane");
-        }
-        while words.contains(&word) {
-            word.push('_');
-        }
-        words.push(word);
-    }
-    words
-}
-
 /// At most `max` columns of `text`, ending in `…` when something was left out.
 pub fn shorten(text: &str, max: usize) -> String {
     if width(text) <= max {

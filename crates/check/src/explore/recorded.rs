@@ -210,7 +210,7 @@ fn messages(recording: &Recording, at: usize) -> Value {
 /// The formats that a run can be saved in.
 fn exports(recording: &Recording) -> Vec<&'static str> {
     let scenario = recording.scenario.is_some().then_some(SCENARIO);
-    ["svg", "itf.json", "txt"].into_iter().chain(scenario).collect()
+    ["svg", "txt"].into_iter().chain(scenario).collect()
 }
 
 /// The file of the whole run in a format: its name and its text.

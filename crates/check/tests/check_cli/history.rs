@@ -71,7 +71,7 @@ fn unreadable_history_exits_2_and_names_the_line() {
     );
 
     fs::write(&bad, b"\n\n\xff").expect("it can be written");
-    let output = check(&["history", &bad.to_string_lossy(), "--format", "plume"]);
+    let output = check(&["history", &bad.to_string_lossy(), "--format", "lines"]);
     assert_exit(&output, 2);
     assert!(
         stderr(&output).contains("line 3: a history must be valid UTF-8"),

@@ -11,7 +11,7 @@ use std::fmt;
 /// A line.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Line {
+struct Line {
     session: Name,
     #[serde(default)]
     op: Option<Kind>,
@@ -37,9 +37,7 @@ struct Operation {
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Kind {
-    #[serde(alias = "Read")]
     Read,
-    #[serde(alias = "Write")]
     Write,
 }
 
@@ -47,17 +45,14 @@ enum Kind {
 #[serde(rename_all = "lowercase")]
 enum OutcomeField {
     #[default]
-    #[serde(alias = "Committed")]
     Committed,
-    #[serde(alias = "Failed")]
     Failed,
-    #[serde(alias = "Unknown")]
     Unknown,
 }
 
 /// A string or a number; `1` and `"1"` are the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Name(pub String);
+struct Name(String);
 
 impl<'de> Deserialize<'de> for Name {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -97,7 +92,7 @@ pub fn read(text: &str) -> Result<Recorder, HistoryError> {
 
 impl Line {
     /// Records the operations of this line under the given line number.
-    pub fn record(self, number: usize, recorder: &mut Recorder) -> Result<(), HistoryError> {
+    fn record(self, number: usize, recorder: &mut Recorder) -> Result<(), HistoryError> {
         let outcome = match self.outcome {
             OutcomeField::Committed => Outcome::Committed,
             OutcomeField::Failed => Outcome::Failed,

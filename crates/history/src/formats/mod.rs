@@ -1,12 +1,9 @@
 //! Reads histories from files. `crates/history/tests/histories/README.md` describes each format, with an
 //! example.
 
-mod dbcop;
 mod edn;
 mod elle;
-mod itf;
 mod lines;
-mod plume;
 mod values;
 
 use super::record::{History, HistoryError, OPERATIONS_MAX, Recorder};
@@ -20,25 +17,13 @@ pub const FILE_BYTES_MAX: u64 = 4 << 30;
 pub enum Format {
     /// JSON with an operation or a transaction on each line: the format of chinwag.
     Lines,
-    /// A trace in the Informal Trace Format, whose last state has a variable `history`.
-    Itf,
     /// Events of Jepsen, Elle, Knossos and elle-cli on registers, as EDN or JSON.
     Elle,
-    /// Histories of dbcop, as JSON or text.
-    Dbcop,
-    /// Text of Plume, which AWDIT and PolySI read as well.
-    Plume,
 }
 
 impl Format {
     /// All, with their names.
-    pub const ALL: [(&'static str, Format); 5] = [
-        ("lines", Format::Lines),
-        ("itf", Format::Itf),
-        ("elle", Format::Elle),
-        ("dbcop", Format::Dbcop),
-        ("plume", Format::Plume),
-    ];
+    pub const ALL: [(&'static str, Format); 2] = [("lines", Format::Lines), ("elle", Format::Elle)];
 
     /// Returns the name of the format.
     pub fn name(self) -> &'static str {
@@ -47,22 +32,23 @@ impl Format {
 
     /// The format that a text seems to have, by its beginning.
     pub fn guess(text: &str) -> Option<Format> {
-        let is_comment = |line: &&str| line.is_empty() || line.starts_with([';', '/']);
+        let is_comment = |line: &&str| line.is_empty() || line.starts_with(';');
         let line = text.lines().map(str::trim).find(|line| !is_comment(line))?;
         let head = text[text.find(line)?..].chars().take(GUESS_CHARACTERS);
         let head: String = head.filter(|c| !c.is_whitespace()).collect();
         let has = |field: &str| head.contains(&format!("\"{field}\":"));
-        match () {
-            () if line.starts_with("r(") || line.starts_with("w(") => Some(Format::Plume),
-            () if line.starts_with('#') => Some(Format::Elle),
-            () if !line.starts_with(['[', '{', '(', '-']) => None,
-            () if has("states") || has("vars") || has("#meta") => Some(Format::Itf),
-            () if has("process") && has("type") => Some(Format::Elle),
-            () if has("events") || has("data") || has("params") => Some(Format::Dbcop),
-            () if has("session") => Some(Format::Lines),
-            () if head.contains(":type") || head.contains(":process") => Some(Format::Elle),
-            () if head.contains(":=") || head.contains("==") => Some(Format::Dbcop),
-            () => None,
+        if line.starts_with('#') {
+            Some(Format::Elle)
+        } else if !line.starts_with(['[', '{', '(']) {
+            None
+        } else if has("process") && has("type") {
+            Some(Format::Elle)
+        } else if has("session") {
+            Some(Format::Lines)
+        } else if head.contains(":type") || head.contains(":process") {
+            Some(Format::Elle)
+        } else {
+            None
         }
     }
 }
@@ -82,28 +68,19 @@ impl FromStr for Format {
 
 /// Reads a history. Errors name the line, and the expected text.
 ///
-/// `initial` is a value that stands for the initial one ([`Recorder::initial_is_certainly`]).
+/// `initial` is a value that stands for the initial one ([`Recorder::initial_is`]).
 pub fn read(text: &str, format: Format, initial: Option<&str>) -> Result<History, HistoryError> {
     let recorder = match format {
         Format::Lines => lines::read(text),
-        Format::Itf => itf::read(text),
         Format::Elle => elle::read(text),
-        Format::Dbcop => dbcop::read(text),
-        Format::Plume => plume::read(text),
     }?;
     if recorder.operations() == 0 {
         return Err(line_error(0, "there is no read or write in it"));
     }
     match initial {
-        Some(initial) => recorder.initial_is_certainly(initial).finish(),
+        Some(initial) => recorder.initial_is(initial).finish(),
         None => recorder.finish(),
     }
-}
-
-/// Returns the non-empty lines with their numbers.
-fn lines_of(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let lines = (1..).zip(text.lines().map(str::trim));
-    lines.filter(|(_, line)| !line.is_empty())
 }
 
 /// Fails once a file has more operations than can be checked, so that the rest is not read.

@@ -5,7 +5,7 @@ import { card, el, message, table } from './cards.js';
 const $ = (id) => document.getElementById(id);
 const RANDOM_STEPS = 10;
 const STEP_MARGIN = 24; // pixels at the left of the step that the diagram is scrolled to
-const ALL_FORMATS = ['svg', 'itf.json', 'txt', 'scenario.txt'];
+const ALL_FORMATS = ['svg', 'txt', 'scenario.txt'];
 
 let here = null; // the place that is shown
 let shown = null; // the server's answer for it
