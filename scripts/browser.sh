@@ -19,7 +19,7 @@ install() {
 }
 command -v chromium >/dev/null || install chromium fonts-dejavu-core || skip "chromium cannot be installed here"
 
-cargo build --locked --quiet --release --bin check --bin chinwag --bin simulate
+cargo build --locked --quiet --release --bin check --bin chinwag
 programs="$(cargo metadata --locked --format-version 1 --no-deps | python3 -c '
 import json, sys
 print(json.load(sys.stdin)["target_directory"])')/release"

@@ -10,5 +10,5 @@ cargo build --quiet --release --bin chinwag
 CHINWAG_TESTED_PROGRAM=$(realpath "${CARGO_TARGET_DIR:-target}/release/chinwag")
 export CHINWAG_TESTED_PROGRAM
 # The skipped tests only measure.
-cargo test --test deployed -- --ignored --skip cost_of_recording --skip ten_thousand_subscribers
+cargo test --test deployed -- --ignored --skip ten_thousand_subscribers
 cargo test --test deployed -- while_leaders_are_killed

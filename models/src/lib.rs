@@ -22,6 +22,5 @@ pub mod shard;
 pub mod store;
 pub mod system;
 pub mod test_cluster;
-pub mod trace;
 pub mod user;
 pub mod view;

@@ -1,6 +1,6 @@
 //! A run that was recorded step by step, and its builder. It can be viewed, but not continued.
 //!
-//! Paths of models, scenarios and traces of real replicas all use `RunBuilder`. They supply the texts,
+//! Paths of models and scenarios both use `RunBuilder`. They supply the texts,
 //! because this module knows no types of the protocol.
 
 use crate::{
@@ -79,12 +79,12 @@ impl Comparison {
 /// The effect of a step.
 #[derive(Clone, Debug, Default)]
 pub struct Frame {
-    /// Where the step stands: the line of a scenario, or of a file.
+    /// The line of the scenario that causes the step.
     pub source: String,
     /// The new state of the node that acted, or null if it did not change.
     pub state_view: Value,
-    /// The messages in flight; none where that is not known.
-    pub in_flight: Option<Vec<InFlightMessage>>,
+    /// The messages in flight. Only scenarios have them.
+    pub in_flight: Vec<InFlightMessage>,
 }
 
 /// A message in flight.

@@ -1,5 +1,4 @@
-//! The part of a system that a property can read: replicas and clients, from a checker, a simulator or a
-//! trace.
+//! The part of a system that a property can read: replicas and clients, from a checker or a simulator.
 
 use crate::{
     application::{Tag, Tags},

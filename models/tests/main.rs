@@ -13,5 +13,4 @@ mod engines;
 mod exported;
 mod histories;
 mod reductions;
-mod trace_checkers;
 mod user;

@@ -209,39 +209,12 @@ def what_is_opened_from(page, program, what, wait):
         explorer.close()
 
 
-def a_scenario_file_a_seed_and_a_trace_are_opened(page, programs):
-    check, simulate, chinwag = programs
+def a_scenario_file_is_opened(page, check):
     with tempfile.TemporaryDirectory() as directory:
         scenario = os.path.join(directory, "mine.txt")
         with open(scenario, "w", encoding="utf-8") as file:
             file.write("# Mine.\n\nreplicas 2\nclient c1 at 0\n\nc1 update a\ngossip 0 -> 1\n")
         what_is_opened_from(page, check, scenario, "document.getElementById('about').innerText.includes('Mine.')")
-
-        seed = os.path.join(directory, "seed")
-        subprocess.run([simulate, "--seed", "2", "--record", seed], check=True, stdout=subprocess.DEVNULL)
-        shown = "document.getElementById('about').innerText.includes('the trace in')"
-        steps = what_is_opened_from(page, check, seed, shown)
-        assert steps > 100, steps
-
-        trace = os.path.join(directory, "trace")
-        record(chinwag, os.path.join(directory, "cluster"), trace)
-        what_is_opened_from(page, check, trace, shown)
-        equal(page.evaluate("document.getElementById('messages-count').textContent"), "not recorded")
-
-
-def record(chinwag, directory, trace):
-    """A recorded run of two replicas over UDP, with one update."""
-    process = subprocess.Popen([chinwag, "cluster", "--replicas", "2", "--service", "counter", "--json",
-                                "--dir", directory, "--record", trace],
-                               stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-    try:
-        config = json.loads(process.stdout.readline())["config"]
-        subprocess.run([chinwag, "update", "--config", config, "--replica", "0", "add", "5"], check=True,
-                       stdout=subprocess.DEVNULL)
-        subprocess.run([chinwag, "query", "--config", config, "--replica", "1"], check=True, stdout=subprocess.DEVNULL)
-    finally:
-        process.terminate()
-        process.wait()
 
 
 def files_are_saved(explorer):
@@ -351,7 +324,7 @@ def stateright_is_still_there(page, explorer):
 def main():
     directory, chromium = sys.argv[1:3]
     pictures = sys.argv[3] if len(sys.argv) > 3 else None
-    program, *others = [os.path.join(directory, name) for name in ["check", "simulate", "chinwag"]]
+    program = os.path.join(directory, "check")
     explorer = Explorer(program, "two-clients")
     page = Chromium(chromium)
     try:
@@ -364,7 +337,7 @@ def main():
             test(page, explorer)
             print("ok", test.__name__.replace("_", " "), flush=True)
         a_counterexample_file_is_opened(page, program)
-        a_scenario_file_a_seed_and_a_trace_are_opened(page, [program, *others])
+        a_scenario_file_is_opened(page, program)
         files_are_saved(explorer)
         a_path_is_saved_as_a_scenario_and_opened_again(page, explorer, program)
         every_example_run_leads_where_it_says(explorer)

@@ -151,9 +151,6 @@ pub struct ReplicaConfig {
     /// The origins of the web pages that may use the HTTP API, such as `https://app.example`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub api_origins: Vec<Origin>,
-    /// The directory to record every step to, relative to the file. Nothing is recorded without it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub record: Option<PathBuf>,
     /// Maximum number of log records. While peers are silent, the replica refuses updates at a share of this
     /// number. By default, only the disk limits the log.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -269,7 +266,7 @@ impl Config {
                 replica.data_dir = base.join(&replica.data_dir);
             }
             let tls = [&mut replica.api_certificate, &mut replica.api_private_key];
-            for path in tls.into_iter().chain([&mut replica.api_tokens, &mut replica.record]) {
+            for path in tls.into_iter().chain([&mut replica.api_tokens]) {
                 *path = path.take().map(|path| base.join(path));
             }
         }
@@ -432,7 +429,6 @@ impl ReplicaConfig {
             api_certificate: None,
             api_private_key: None,
             api_origins: Vec::new(),
-            record: None,
             log_records_max: None,
             backlog_records_max: None,
             retry_window_s: None,
@@ -496,9 +492,6 @@ impl ReplicaConfig {
             () if !is_no_id(&self.id) => found("id", "a reader has no number; leave it out"),
             () if self.listen.is_none() => {
                 found("listen", "missing; a reader needs its own address, here or as --listen")
-            }
-            () if self.record.is_some() => {
-                found("record", "not for a reader; only members record, and replicas that join")
             }
             () => None,
         }

@@ -162,7 +162,6 @@ impl<S: Service> CatchingUp<S> {
             }
             return Ok(progress);
         };
-        let original = observer.wants_steps().then(|| replica.clone());
         let own = machine.replica();
         let failures = [own.failures(), &self.failures].concat();
         let continued = || {
@@ -172,7 +171,6 @@ impl<S: Service> CatchingUp<S> {
         match catch_interruption(continued)? {
             Ok(Ok(replay)) => {
                 Digests::add(&mut replica, &[replay]);
-                machine.trace_copy(source, original, &replica, observer);
                 return copy.transfer.begin_install(
                     (source, now),
                     replica,

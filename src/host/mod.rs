@@ -251,14 +251,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         host.warn_of_too_few_members();
         host.update_issuer();
         host.pull_from_all();
-        host.observer.stepped(&Step {
-            input: StepInput::Started,
-            journal: &[],
-            sends: host.outbox.messages(),
-            start_timers: &start_timers,
-            cancel_timers: &[],
-            state: host.machine.state(),
-        });
+        host.machine.trace(StepInput::Started, &Effects::default(), &mut host.observer);
         // Send to each peer at once, because it may be waiting for this replica.
         host.timers.start_due(now, start_timers);
         host.ask_peers(now);
@@ -294,7 +287,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     }
 
     fn write_and_send(&mut self, now: Duration) -> Result<Output, HostError> {
-        self.observer.about_to_commit();
         self.admission.on_time(now);
         self.upkeep.on_time(now);
         self.snapshots.advance(now, &mut self.journal, &mut self.outbox)?;
@@ -503,11 +495,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Returns the observer.
     pub fn observer(&self) -> &O {
         &self.observer.1
-    }
-
-    /// Returns the observer for writing, for example to add a counter.
-    pub fn observer_mut(&mut self) -> &mut O {
-        &mut self.observer.1
     }
 
     /// Returns the storage.
@@ -1114,7 +1101,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             admission::Candidate { envelope, message: &message, is_foreign, is_installing };
         match admission.check(&candidate, machine, lifecycle, journal, observer)? {
             Decision::Accept => self.accept(envelope, message)?,
-            Decision::Refuse(id, denial) => self.refuse(id, denial, Some((sender, &message))),
+            Decision::Refuse(id, denial) => self.refuse(id, denial, Some(&message)),
             Decision::Drop(why) => return Ok(Some(why)),
         }
         Ok(None)
@@ -1177,24 +1164,17 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         Ok(())
     }
 
-    /// The only exit for a request that the host refuses: writes the reply, the metric and the trace entry.
-    /// Without a decoded `request`, there is nothing to trace.
-    fn refuse(&mut self, id: RequestId, denial: Denial, request: Option<(Sender, &Message<S>)>) {
+    /// The only exit for a request that the host refuses: writes the reply and the metric. `request` is the
+    /// decoded request, if there is one.
+    fn refuse(&mut self, id: RequestId, denial: Denial, request: Option<&Message<S>>) {
         let Denial { reason, counted_as } = denial;
         let mut fx = Effects::default();
         fx.sends.push((Destination::FrontEnd(id.front_end), Message::Refused { id, reason }));
-        if let Some((sender, message)) = request {
-            self.machine.trace(
-                StepInput::Refused(sender, message, reason),
-                &fx,
-                &mut self.observer,
-            );
-            // With its dependencies here, a repetition of the update can be accepted.
-            if let (Message::Update(update), Refusal::Overloaded | Refusal::LogFull) =
-                (message, reason)
-            {
-                self.machine.node().pull_for(self.machine.state(), &update.prev, &mut fx);
-            }
+        // With its dependencies here, a repetition of the update can be accepted.
+        if let (Some(Message::Update(update)), Refusal::Overloaded | Refusal::LogFull) =
+            (request, reason)
+        {
+            self.machine.node().pull_for(self.machine.state(), &update.prev, &mut fx);
         }
         self.outbox.messages_mut().append(&mut fx.sends);
         self.observer.dropped(counted_as);
@@ -1206,7 +1186,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn step(&mut self, now: Duration, input: NodeInput<S>) -> Result<(), HostError> {
         let mut fx = mem::take(&mut self.spare_effects);
         if now >= self.drop_command_at {
-            self.machine.drop_command(&mut self.observer);
+            self.machine.drop_command();
         }
         if let NodeInput::Message(_, Message::Sequencing(Sequencing::Command(command))) = &input
             && !(command.action.is_renewal() && ReplicaManager::keeps_change(self.machine.state()))
@@ -1215,9 +1195,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
         self.machine.set_deputies(self.audits.outvoted_by());
         self.machine.set_window(self.window_for(now, &input));
-        // The checker of a trace repeats each step with the standard limits.
-        let may_discard =
-            self.observer.wants_steps() || self.upkeep.may_discard(now, &self.machine);
+        let may_discard = self.upkeep.may_discard(now, &self.machine);
         self.machine.allow_discarding(may_discard);
         if let Some(interrupted) = self.machine.step(input, &mut fx, &mut self.observer)? {
             return self.roll_back(now, interrupted);
@@ -1241,9 +1219,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         else {
             return None;
         };
-        // The checker of a trace repeats each step without the state of the link.
         let held = self.machine.replica().replica_ts();
-        (!self.observer.wants_steps()).then(|| self.peers.window(*to, now, held))
+        Some(self.peers.window(*to, now, held))
     }
 
     /// Lets gossip follow each proposal and forwarded update at once, because they depend on its records.
@@ -1600,23 +1577,12 @@ mod tests {
     };
     use fixtures::{MEMBERS, MS, PEER, Parts, SECOND, TestStorage, address, config, update};
 
-    /// Collects the reasons of the refusals in a trace.
-    struct Trace(Vec<Refusal>);
-
-    impl Observer<Counter> for Trace {
-        fn stepped(&mut self, step: &Step<'_, Counter>) {
-            if let StepInput::Refused(_, _, reason) = step.input {
-                self.0.push(reason);
-            }
-        }
-    }
-
     #[test]
-    fn refusal_has_a_reply_a_metric_and_a_trace_entry() {
+    fn refusal_has_a_reply_and_a_metric() {
         let config = HostConfig { missing_dependencies: MissingDependencies::Reject, ..config() };
         let codec = config.codec;
-        let observer = (Trace(Vec::new()), Counters::default());
-        let mut host =
+        let observer = Counters::default();
+        let mut host: Host<Counter, _, _> =
             Host::open(config, TestStorage::default(), observer, Duration::ZERO).unwrap();
         let id = update(1, 1).id;
         let bytes = codec.encode(
@@ -1631,8 +1597,7 @@ mod tests {
         let reply =
             Packet::<Counter>::Message(Message::Refused { id, reason: Refusal::Overloaded });
         assert_eq!(codec.decode(&output.messages[0].1).unwrap().1, reply);
-        assert_eq!(host.observer().1.dropped[&DropReason::MissingDependency], 1);
-        assert_eq!(host.observer().0.0, [Refusal::Overloaded]);
+        assert_eq!(host.observer().dropped[&DropReason::MissingDependency], 1);
     }
 
     fn open(config: HostConfig, storage: TestStorage) -> Host<Counter, TestStorage> {

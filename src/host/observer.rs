@@ -2,8 +2,8 @@
 
 use crate::{
     protocol::{
-        Change, Destination, Event, Input, ManagerState, Membership, Message, Refusal, Replica,
-        ReplicaId, RequestId, Sender, Service, Timer,
+        Change, Destination, Event, Input, ManagerState, Membership, Message, Refusal, ReplicaId,
+        RequestId, Sender, Service,
     },
     storage::Saved,
     wire::{Conflict, DecodeError, Divergence, LostPeer, PeerLink, Readiness},
@@ -94,13 +94,11 @@ pub trait Observer<S: Service> {
         false
     }
 
-    /// One atomic step was taken. Nothing of it is durable yet, and nothing has been sent.
+    /// One atomic step was taken. Nothing of it is durable yet, and nothing has been sent. The host does not
+    /// report the installation of a copy, a rollback after a panic, or the expiry of a command.
     fn stepped(&mut self, step: &Step<'_, S>) {
         let _ = step;
     }
-
-    /// The host is about to journal the steps since the last commit, and then to send their messages.
-    fn about_to_commit(&mut self) {}
 
     /// Reports an event that concerns the operator.
     fn event(&mut self, event: &Event<S>) {
@@ -117,38 +115,19 @@ pub struct Step<'a, S: Service> {
     pub journal: &'a [Change<S>],
     /// The messages to send.
     pub sends: &'a [(Destination, Message<S>)],
-    /// Timers that the step starts.
-    pub start_timers: &'a [Timer],
-    /// Timers that the step stops.
-    pub cancel_timers: &'a [Timer],
     /// The state after the step.
     pub state: &'a ManagerState<S>,
 }
 
-/// An input that changed the state or sent a message.
+/// The cause of a step.
 #[derive(Clone, Copy, Debug)]
 pub enum StepInput<'a, S: Service> {
     /// The start, with the recovered data.
     Started,
     /// A handler of the protocol ran.
     Handled(&'a Input<S>),
-    /// The host refused a request before a handler saw it.
-    Refused(Sender, &'a Message<S>, Refusal),
     /// Queries and ordered updates that were blocked for too long were dropped.
     GaveUp(&'a [RequestId]),
-    /// A command to change the members was kept for too long, and was dropped.
-    DroppedCommand,
-    /// A copy has arrived. The state does not change yet, but the next start can recover the copy.
-    Copy {
-        /// The member that has sent the copy.
-        from: ReplicaId,
-        /// The copy as it was sent.
-        original: &'a Replica<S>,
-        /// The state that this replica has made of the copy.
-        adopted: &'a Replica<S>,
-    },
-    /// The last copy has replaced the state.
-    Installed,
 }
 
 /// A pair of observers passes every event to both.
@@ -235,11 +214,6 @@ impl<S: Service, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
     fn stepped(&mut self, step: &Step<'_, S>) {
         self.0.stepped(step);
         self.1.stepped(step);
-    }
-
-    fn about_to_commit(&mut self) {
-        self.0.about_to_commit();
-        self.1.about_to_commit();
     }
 
     fn event(&mut self, event: &Event<S>) {

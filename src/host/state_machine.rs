@@ -162,13 +162,10 @@ impl<S: Service> StateMachine<S> {
 
     /// Reports a step with these effects, which has led to the current state.
     pub fn trace(&self, input: StepInput<'_, S>, fx: &Effects<S>, observer: &mut impl Observer<S>) {
-        let Effects { journal, sends, start_timers, cancel_timers, .. } = fx;
         observer.stepped(&Step {
             input,
-            journal,
-            sends,
-            start_timers,
-            cancel_timers,
+            journal: &fx.journal,
+            sends: &fx.sends,
             state: &self.state,
         });
     }
@@ -182,34 +179,8 @@ impl<S: Service> StateMachine<S> {
     }
 
     /// Drops the kept command to change the members, as if it had been lost.
-    pub fn drop_command(&mut self, observer: &mut impl Observer<S>) {
-        if self.state.sequencer.command.take().is_some() {
-            self.trace(StepInput::DroppedCommand, &Effects::default(), observer);
-        }
-    }
-
-    /// Reports the state that this replica has made of a copy. Without `original`, no observer wants steps.
-    pub fn trace_copy(
-        &self,
-        from: ReplicaId,
-        original: Option<Replica<S>>,
-        adopted: &Replica<S>,
-        observer: &mut impl Observer<S>,
-    ) {
-        if let Some(original) = &original {
-            self.trace(StepInput::Copy { from, original, adopted }, &Effects::default(), observer);
-        }
-    }
-
-    /// Continues with a copy that is durable. Returns the timers to start.
-    pub fn restart_with_copy(
-        &mut self,
-        copy: Replica<S>,
-        observer: &mut impl Observer<S>,
-    ) -> Vec<Timer> {
-        let fx = Effects { start_timers: self.restart(copy), ..Effects::default() };
-        self.trace(StepInput::Installed, &fx, observer);
-        fx.start_timers
+    pub fn drop_command(&mut self) {
+        self.state.sequencer.command = None;
     }
 
     /// Forgets the digests of discarded records.

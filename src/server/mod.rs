@@ -15,12 +15,12 @@ pub use event_loop::{RECEIVE_FAILURES_MAX, ServerError, listen, open, serve};
 #[cfg(feature = "http")]
 use self::http::HttpServers;
 use crate::{
-    config::{Config, ReplicaConfig},
-    host::{HostError, Subscriptions, replica_manager},
+    config::Config,
+    host::{HostError, Subscriptions},
     net::{self, ReplicaTransport, SystemClock},
     protocol::{ReplicaId, Service},
     storage::FileStorage,
-    telemetry::{Health, Metrics, Recorder, Telemetry, TimedStorage, TraceHeader, pages::Pages},
+    telemetry::{Health, Metrics, Telemetry, TimedStorage, pages::Pages},
 };
 use std::{
     fmt, io,
@@ -30,13 +30,9 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
 };
-use tracing::{info, warn};
+use tracing::info;
 
-type Host<S> = crate::host::Host<
-    S,
-    TimedStorage<FileStorage, SystemClock>,
-    (Telemetry<SystemClock>, Option<Recorder>),
->;
+type Host<S> = crate::host::Host<S, TimedStorage<FileStorage, SystemClock>, Telemetry<SystemClock>>;
 
 /// A replica that serves inside this process.
 ///
@@ -160,7 +156,6 @@ impl<S: Service> Server<S> {
         let storage = FileStorage::open(&replica.data_dir, &config.identity::<S>(id), start.init);
         let storage = storage.map_err(HostError::Storage)?;
         let applicant = joining::applicant(replica, storage.number())?;
-        let directory = storage.number();
         let metrics = Metrics::default();
         let health = Arc::<Health>::default();
         metrics.watch_transport(&mut transport);
@@ -173,8 +168,8 @@ impl<S: Service> Server<S> {
         let mut http = HttpServers::start(replica, pages, transport.in_process())?;
         #[cfg(not(feature = "http"))]
         drop(pages);
-        let observer = (telemetry, recorder::<S>(&config, replica, directory)?);
-        let host = event_loop::open_with::<S, _, _>(&config, applicant, storage, observer, &clock)?;
+        let host =
+            event_loop::open_with::<S, _, _>(&config, applicant, storage, telemetry, &clock)?;
         let subscriptions = host.subscriptions(transport.waker());
         #[cfg(feature = "http")]
         http.start_api(&config, &subscriptions, &start.reload)?;
@@ -270,13 +265,6 @@ impl<S: Service> Server<S> {
         if !matches!(served, Err(ServerError::Host(HostError::Joined(_)))) {
             stop.store(true, Ordering::Relaxed);
         }
-        let is_regular = matches!(
-            served,
-            Ok(()) | Err(ServerError::Host(HostError::Left | HostError::Joined(_)))
-        );
-        if is_regular && let Some(Err(why)) = host.observer_mut().1.as_mut().map(Recorder::finish) {
-            warn!("{id:?}: the recording is incomplete: {why}");
-        }
         match served {
             Err(ServerError::Host(left @ HostError::Left)) => info!("{id:?}: {left}"),
             served => served?,
@@ -293,21 +281,4 @@ impl<S: Service> Server<S> {
 
 fn invalid(why: String) -> ServerError {
     ServerError::Io(io::Error::new(io::ErrorKind::InvalidInput, why))
-}
-
-/// Creates the recorder of a replica that has this number of its data directory, if it records.
-fn recorder<S: Service>(
-    config: &Config,
-    replica: &ReplicaConfig,
-    directory: u32,
-) -> io::Result<Option<Recorder>> {
-    let Some(path) = &replica.record else { return Ok(None) };
-    let node = replica_manager(config, replica);
-    let mut header = TraceHeader::of(&node, config.codec().cluster, (S::name(), S::version()));
-    if node.is_reader() || Config::stored_in(&replica.data_dir)?.is_some() {
-        header.directory = directory;
-    }
-    Recorder::create(path, &header).map(Some).map_err(|error| {
-        io::Error::new(error.kind(), format!("record: {}: {error}", path.display()))
-    })
 }

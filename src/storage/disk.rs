@@ -369,7 +369,7 @@ fn keep_access(_: &File, _: &fs::Metadata, _: u32) -> io::Result<()> {
 }
 
 /// Removes a file, if there is one.
-pub(crate) fn remove_if_there(path: &Path) -> io::Result<()> {
+fn remove_if_there(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

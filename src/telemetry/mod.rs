@@ -1,4 +1,4 @@
-//! The sources of information for operators: logs, metrics, pages and recorded runs.
+//! The sources of information for operators: logs, metrics and pages.
 
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
@@ -9,22 +9,14 @@ pub use observer::{HEALTHY_WITHIN, Health, SAMPLE_INTERVAL, Telemetry};
 pub use timed_storage::TimedStorage;
 
 mod api_metrics;
-mod digest;
 pub mod live;
 pub(crate) mod metrics;
 mod observer;
 pub mod pages;
-mod recorder;
-mod trace;
 mod warnings;
 
 pub(crate) use metrics::DiskMetrics;
 pub use metrics::{Metrics, OPENMETRICS};
 
 pub use api_metrics::{ApiMetrics, OpenWatch};
-pub use digest::Digest;
-pub use recorder::Recorder;
-pub use trace::{
-    TRACE_FORMAT, TraceHeader, TraceInput, TraceLine, TraceOwner, TraceState, TraceStep,
-};
 pub use warnings::{WARN_INTERVAL, Warnings};

@@ -41,7 +41,6 @@ pub const TARGETS: &[Target] = &[
         seeds: text::idempotency_key_seeds,
     },
     Target { name: "import", check: text::import, seeds: text::import_seeds },
-    Target { name: "trace", check: text::trace, seeds: || files("tests/corpus/trace") },
     Target {
         name: "history",
         check: text::history,

@@ -7,14 +7,11 @@ use chinwag::{
     http::{Tokens, parse_idempotency_key},
     net::{KeyRing, KeyUse},
     protocol::Membership,
-    services::{Counter, Store},
+    services::Store,
     wire::{ClusterId, Codec},
 };
 use chinwag_history::formats::{self, Format};
-use chinwag_models::{
-    scenario::{Command, Script},
-    trace::{Boot, Instrumented, Trace},
-};
+use chinwag_models::scenario::{Command, Script};
 use chinwag_simulator::{Plan, generate};
 use std::{fs, path::Path};
 use tempfile::NamedTempFile;
@@ -98,11 +95,6 @@ pub fn import_seeds() -> Vec<Vec<u8>> {
         {"key":"b","values":[{"set":["x"]},{"map":{"f":"1"}},{"counter":"-7"}]}
         {"key":"b","values":[{"list":["x"]}],"continued":true}"#;
     vec![lines.into()]
-}
-
-pub fn trace(bytes: &[u8]) -> bool {
-    let parse = |text: &str| Boot::<Instrumented<Counter>>::parse("trace", text).ok();
-    decode(bytes, parse).is_some_and(|boot| Trace { boots: vec![boot] }.validate().is_ok())
 }
 
 /// Reads the input in every format.

@@ -43,7 +43,7 @@ Exit codes:
   1  violation              4  internal error, or output not written
   2  wrong command or file  130  interrupted twice";
 
-/// Verifies models, recorded runs and histories.
+/// Verifies models and histories.
 #[derive(Debug, Parser)]
 #[command(name = "check", no_binary_name = true, version, max_term_width = 110)]
 #[command(allow_negative_numbers = true)]
@@ -191,13 +191,6 @@ pub enum Command {
     /// Judge the recorded reads and writes of any store
     #[command(allow_negative_numbers = true)]
     History(HistoryArgs),
-    /// Check that a recorded cluster behaved like the model
-    #[command(allow_negative_numbers = true)]
-    Conformance {
-        /// The directory of `chinwag cluster --record DIR`
-        #[arg(value_name = "DIR")]
-        directory: PathBuf,
-    },
     /// Repeat counterexamples and other scenarios, and compare their output with their texts
     #[command(allow_negative_numbers = true)]
     Scenario(ScenarioArgs),
@@ -223,7 +216,6 @@ impl Command {
             Command::Mutants { .. } => "mutants",
             Command::Show { .. } => "show",
             Command::History(_) => "history",
-            Command::Conformance { .. } => "conformance",
             Command::Scenario(_) => "scenario",
             Command::Merge { .. } => "merge",
             Command::Random(_) => "random",
@@ -247,9 +239,8 @@ pub struct ScenarioArgs {
 /// Options of `check explore`.
 #[derive(Args, Debug)]
 pub struct ExploreArgs {
-    /// A model, a file of --trace-dir, a scenario (NAME.txt) or a directory of `chinwag cluster --record`;
-    /// otherwise the model `two-clients`
-    #[arg(value_name = "MODEL | FILE | DIR")]
+    /// A model, a file of --trace-dir or a scenario (NAME.txt); otherwise the model `two-clients`
+    #[arg(value_name = "MODEL | FILE")]
     pub what: Option<String>,
     /// Enable this seeded bug
     #[arg(long, value_name = "BUG")]
@@ -313,14 +304,10 @@ pub struct WalkArgs {
 }
 
 /// Common options without an effect on a command: its help leaves them out, and the program rejects them.
-const IGNORED: [(&str, &[&str]); 7] = [
+const IGNORED: [(&str, &[&str]); 6] = [
     ("mutants", &[]),
     ("show", &["report"]),
     ("history", &["threads", "timeout", "memory_limit", "report", "ascii", "width"]),
-    (
-        "conformance",
-        &["threads", "timeout", "memory_limit", "report", "trace_dir", "ascii", "width"],
-    ),
     ("scenario", &["threads", "timeout", "memory_limit", "report"]),
     ("merge", &["threads", "timeout", "memory_limit", "report", "trace_dir", "ascii", "width"]),
     ("random", &["threads", "memory_limit", "report"]),
@@ -371,8 +358,7 @@ impl Cli {
             let context = error.get(ContextKind::InvalidArg).map(ToString::to_string);
             if error.kind() == ErrorKind::UnknownArgument && context.is_some_and(is_seed) {
                 let why = "only `check random` has a --seed: everything else is deterministic; to look at a \
-                           run of the simulator, `simulate --seed N --record DIR`, then \
-                           `check explore DIR`";
+                           run of the simulator, `simulate --seed N --story`";
                 command.error(ErrorKind::UnknownArgument, why).exit()
             }
             error.format(&mut command).exit()

@@ -26,7 +26,6 @@ mod show;
 mod subject;
 mod summary;
 mod table;
-mod trace;
 mod vacuity;
 mod verify;
 mod walk;
@@ -150,7 +149,6 @@ fn command(cli: &Cli, console: &Console) -> CommandResult {
             show::show(model, property.as_deref(), mutant.as_deref(), common, console)
         }
         Some(Command::History(args)) => history::history(args, common, console),
-        Some(Command::Conformance { directory }) => trace::trace(directory, common, console),
         Some(Command::Scenario(args)) => scenario::scenarios(args, common, console),
         Some(Command::Merge { files }) => merge::merge(files, common, console),
         Some(Command::Random(walk)) => walk::walk(walk, common, console),

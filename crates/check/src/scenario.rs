@@ -77,7 +77,7 @@ pub fn read(file: &Path) -> Result<(String, Script), CliError> {
 }
 
 const SIMULATED: &str = ": it is one of `simulate`, which has another language: `simulate --plan FILE \
-                         --record DIR` records it, and `check explore DIR` shows it";
+                         --story` shows it";
 
 /// Does the text have lines that only scenarios of the simulator have?
 fn is_simulator_scenario(text: &str) -> bool {

@@ -13,7 +13,7 @@ pub struct Subject {
     pub models: &'static [Model],
     /// Whether the models belong to a user's service.
     pub is_user_service: bool,
-    /// The services whose traces this program can read.
+    /// The services of this program.
     pub services: Vec<&'static ServiceTable>,
 }
 
@@ -43,8 +43,7 @@ impl Subject {
             )));
         }
         let models = user::models_of(services).map_err(CliError)?;
-        // A recording is compared with the protocol itself, so it needs no model.
-        if models.is_empty() && !matches!(command, Some(Command::Conformance { .. })) {
+        if models.is_empty() {
             return Err(CliError(user::no_models(services)));
         }
         Ok(Self {

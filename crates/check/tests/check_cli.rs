@@ -199,9 +199,8 @@ fn options_without_an_effect_are_rejected() {
         &["--deep", "show", "bank-naive"],
         &["--list", "--model", "two-clients"],
         &["--list", "--timeout", "1"],
-        &["conformance", ".", "--timeout", "1"],
-        &["--timeout", "1", "conformance", "."],
         &["history", "fine.jsonl", "--memory-limit", "1GiB"],
+        &["--timeout", "1", "history", "fine.jsonl"],
         &["mutants", MUTANT, "--keep-going"],
         &["explore", "two-clients", "--json", "it.json"],
         &["explore", "two-clients", "--trace-dir", "out"],
@@ -229,7 +228,6 @@ fn help_lists_the_accepted_options_only() {
     ];
     for (command, file) in [
         ("history", "-"),
-        ("conformance", "/no"),
         ("scenario", "-"),
         ("show", "no such model"),
         ("random", "no such model"),
@@ -503,7 +501,7 @@ fn invalid_scenario_file_is_rejected_with_advice() {
         (None, "there is no such file; `check mutants NAME --trace-dir DIR` writes one"),
         (Some(" \n"), "it is empty: there is no scenario in it"),
         (Some("# nothing\n"), "there is no command in it, only comments"),
-        (Some("seed 7\nservice counter\n"), "`simulate --plan FILE --record DIR`"),
+        (Some("seed 7\nservice counter\n"), "`simulate --plan FILE --story`"),
     ] {
         let said = refused(text);
         assert!(said.contains(words), "{said}");

@@ -281,8 +281,7 @@ fn a_file_that_is_not_a_counterexample_is_refused() {
     let refused = [
         ("none.scenario.txt", "no such file"),
         ("./Cargo.toml", "--trace-dir"),
-        ("./tests", "there is no trace"),
-        (&scenario, "simulate --plan FILE --record DIR"),
+        (&scenario, "simulate --plan FILE --story"),
     ];
     for (what, words) in refused {
         let mut command = Command::new(env!("CARGO_BIN_EXE_check"));

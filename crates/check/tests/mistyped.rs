@@ -9,7 +9,7 @@ use std::{
 fn check(args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_check"));
     command.args(args);
-    if !["history", "conformance"].contains(&args[0]) {
+    if args[0] != "history" {
         command.args(["--width", "100"]); // Its text is as long as it is.
     }
     command.output().expect("the program was built for this test")
@@ -99,7 +99,6 @@ fn empty_or_missing_file_is_reported_with_advice() {
             ["scenario", "none.scenario.txt"],
             "there is no such file; `check mutants NAME --trace-dir DIR`",
         ),
-        (["conformance", "none"], "no such directory; `chinwag cluster --record DIR` makes one"),
         (["history", "."], "it is a directory, and a history is a file"),
     ] {
         let (code, told) = said(&args);

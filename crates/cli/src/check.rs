@@ -22,11 +22,6 @@ pub fn explore(args: &RawArgs) -> Result<ExitCode, CliError> {
     Ok(run_checker(Some("explore"), args))
 }
 
-/// Runs `check conformance`.
-pub fn conformance(args: &RawArgs) -> Result<ExitCode, CliError> {
-    Ok(run_checker(Some("conformance"), args))
-}
-
 /// Runs the simulator.
 pub fn simulate(args: &RawArgs) -> Result<ExitCode, CliError> {
     Ok(chinwag_simulator::program::simulate(program_name(), &tables(), args.words.clone()))

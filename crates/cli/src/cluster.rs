@@ -58,9 +58,6 @@ pub struct ClusterArgs {
     /// Directory for configurations and data. An existing cluster in it continues.
     #[arg(long, default_value = "chinwag-cluster")]
     dir: PathBuf,
-    /// Record every step of every replica in this directory, for `check conformance`.
-    #[arg(long, value_name = "DIR")]
-    record: Option<PathBuf>,
     /// The port for the HTTP API of replica 0. Further replicas get the following ports. By default, free
     /// ports are chosen. Only for a new cluster.
     #[arg(long, value_name = "PORT")]
@@ -90,11 +87,8 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
         // The pipe closes when this process ends for any reason, and the replica then stops, too.
         command.args(["serve", "--stop-on-eof", "--config"]).arg(path).stdin(Stdio::piped());
         let member = read_config(path)?.replica.filter(|replica| replica.follow.is_none());
-        if member.as_ref().is_some_and(|member| !member.data_dir.join("identity").exists()) {
+        if member.is_some_and(|member| !member.data_dir.join("identity").exists()) {
             command.arg("--init");
-        }
-        if let Some(directory) = member.and(args.record.as_ref()) {
-            command.arg("--record").arg(directory);
         }
         children.push((*id, command.spawn().map_err(io)?));
     }

@@ -93,9 +93,6 @@ commands! {
     /// Click through the states of a model in a browser.
     #[command(disable_help_flag = true)]
     Explore(crate::check::RawArgs) => crate::check::explore, if "check";
-    /// Check that a recorded cluster behaved like the model.
-    #[command(disable_help_flag = true)]
-    Conformance(crate::check::RawArgs) => crate::check::conformance, if "check";
     /// Simulate replicas of the service with faults of the network, disks and clocks.
     #[command(disable_help_flag = true)]
     Simulate(crate::check::RawArgs) => crate::check::simulate, if "check";

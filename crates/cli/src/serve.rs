@@ -46,9 +46,6 @@ pub struct ReplicaArgs {
     /// Create the data directory. Only for the first start of a founding member.
     #[arg(long)]
     init: bool,
-    /// Record every step in this directory, for `check conformance`.
-    #[arg(long, value_name = "DIR")]
-    record: Option<PathBuf>,
     /// The number of this replica, instead of `id` in the file.
     #[arg(long, value_name = "NUMBER")]
     id: Option<u16>,
@@ -169,7 +166,6 @@ impl ReplicaArgs {
             text(&self.listen, &mut replica.listen);
             text(&self.http, &mut replica.http_listen);
             text(&self.api, &mut replica.api);
-            replica.record = self.record.clone().or(replica.record.take());
             if let Some(data_dir) = &self.data_dir {
                 replica.data_dir = data_dir.clone();
             }

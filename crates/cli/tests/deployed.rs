@@ -24,6 +24,5 @@ mod repair;
 mod secure;
 mod store;
 mod subscriptions;
-mod trace;
 mod udp;
 mod upgrade;

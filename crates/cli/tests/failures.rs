@@ -1,8 +1,7 @@
 //! Real processes that are killed, paused, disconnected and short of resources while clients write and read.
 //!
 //! After each scenario, no acknowledged update is lost, all replicas give equal answers, and their logs are
-//! empty. The history of the clients passes the history checker, and the recorded traces are executions of
-//! the model. `docs/faults.md` lists the faults.
+//! empty. The history of the clients passes the history checker. `docs/faults.md` lists the faults.
 #![cfg(target_os = "linux")]
 
 pub mod cluster;
@@ -82,8 +81,7 @@ fn acknowledged_updates_survive_kill_9() {
             progress.wait(&ALL, 5);
         }
     });
-    let summary = cluster.stop_and_check_trace();
-    eprintln!("{summary:?}");
+    cluster.stop();
 }
 
 /// Cuts the links between the two sides that `cut` selects.
@@ -122,7 +120,7 @@ fn partitioned_replicas_serve_and_later_converge() {
         let majority = held(1);
         assert!(!minority.covers(&majority) && !majority.covers(&minority), "nothing was cut");
     });
-    cluster.stop_and_check_trace();
+    cluster.stop();
 }
 
 /// First, rm0 receives the messages of the others, but they do not receive its messages. Then the other way
@@ -152,7 +150,7 @@ fn one_way_link_preserves_consistency() {
             wait_until("the blocked update arrives", || held(deaf).covers(&blocked));
         }
     });
-    cluster.stop_and_check_trace();
+    cluster.stop();
 }
 
 /// A paused replica continues with all datagrams that waited in its socket.
@@ -179,7 +177,7 @@ fn paused_replica_resumes_without_a_message_storm() {
     thread::sleep(200 * MS);
     let after = sent() - before;
     assert!(after <= 20, "{after} datagrams after a pause in which nothing happened");
-    cluster.stop_and_check_trace();
+    cluster.stop();
 }
 
 #[test]
@@ -197,7 +195,7 @@ fn unreliable_network_loses_and_repeats_no_update() {
     // Late copies of datagrams arrive when the logs are already empty.
     thread::sleep(Duration::from_millis(proxy::LATE.1));
     cluster.wait_until_quiet();
-    cluster.stop_and_check_trace();
+    cluster.stop();
 }
 
 /// Each link fails and recovers at its own times, also during gossip. The first and the second replica never
@@ -228,7 +226,7 @@ fn links_that_flap_around_a_bridge_leave_no_gap() {
         wait_until("news crosses the bridge", || held(1).get(ReplicaId(0)) >= made);
         progress.wait(&ALL, 1);
     });
-    cluster.stop_and_check_trace();
+    cluster.stop();
 }
 
 /// The replicas cannot reach each other, and the client is far from the only one with the element.
@@ -316,7 +314,7 @@ fn full_disk_stops_updates_at_one_replica_only() {
     });
     let answers = cluster.wait_until_quiet();
     verdict(&sessions, &answers).unwrap_or_else(|why| panic!("{why}"));
-    cluster.stop_and_check_trace();
+    cluster.stop();
 }
 
 /// The check of the guarantees must be able to fail.
@@ -409,7 +407,7 @@ fn garbage_flood_stops_neither_timers_nor_clients() {
         let peak = cluster.memory(0, "VmHWM:");
         assert!(peak < 64 << 10, "{peak} KiB");
     });
-    cluster.stop_and_check_trace();
+    cluster.stop();
 }
 
 /// More queries than the replica can process: the excess is lost, and clients repeat their requests.
@@ -417,8 +415,6 @@ fn garbage_flood_stops_neither_timers_nor_clients() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn query_flood_stops_neither_timers_nor_clients() {
     survives(false, |cluster, progress| {
-        // A recording makes each query slower as the value grows, until requests for the status time out.
-        cluster.stop_recording(0);
         let answered = || cluster.status(0).map_or(0, |status| status.queries);
         let before = answered();
         let front_end = ClientId(77);

@@ -340,7 +340,7 @@ fn only_permanent_errors_prevent_a_systemd_restart() {
 fn cluster_in(directory: &std::path::Path) -> (Process, serde_json::Value) {
     let mut command = Command::new("sh");
     command.args(["-c", "umask 0; exec \"$0\" \"$@\"", program()]);
-    command.args(["cluster", "--json", "--record", "trace", "--dir", "c"]).current_dir(directory);
+    command.args(["cluster", "--json", "--dir", "c"]).current_dir(directory);
     Process::spawn_json(&mut command)
 }
 
@@ -387,7 +387,7 @@ fn files_are_private_with_any_umask() {
             left.extend((about.is_dir() && !path.ends_with("tables")).then_some(path));
         }
     }
-    for name in ["ann", "journal.1", "identity", "lock", "keys.toml", "rm0.00000.jsonl"] {
+    for name in ["ann", "journal.1", "identity", "lock", "keys.toml"] {
         assert!(found.iter().any(|file| file == name), "{name}: {found:?}");
     }
 }

@@ -30,9 +30,7 @@ impl<S: Hashable> Guard<S> {
         let before = self.state.take();
         let before = || before.expect("the first step of a host is its start");
         Ok(match step.input {
-            StepInput::Started | StepInput::Installed => {
-                self.oracle.start(&self.manager, step.state.replica.clone())?
-            }
+            StepInput::Started => self.oracle.start(&self.manager, step.state.replica.clone())?,
             StepInput::Handled(input) => {
                 let (after, fx) = self.oracle.step(&self.manager, &before(), input)?;
                 assert_eq!(
@@ -50,12 +48,6 @@ impl<S: Hashable> Guard<S> {
                 }
                 state
             }
-            StepInput::DroppedCommand => {
-                let mut state = before();
-                state.sequencer.command = None;
-                state
-            }
-            StepInput::Refused(..) | StepInput::Copy { .. } => before(),
         })
     }
 }

@@ -1,64 +1,197 @@
-//! Translates the recording of a host over QUIC into events for the proved checker.
+//! Writes the steps of a running host to files, and reads them as events for the proved checker.
+//!
+//! Each start of a replica has its own file, with one line of JSON for each step and for each commit. The
+//! host reports a step before it journals it. So the file of a killed process has every step that had an
+//! effect, and only the steps after its last commit can be missing from the journal.
 
 use crate::trace::{TraceEvent, TraceEventKind};
 use chinwag::{
-    protocol::{Effects, Hashable, Input, Message},
-    telemetry::{TraceInput, TraceStep},
+    ReplicaId, RequestId, Timestamp,
+    host::{Observer, Step, StepInput},
+    protocol::{
+        Change, Destination, Effects, Hashable, Input, Limits, ManagerState, Message, Replica,
+        Sender, Timer,
+    },
+    wire::Readiness,
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    fs::{self, File},
+    io::{self, Write},
+    path::{Path, PathBuf},
 };
 
-/// Returns the events of one replica, from all its starts in order.
-///
-/// Two kinds of recorded steps are omitted. An update that found no space on the disk never reached a
-/// handler. If a start ended by itself and the next start does not recover its last batch, this batch is
-/// omitted too: the host recorded it before writing the journal, and sent nothing of it.
-pub fn events<'a, S: Hashable>(
-    boots: impl IntoIterator<Item = &'a [TraceStep<S>]>,
-) -> Vec<TraceEvent<S>> {
-    let boots: Vec<_> = boots.into_iter().collect();
-    let nexts = boots.iter().skip(1).map(|next| next.first()).chain([None]);
-    let all = boots.iter().zip(nexts).flat_map(|(boot, next)| kept(boot, next));
-    all.filter_map(event).collect()
+/// Writes the steps of one host from its start. Panics if it cannot write, or if the log becomes too long.
+pub struct TraceWriter {
+    file: File,
+    has_uncommitted_steps: bool,
 }
 
-fn kept<'a, S: Hashable>(
-    boot: &'a [TraceStep<S>],
-    next: Option<&TraceStep<S>>,
-) -> &'a [TraceStep<S>] {
-    let (Some(last), Some(TraceInput::Start { replica })) = (boot.last(), next.map(|n| &n.input))
-    else {
-        return boot;
-    };
-    if last.after.replica == *replica {
-        boot
-    } else {
-        &boot[..boot.partition_point(|step| step.commit < last.commit)]
+impl TraceWriter {
+    /// Creates the file for the next start of this replica.
+    ///
+    /// # Errors
+    ///
+    /// If the file cannot be created.
+    pub fn create(directory: &Path, id: ReplicaId) -> io::Result<Self> {
+        let path = paths(directory, id).find(|path| !path.exists()).expect("the paths never end");
+        Ok(Self { file: File::create_new(path)?, has_uncommitted_steps: false })
+    }
+
+    fn write<S: Hashable>(&mut self, line: &Line<S>) {
+        let mut bytes = serde_json::to_vec(line).expect("the types of the service fit JSON");
+        bytes.push(b'\n');
+        self.file.write_all(&bytes).expect("the test has room for its trace");
     }
 }
 
-fn event<S: Hashable>(step: &TraceStep<S>) -> Option<TraceEvent<S>> {
-    let mut sends = step.sends.clone();
-    let happened = match &step.input {
-        TraceInput::Start { .. } => {
-            // The host sends these pulls and not the protocol, because it asks all peers for missing records
-            // at its start.
-            sends.retain(|(_, message)| !matches!(message, Message::Pull { .. }));
-            TraceEventKind::Start
+impl<S: Hashable> Observer<S> for TraceWriter {
+    fn wants_steps(&self) -> bool {
+        true
+    }
+
+    fn stepped(&mut self, step: &Step<'_, S>) {
+        let replica = &step.state.replica;
+        assert!(is_short(replica), "the proved functions have no limits for a log of this length");
+        let cause = match step.input {
+            StepInput::Started => Cause::Start,
+            StepInput::GaveUp(ids) => Cause::GiveUp(ids.to_vec()),
+            StepInput::Handled(Input::Message(from, message)) => {
+                Cause::Message(*from, message.clone())
+            }
+            StepInput::Handled(Input::Timer(timer)) => Cause::Timer(*timer),
+            StepInput::Handled(
+                input @ (Input::Trim(_) | Input::Clock(_) | Input::Request(_) | Input::Cancel(_)),
+            ) => panic!("the proved system has no input {input:?}"),
+        };
+        self.write(&Line::Step(Box::new(WrittenStep {
+            cause,
+            journal: step.journal.to_vec(),
+            sends: step.sends.to_vec(),
+            after: DurableState::of(replica),
+        })));
+        self.has_uncommitted_steps = true;
+    }
+
+    fn committed(&mut self, _: &ManagerState<S>, _: Readiness) {
+        if self.has_uncommitted_steps {
+            self.write(&Line::<S>::Commit);
+            self.has_uncommitted_steps = false;
         }
-        TraceInput::Message { from, message } => {
-            TraceEventKind::Input(Input::Message(*from, message.clone()))
+    }
+}
+
+/// Returns the events that [`TraceWriter`] wrote for one replica, from all its starts in order.
+///
+/// Omits the steps after a last commit that the next start has not recovered, because the host has sent
+/// nothing of them. Committed steps always stay, so the checker rejects a start that has lost one.
+///
+/// # Errors
+///
+/// If a file cannot be read, or has an invalid line.
+pub fn read_trace<S: Hashable>(directory: &Path, id: ReplicaId) -> io::Result<Vec<TraceEvent<S>>> {
+    let mut steps: Vec<WrittenStep<S>> = Vec::new();
+    let mut committed = 0;
+    for path in paths(directory, id).take_while(|path| path.exists()) {
+        let bytes = fs::read(path)?;
+        // A killed process can leave a part of its last line.
+        for line in
+            bytes.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n"))
+        {
+            match serde_json::from_slice::<Line<S>>(line)? {
+                Line::Commit => committed = steps.len(),
+                Line::Step(step) if matches!(step.cause, Cause::Start) => {
+                    while steps.len() > committed
+                        && steps.last().is_some_and(|last| last.after != step.after)
+                    {
+                        steps.pop();
+                    }
+                    steps.push(*step);
+                    committed = steps.len();
+                }
+                Line::Step(step) => steps.push(*step),
+            }
         }
-        TraceInput::Timer(timer) => TraceEventKind::Input(Input::Timer(*timer)),
-        TraceInput::GiveUp { queries } => TraceEventKind::GiveUp(queries.clone()),
-        TraceInput::Clock { elapsed_ms } => TraceEventKind::Input(Input::Clock(*elapsed_ms)),
-        TraceInput::Trim { wanted } => TraceEventKind::Input(Input::Trim(wanted.clone())),
-        // The proved checker has no commands and copies. It rejects the next step that shows their effect.
-        TraceInput::Refused { .. }
-        | TraceInput::DropCommand
-        | TraceInput::Copy { .. }
-        | TraceInput::Install => return None,
-    };
-    let effects = Effects { journal: step.journal.clone(), sends, ..Effects::default() };
-    let after = &step.after;
-    let after = [&after.replica_ts, &after.value_ts, &after.discarded].map(Clone::clone);
-    Some(TraceEvent { happened, effects, after })
+    }
+    Ok(steps.into_iter().map(WrittenStep::into_event).collect())
+}
+
+/// Returns the files of a replica, one for each possible start.
+fn paths(directory: &Path, id: ReplicaId) -> impl Iterator<Item = PathBuf> {
+    (0_u64..).map(move |start| directory.join(format!("rm{}.{start}.jsonl", id.0)))
+}
+
+/// Returns whether the whole log fits into one gossip message and into one discard.
+///
+/// The host's gossip window and its pacing of discards depend on time, and the proved functions have neither.
+/// Both apply only to longer logs, so with a short one the verdict does not depend on the speed of the run.
+fn is_short<S: Hashable>(replica: &Replica<S>) -> bool {
+    let limits = Limits::STANDARD;
+    replica.log_len() <= limits.gossip_records.min(limits.answer_records)
+        && replica.log_len() as u64 <= limits.discard_records
+        && replica.log_bytes() <= limits.gossip_bytes.min(limits.discard_bytes)
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "")]
+enum Line<S: Hashable> {
+    Step(Box<WrittenStep<S>>),
+    /// The journal has all earlier steps. The host has not yet sent the messages of the latest ones.
+    Commit,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "")]
+struct WrittenStep<S: Hashable> {
+    cause: Cause<S>,
+    journal: Vec<Change<S>>,
+    sends: Vec<(Destination, Message<S>)>,
+    after: DurableState,
+}
+
+impl<S: Hashable> WrittenStep<S> {
+    fn into_event(self) -> TraceEvent<S> {
+        let Self { cause, journal, sends, after } = self;
+        let happened = match cause {
+            Cause::Start => TraceEventKind::Start,
+            Cause::Message(from, message) => TraceEventKind::Input(Input::Message(from, message)),
+            Cause::Timer(timer) => TraceEventKind::Input(Input::Timer(timer)),
+            Cause::GiveUp(ids) => TraceEventKind::GiveUp(ids),
+        };
+        let effects = Effects { journal, sends, ..Effects::default() };
+        TraceEvent { happened, effects, after: [after.replica_ts, after.value_ts, after.discarded] }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "")]
+enum Cause<S: Hashable> {
+    Start,
+    Message(Sender, Message<S>),
+    Timer(Timer),
+    GiveUp(Vec<RequestId>),
+}
+
+/// A summary of a replica that tells which steps a start has recovered.
+#[derive(PartialEq, Serialize, Deserialize)]
+struct DurableState {
+    replica_ts: Timestamp,
+    value_ts: Timestamp,
+    discarded: Timestamp,
+    everywhere: Timestamp,
+    log_records: usize,
+    dedup_entries: usize,
+}
+
+impl DurableState {
+    fn of<S: Hashable>(replica: &Replica<S>) -> Self {
+        Self {
+            replica_ts: replica.replica_ts().clone(),
+            value_ts: replica.value_ts().clone(),
+            discarded: replica.discarded().clone(),
+            everywhere: replica.everywhere().clone(),
+            log_records: replica.log_len(),
+            dedup_entries: replica.executed_count(),
+        }
+    }
 }

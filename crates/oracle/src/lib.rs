@@ -26,7 +26,7 @@ mod value;
 pub use error::{Error, Mismatch};
 pub use eval::{DEPTH_MAX, STEPS_MAX};
 pub use guard::Guard;
-pub use host_trace::events;
+pub use host_trace::{TraceWriter, read_trace};
 pub use oracle::Oracle;
 pub use program::{FILE_BYTES_MAX, Program, TERMS_MAX};
 pub use registers::{Registers, Sibling};

@@ -11,10 +11,8 @@ use chinwag::{
     server,
     services::{Store, StoreAnswer, StoreOp, StoreQuery},
     storage::FileStorage,
-    telemetry::{Recorder, TraceHeader},
 };
-use chinwag_models::trace::{Trace, check};
-use chinwag_oracle::{Guard, Oracle, Refused, TraceEvent, TraceEventKind, events};
+use chinwag_oracle::{Guard, Oracle, Refused, TraceEvent, TraceEventKind, TraceWriter, read_trace};
 use std::{
     env, fs,
     path::Path,
@@ -68,9 +66,8 @@ fn config() -> Config {
     }
 }
 
-/// Serves one replica from its start to `stop`. The guard compares each step before it has an effect.
-fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &AtomicBool) {
-    let replica = ReplicaConfig {
+fn replica_config(id: u16, directory: &Path) -> ReplicaConfig {
+    ReplicaConfig {
         advertise: None,
         join: None,
         replacing: None,
@@ -85,7 +82,6 @@ fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &Atom
         backlog_records_max: None,
         retry_window_s: None,
         period_updates_min: None,
-        record: None,
         http_listen: None,
         api: None,
         api_tokens: None,
@@ -94,16 +90,20 @@ fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &Atom
         api_origins: Vec::new(),
         missing_dependencies: Default::default(),
         durability: Default::default(),
-    };
+    }
+}
+
+/// Serves one replica from its start to `stop`. The guard compares each step before it has an effect.
+fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &AtomicBool) {
+    let replica = replica_config(id, directory);
     let identity = config.identity::<Store>(ReplicaId(id));
     let storage = FileStorage::open(&replica.data_dir, &identity, is_first).expect("it opens");
     let node = chinwag::host::replica_manager(config, &replica);
-    let header = TraceHeader::of(&node, config.codec().cluster, (&config.service, 1));
-    let recorder = Recorder::create(&directory.join("trace"), &header).expect("it records");
+    let writer = TraceWriter::create(directory, ReplicaId(id)).expect("there is room");
     let clock = SystemClock::default();
     let config = Config { replica: Some(replica), ..config.clone() };
     let oracle = Oracle::new().expect("the checked-in functions can be read");
-    let observer = (recorder, Guard::new(Rc::new(oracle), node));
+    let observer = (writer, Guard::new(Rc::new(oracle), node));
     let mut host =
         server::open::<Store, _, _>(&config, storage, observer, &clock).expect("it starts");
     let mut socket = server::listen(&config, config.replica.as_ref().expect("it is a replica"))
@@ -113,8 +113,7 @@ fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &Atom
         sender.send((peer, address.parse().expect("an address"))).expect("it is here");
     }
     server::serve(&mut host, &mut socket, &clock, &addresses, stop).expect("it serves");
-    let (recorder, guard) = host.observer_mut();
-    recorder.finish().expect("all was recorded");
+    let (_, guard) = host.observer();
     assert!(guard.compared > 20, "only {} steps were compared", guard.compared);
 }
 
@@ -135,34 +134,30 @@ fn put(clients: &mut [Client<Store>], number: usize) {
 }
 
 /// Sends half of the updates before rm1 restarts from its storage, and half afterwards.
-fn run(directory: &Path) -> Trace<chinwag_models::trace::Instrumented<Store>> {
-    let config = config();
+fn run(config: &Config, directory: &Path) {
     let stop = AtomicBool::new(false);
     let stop_rm1 = AtomicBool::new(false);
     thread::scope(|scope| {
         let _also_after_a_panic = (Stops(&stop), Stops(&stop_rm1));
-        let serves = |id, is_first, stop| {
-            let config = &config;
-            scope.spawn(move || serve(config, id, directory, is_first, stop))
-        };
+        let serves =
+            |id, is_first, stop| scope.spawn(move || serve(config, id, directory, is_first, stop));
         serves(0, true, &stop);
         serves(2, true, &stop);
         let rm1 = serves(1, true, &stop_rm1);
-        let mut clients = [client(&config), client(&config)];
+        let mut clients = [client(config), client(config)];
         for number in 0..UPDATES / 2 {
             put(&mut clients, number);
         }
-        keep_busy(&config, 1);
+        keep_busy(config, 1);
         stop_rm1.store(true, Ordering::Relaxed);
         rm1.join().expect("it ends well");
         serves(1, false, &stop);
         for number in UPDATES / 2..UPDATES {
             put(&mut clients, number);
         }
-        keep_busy(&config, 1);
+        keep_busy(config, 1);
         thread::sleep(Duration::from_millis(300));
     });
-    Trace::read(&directory.join("trace")).expect("it can be read")
 }
 
 /// Environment variable that tells a process of this test its replica number, and whether the replica is new.
@@ -205,15 +200,14 @@ fn serves_until_it_is_killed() {
 }
 
 /// Kills two replicas while updates arrive, one of them twice, and all replicas at the end.
-fn run_with_kills(directory: &Path) {
-    let config = config();
-    let text = serde_json::to_string(&config).expect("it can be written");
+fn run_with_kills(config: &Config, directory: &Path) {
+    let text = serde_json::to_string(config).expect("it can be written");
     fs::write(directory.join("config"), text).expect("there is room");
     let mut processes = [0, 1, 2].map(|id| Some(Process::start(directory, id, true)));
     let acknowledged = AtomicUsize::new(0);
     thread::scope(|scope| {
         let updates = scope.spawn(|| {
-            let mut clients = [client(&config), client(&config)];
+            let mut clients = [client(config), client(config)];
             for number in 0..UPDATES {
                 put(&mut clients, number);
                 acknowledged.fetch_add(1, Ordering::Relaxed);
@@ -231,15 +225,12 @@ fn run_with_kills(directory: &Path) {
     thread::sleep(Duration::from_millis(300));
 }
 
-/// Reads the recording with the service itself, because the oracle needs it.
-fn read(directory: &Path) -> Events {
-    let trace = Trace::<Store>::read(&directory.join("trace")).expect("it can be read");
-    let manager = |id: ReplicaId| {
-        let boots = || trace.boots.iter().filter(move |boot| boot.header.node == id.0);
-        let node = boots().next().expect("it was recorded").header.manager();
-        (node, events(boots().map(|boot| &boot.steps[..])))
+fn read(config: &Config, directory: &Path) -> Events {
+    let of_replica = |id| {
+        let manager = chinwag::host::replica_manager(config, &replica_config(id, directory));
+        (manager, read_trace(directory, ReplicaId(id)).expect("it can be read"))
     };
-    trace.membership().members().map(manager).collect()
+    (0..REPLICAS).map(of_replica).collect()
 }
 
 /// Counts the gossip messages that arrived with fewer records than any sent message with the same claim,
@@ -278,8 +269,8 @@ fn journalling(trace: &Events) -> Vec<(usize, usize)> {
     trace.iter().enumerate().flat_map(of).collect()
 }
 
-fn rejects_altered_recordings(oracle: &Oracle, directory: &Path) {
-    let mut trace = read(directory);
+fn rejects_altered_recordings(oracle: &Oracle, config: &Config, directory: &Path) {
+    let mut trace = read(config, directory);
     let places = journalling(&trace);
     assert_eq!(places.len(), 9, "three of each replica");
     for (manager, event) in &places {
@@ -293,7 +284,7 @@ fn rejects_altered_recordings(oracle: &Oracle, directory: &Path) {
         trace[manager].1.swap(event, event + 1);
     }
     for (what, alter) in ALTERATIONS {
-        let mut trace = read(directory);
+        let mut trace = read(config, directory);
         let mut events = trace.iter_mut().flat_map(|(_, events)| events);
         assert!(events.any(alter), "{what}: there is no such event");
         assert!(is_refused(oracle, &trace), "{what}");
@@ -305,9 +296,10 @@ fn rejects_altered_recordings(oracle: &Oracle, directory: &Path) {
 fn udp_recording_conforms_to_the_proved_system() {
     let directory = tempfile::tempdir().expect("there is room");
     let begin = Instant::now();
-    let model = run(directory.path());
+    let config = config();
+    run(&config, directory.path());
     let oracle = Oracle::new().expect("the checked-in functions can be read");
-    let trace = read(directory.path());
+    let trace = read(&config, directory.path());
     let membership = trace[0].0.membership;
     let ran = begin.elapsed();
 
@@ -318,10 +310,8 @@ fn udp_recording_conforms_to_the_proved_system() {
     let trimmed = trimmed(&trace);
     assert!(trimmed > 0, "the driver left records out of gossip");
     let accepted = begin.elapsed();
-    let verdict = check(&model).expect("it is a trace");
-    assert!(verdict.is_complete(), "{verdict:?}");
 
-    rejects_altered_recordings(&oracle, directory.path());
+    rejects_altered_recordings(&oracle, &config, directory.path());
     let all = begin.elapsed();
     eprintln!("{count} events, {trimmed} trimmed; run {ran:?}, accepted {accepted:?}, all {all:?}");
 }
@@ -330,13 +320,14 @@ fn udp_recording_conforms_to_the_proved_system() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn recording_with_kills_conforms_to_the_proved_system() {
     let directory = tempfile::tempdir().expect("there is room");
-    run_with_kills(directory.path());
+    let config = config();
+    run_with_kills(&config, directory.path());
     let oracle = Oracle::new().expect("the checked-in functions can be read");
-    let trace = read(directory.path());
+    let trace = read(&config, directory.path());
 
     let starts = trace.iter().flat_map(|(_, events)| events);
     assert_eq!(starts.filter(|e| matches!(e.happened, TraceEventKind::Start)).count(), 6);
     let count: usize = trace.iter().map(|(_, events)| events.len()).sum();
     assert_eq!(oracle.accepts(trace[0].0.membership, &trace), Ok(count + UPDATES));
-    rejects_altered_recordings(&oracle, directory.path());
+    rejects_altered_recordings(&oracle, &config, directory.path());
 }

@@ -26,7 +26,6 @@ use std::{
     collections::{BTreeMap, VecDeque},
     net::{IpAddr, SocketAddr},
     num::NonZeroU64,
-    path::Path,
     time::Duration,
 };
 
@@ -104,13 +103,8 @@ pub struct Cluster<C: Checker> {
 }
 
 impl<C: Checker> Cluster<C> {
-    /// Starts all replicas for the first time. They record their steps to this directory, if there is one.
-    pub fn new(
-        plan: &Plan,
-        mutation: Option<Mutation>,
-        logs_events: bool,
-        record: Option<&Path>,
-    ) -> Self {
+    /// Starts all replicas for the first time.
+    pub fn new(plan: &Plan, mutation: Option<Mutation>, logs_events: bool) -> Self {
         let Settings { replicas, ack_replicas, batch, clients, fragment, .. } = plan.settings;
         let membership = Membership::of(replicas as u16);
         let durability = match plan.level {
@@ -140,7 +134,7 @@ impl<C: Checker> Cluster<C> {
         let workload = |(number, process): (u16, &clients::ClientProcess)| {
             checker.workload(number, Driver::new(process.setup(plan, &config), &config))
         };
-        let nodes = membership.places().map(|id| Node::new(id, record.map(Path::to_owned)));
+        let nodes = membership.places().map(Node::new);
         let mut cluster = Self {
             config,
             codec: config.codec(),
@@ -170,11 +164,8 @@ impl<C: Checker> Cluster<C> {
         cluster
     }
 
-    /// Completes all recordings, and counts the features of the network.
+    /// Counts the features of the network.
     pub fn finish(&mut self) {
-        for node in &mut self.nodes {
-            node.finish();
-        }
         let stats = self.network.stats;
         self.counts.features.extend([
             (Feature::LongDelay, stats.long),

@@ -59,7 +59,7 @@ impl EndToEnd {
             faults: of_cluster,
             ..plan.clone()
         };
-        let mut cluster = Cluster::new(&without_clients, mutation, logs_events, None);
+        let mut cluster = Cluster::new(&without_clients, mutation, logs_events);
         Self {
             oracle: Oracle::new(plan),
             gateways: (0..gateways as u16).map(|number| Gateway::new(number, &cluster)).collect(),

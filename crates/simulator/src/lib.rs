@@ -30,4 +30,4 @@ mod version;
 
 pub use outcome::{End, Feature, RunResult};
 pub use plan::{PLAN_BEGINS, Plan};
-pub use run::{recorded, run};
+pub use run::run;

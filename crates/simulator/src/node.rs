@@ -14,11 +14,9 @@ use chinwag::{
     host::{DropReason, Host, HostConfig, HostError, Observer},
     protocol::{Destination, Event, Membership, Message, Sender},
     server::migration,
-    storage::{Durability, DurabilityConfig, FileStorage, Identity, StorageError},
-    telemetry::{Recorder, TraceHeader},
+    storage::{Durability, DurabilityConfig, FileStorage, Identity},
     wire::{ClusterId, Codec, LostPeer, Schema},
 };
-use chinwag_models::trace::MODELS_SERVICE;
 use std::{
     cell::RefCell, collections::VecDeque, marker::PhantomData, net::SocketAddr, num::NonZeroU64,
     path::PathBuf, rc::Rc, time::Duration,
@@ -98,7 +96,7 @@ impl<S: Service> Observer<S> for MessageObserver<S> {
 }
 
 /// A host of a run.
-pub type SimHost<S> = Host<S, SimStorage<S>, (MessageObserver<S>, Option<Recorder>)>;
+pub type SimHost<S> = Host<S, SimStorage<S>, MessageObserver<S>>;
 
 /// The settings that all hosts of a run share.
 #[derive(Clone, Copy, Debug)]
@@ -226,8 +224,6 @@ pub struct Node<S: Service> {
     pub backup: Option<SimDisk>,
     /// The messages of the host.
     pub messages: Rc<RefCell<Messages<S>>>,
-    /// The directory to which each start records its steps, if any.
-    pub record: Option<PathBuf>,
     /// The changes that the host has written.
     pub written: Written<S>,
     /// Messages that wait for the next step.
@@ -262,9 +258,8 @@ struct Clock {
 }
 
 impl<S: Service> Node<S> {
-    /// Creates a replica that has never started, with an empty disk. Each start records its steps to this
-    /// directory, if there is one.
-    pub fn new(id: ReplicaId, record: Option<PathBuf>) -> Self {
+    /// Creates a replica that has never started, with an empty disk.
+    pub fn new(id: ReplicaId) -> Self {
         Self {
             id,
             host: None,
@@ -272,7 +267,6 @@ impl<S: Service> Node<S> {
             own_disk: None,
             backup: None,
             messages: Rc::default(),
-            record,
             written: Rc::default(),
             inbox: VecDeque::new(),
             suspect: None,
@@ -323,10 +317,9 @@ impl<S: Service> Node<S> {
             polls_left: 0,
             service: PhantomData,
         };
-        let watch = MessageObserver(Rc::clone(&self.messages));
+        let observer = MessageObserver(Rc::clone(&self.messages));
         let config = cluster.host_config(self.id, now);
         let membership = config.node.membership;
-        let observer = (watch, self.recorder(&config)?);
         let mut host = Host::open(config, storage, observer, self.time(now))?;
         for peer in membership.members() {
             host.set_peer(peer, address(peer));
@@ -355,25 +348,6 @@ impl<S: Service> Node<S> {
         self.messages.borrow_mut().features.push(Feature::Migration);
         let storage = FileStorage::on(disk, &earlier, None)?.with_extent(EXTENT);
         migration::migrate_in::<S, _>(storage, &node, &next)
-    }
-
-    fn recorder(&self, config: &HostConfig) -> Result<Option<Recorder>, HostError> {
-        let Some(directory) = &self.record else { return Ok(None) };
-        let service = (MODELS_SERVICE, 1);
-        let header = TraceHeader::of(&config.node, config.codec.cluster, service);
-        let recorder = Recorder::create(directory, &header).map_err(|error| {
-            let doing = "record to";
-            let path = directory.clone();
-            StorageError::Io { doing, path, error }
-        });
-        Ok(Some(recorder?))
-    }
-
-    /// Marks the end of the recording as regular.
-    pub fn finish(&mut self) {
-        if let Some(recorder) = self.host.as_mut().and_then(|host| host.observer_mut().1.as_mut()) {
-            let _ = recorder.finish(); // If something is missing, the file says so.
-        }
     }
 
     /// Returns the reading of its clock.

@@ -7,7 +7,7 @@ use crate::{
     campaign::{self, Search, Summary},
     generate,
     mutations::{self, Mutation},
-    recorded, run, shrink, user_services,
+    run, shrink, user_services,
 };
 use chinwag::encoding::erased::ServiceTable;
 use chinwag_models::shard::Shard;
@@ -31,7 +31,6 @@ const AFTER: &str = "Examples:
   simulate --seeds 20 --large            runs of thousands of updates
   simulate --seeds 20 --changes          runs in which the members change
   simulate --seeds 20 --leases           runs of the store with leases, conditions and batches
-  simulate --seed 7 --record DIR         record one run for `check explore DIR`
   simulate --plan FILE                   repeat the plan that a failing run printed
   simulate --mutants                     how soon the seeded bugs are found
   simulate --mutant \"scans blocked\" --seeds 100
@@ -90,9 +89,6 @@ struct Cli {
     /// Search for each seeded bug, with at most --seeds runs each.
     #[arg(long, conflicts_with_all = ["mutant", "plan"])]
     mutants: bool,
-    /// Record the steps of a single run to this new directory, for `check conformance` and `check explore`.
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["seeds", "large", "mutants"])]
-    record: Option<PathBuf>,
     /// Do not reduce a failing run.
     #[arg(long)]
     no_shrink: bool,
@@ -232,13 +228,7 @@ fn seed_from_clock() -> u64 {
 
 /// Runs one plan. If it fails, also searches for the smallest plan with the same failure.
 fn one(plan: &Plan, mutation: Option<Mutation>, cli: &Cli) -> Result<u8, Failure> {
-    let outcome = match &cli.record {
-        Some(directory) => {
-            fresh(directory, plan)?;
-            recorded(plan, mutation, cli.story, directory)
-        }
-        None => run(plan, mutation, cli.story),
-    };
+    let outcome = run(plan, mutation, cli.story);
     if cli.story {
         print!("{plan}");
         for line in &outcome.story {
@@ -264,31 +254,6 @@ fn one(plan: &Plan, mutation: Option<Mutation>, cli: &Cli) -> Result<u8, Failure
         }
     }
     Ok(1)
-}
-
-/// Creates the directory of a recording. It must be empty, because its files could belong to another run.
-fn fresh(directory: &Path, plan: &Plan) -> Result<(), Failure> {
-    let wrong = |why: String| (2, format!("--record {}: {why}", directory.display()));
-    if plan.settings.large == 1 {
-        return Err(wrong("a run of thousands of updates is not recorded".into()));
-    }
-    if plan.is_end_to_end() {
-        let why =
-            "an end-to-end run is not recorded, because the model has no restores and upgrades";
-        return Err(wrong(why.into()));
-    }
-    if plan.settings.changes > 0 {
-        return Err(wrong("a run with changes of the members is not recorded".into()));
-    }
-    if plan.settings.lease_ms > 0 {
-        return Err(wrong("a run with leases is not recorded".into()));
-    }
-    std::fs::create_dir_all(directory).map_err(|error| wrong(error.to_string()))?;
-    let mut files = std::fs::read_dir(directory).map_err(|error| wrong(error.to_string()))?;
-    match files.next() {
-        Some(_) => Err(wrong("is not empty: name a new directory".into())),
-        None => Ok(()),
-    }
 }
 
 fn show(outcome: &RunResult) {

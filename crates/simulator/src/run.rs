@@ -13,7 +13,7 @@ use crate::{
     plan::Plan,
 };
 use chinwag::protocol::rules::STANDARD;
-use std::{panic, path::Path};
+use std::panic;
 
 /// The time limit for convergence after the faults, and also for one more request, in milliseconds of virtual
 /// time.
@@ -84,21 +84,10 @@ pub fn run(plan: &Plan, mutation: Option<Mutation>, logs_events: bool) -> RunRes
     } else if plan.is_end_to_end() {
         complete(EndToEnd::new(plan, mutation, logs_events))
     } else if plan.settings.large == 1 {
-        complete(Cluster::<IncrementalChecker>::new(plan, mutation, logs_events, None))
+        complete(Cluster::<IncrementalChecker>::new(plan, mutation, logs_events))
     } else {
-        complete(Cluster::<FullChecker>::new(plan, mutation, logs_events, None))
+        complete(Cluster::<FullChecker>::new(plan, mutation, logs_events))
     }
-}
-
-/// Runs a plan of few updates, and records the steps of every replica to this directory in the format of
-/// real replicas. `check conformance` and `check explore` read it.
-pub fn recorded(
-    plan: &Plan,
-    mutation: Option<Mutation>,
-    logs_events: bool,
-    directory: &Path,
-) -> RunResult {
-    complete(Cluster::<FullChecker>::new(plan, mutation, logs_events, Some(directory)))
 }
 
 fn complete(mut simulation: impl Simulation) -> RunResult {

@@ -3,7 +3,6 @@
 mod support;
 
 mod absences;
-mod altered_traces;
 mod blocked;
 mod changes;
 mod client;

@@ -1,8 +1,6 @@
 //! Ordered updates on deployed hosts.
 
-use chinwag_models::trace;
-use chinwag_simulator::{End, Plan, fault::Kind, generate, recorded, run};
-use std::path::Path;
+use chinwag_simulator::{End, Plan, fault::Kind, generate, run};
 
 fn three_replicas(rest: &str) -> Plan {
     let text = format!(
@@ -25,20 +23,16 @@ fn voter_with_a_full_disk_keeps_running() {
 
 /// The fourth update pays interest. It is declined if a replica is down.
 #[test]
-fn recording_of_immediate_updates_is_accepted() {
+fn immediate_update_needs_all_replicas() {
     for (fault, is_paid) in [("", true), ("fault 900 kill 2 0 4000", false)] {
         let updates = "do 1000 0 update\n".repeat(5);
         let plan = three_replicas(&format!("service interest\n{updates}{fault}"));
-        let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("interest-{is_paid}"));
-        let _ = std::fs::remove_dir_all(&directory); // It need not be there.
 
-        let outcome = recorded(&plan, None, true, &directory);
+        let outcome = run(&plan, None, true);
 
         assert_eq!(outcome.end, End::Passed);
         let pays = |line: &String| line.contains("receives reply") && line.contains("Interest");
         assert_eq!(outcome.story.iter().any(pays), is_paid, "{:#?}", outcome.story);
-        let verdict = trace::check_directory(&directory, &[]).unwrap();
-        assert!(!verdict.is_refused(), "{verdict:?}");
     }
 }
 

@@ -1,9 +1,7 @@
 //! A run depends only on its seed, correct runs violate no property, and seeded bugs are found and reduced.
 
 use crate::support;
-use chinwag_models::{recording::Verdict, trace};
-use chinwag_simulator::{End, PLAN_BEGINS, Plan, fault::Kind, recorded, run, shrink::shrink};
-use std::path::Path;
+use chinwag_simulator::{End, PLAN_BEGINS, Plan, fault::Kind, run, shrink::shrink};
 
 use support::{find, mutation, violation};
 
@@ -214,107 +212,6 @@ fn replica_with_lost_state_refuses_to_serve() {
         );
         assert!(violation(&plan, "host: ignores its peers' reports").is_some());
     }
-}
-
-/// Returns the random plans that the model can repeat: it has no disks that lose confirmed data, and no
-/// exchanged disks.
-fn recordable() -> impl Iterator<Item = Plan> {
-    let unknown = [Kind::Lie, Kind::SwapDisk, Kind::Wipe];
-    (0..).map(|seed| Plan::of_seed(seed, false)).filter(move |plan| {
-        let is_small = (2..=5).contains(&plan.settings.replicas) && plan.updates() >= 8;
-        is_small
-            && !plan.is_end_to_end()
-            && !plan.faults.iter().any(|fault| unknown.contains(&fault.kind))
-    })
-}
-
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn simulation_recording_conforms_to_the_model() {
-    for plan in recordable().take(4) {
-        let seed = plan.seed;
-        let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("recorded-{seed}"));
-        let _ = std::fs::remove_dir_all(&directory); // It need not be there.
-        let outcome = recorded(&plan, None, false, &directory);
-        assert_eq!(outcome, run(&plan, None, false), "seed {seed}");
-        let verdict = trace::check_directory(&directory, &[]).expect("it is a trace");
-        assert!(!verdict.is_refused(), "seed {seed}: {verdict:?}");
-        let recording = trace::record_directory(&directory, &[]).expect("it is a trace");
-        assert!(recording.frames.len() > 100 && recording.violated.is_empty(), "seed {seed}");
-    }
-}
-
-#[test]
-fn recorded_seeded_bug_is_rejected_at_its_step() {
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("recorded-bug");
-    let _ = std::fs::remove_dir_all(&directory); // It need not be there.
-    let plan = recordable().next().unwrap();
-    recorded(&plan, Some(mutation("never discards records")), false, &directory);
-    let recording = trace::record_directory(&directory, &[]).expect("it is a trace");
-    let [why] = &recording.violated[..] else { panic!("{:?}", recording.violated) };
-    assert!(why.contains("is refused: the handlers compute a different result"), "{why}");
-    // The last entry is the step itself, with the recorded and the computed result side by side.
-    let last = recording.run.steps.last().expect("it has steps");
-    assert!(last.violates.as_ref().is_some_and(|why| why.contains("different result")), "{last:?}");
-    assert_eq!(recording.verdict, Verdict::Unexpected);
-    assert_eq!(recording.comparison.columns, ["recorded", "computed"]);
-    let (what, [was, is]) = &recording.comparison.rows[0];
-    assert_eq!(what, "journalled");
-    assert!(["nothing", "only the common entries"].contains(&was.as_str()), "{was}");
-    assert!(is.starts_with("discards all up to ["), "{is}");
-}
-
-/// Records the first of these runs, and changes each of its files.
-fn changed(name: &str, change: impl Fn(&str, String) -> String) -> std::path::PathBuf {
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    let _ = std::fs::remove_dir_all(&directory); // It need not be there.
-    recorded(&recordable().next().unwrap(), None, false, &directory);
-    for file in std::fs::read_dir(&directory).expect("it was just written") {
-        let path = file.expect("it can be listed").path();
-        let text = std::fs::read_to_string(&path).expect("a trace is text");
-        let name = path.file_name().expect("it is a file").to_string_lossy().into_owned();
-        std::fs::write(&path, change(&name, text)).expect("it can be written");
-    }
-    directory
-}
-
-#[test]
-fn traces_of_two_clusters_are_reported() {
-    let strange = |name: &str, text: String| {
-        if name.starts_with("rm1.") {
-            text.replacen(trace::MODELS_SERVICE, "counter", 1)
-        } else {
-            text
-        }
-    };
-    let why =
-        trace::check_directory(&changed("two-services", strange), &[]).expect_err("there are two");
-    assert!(why.problem.starts_with("belongs to a different cluster"), "{why}");
-    assert!(
-        why.problem.ends_with("this one \"counter\"; use one directory for each cluster"),
-        "{why}"
-    );
-}
-
-#[test]
-fn traces_of_two_runs_are_reported() {
-    let directory = changed("two-runs", |_, text| text);
-    let first = std::fs::read_to_string(directory.join("rm0.00000.jsonl")).expect("it is there");
-    let is_free = |start: &usize| !directory.join(format!("rm0.{start:05}.jsonl")).exists();
-    let next = (1..).find(is_free).expect("there are not so many");
-    let again = first.replacen("\"boot\":0", &format!("\"boot\":{next}"), 1);
-    std::fs::write(directory.join(format!("rm0.{next:05}.jsonl")), again).expect("it is written");
-    let verdict = trace::check_directory(&directory, &[]).expect("it is a trace");
-    let trace::Conformance::Refused(refused) = verdict else { panic!("{verdict:?}") };
-    assert!(refused.why.starts_with("the replica starts empty"), "{refused}");
-}
-
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn byte_order_mark_before_a_trace_is_ignored() {
-    let marked = changed("marked", |_, text| format!("\u{feff}{text}"));
-    let verdict = trace::check_directory(&marked, &[]).expect("it is a trace");
-    assert!(!verdict.is_refused(), "{verdict:?}");
 }
 
 /// Recovery takes three steps of the disk, and power is lost again at each of them.

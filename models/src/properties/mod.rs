@@ -1,7 +1,7 @@
 //! The properties of the protocol, one line each: scope, name and predicate. `docs/properties.md` explains
 //! them.
 //!
-//! The model checker, the simulator and the trace checker share this table. The simulator omits the step
+//! The model checker and the simulator share this table. The simulator omits the step
 //! properties ([`is_step_property`]): it checks only the consequences of steps.
 
 pub(crate) mod absences;

@@ -92,9 +92,13 @@ impl<F: SystemUnderTest> Cluster<F> {
                 label(&packet.message)
             ),
         };
-        let flight = self.builder.is_some().then(|| self.in_flight.iter().map(flying).collect());
+        let in_flight = if self.builder.is_some() {
+            self.in_flight.iter().map(flying).collect()
+        } else {
+            Vec::new()
+        };
         if let Some(builder) = &mut self.builder {
-            builder.push(step, Frame { source: self.line.clone(), state_view, in_flight: flight });
+            builder.push(step, Frame { source: self.line.clone(), state_view, in_flight });
         }
     }
 }

@@ -1,6 +1,6 @@
 //! One type that stands for any service, so that generic code is compiled only once.
 //!
-//! The runtime, the HTTP API and the trace checker take minutes to compile for each [`Service`]. The programs
+//! The runtime and the HTTP API take minutes to compile for each [`Service`]. The programs
 //! therefore use them only with [`ErasedService`], whose data are trait objects and whose methods call those
 //! of a [`ServiceTable`]. The crate of a service compiles only this table. The library's `Server<S>` and
 //! `Client<S>` stay typed, and use erased data only to migrate those of an earlier version.

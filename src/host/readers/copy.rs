@@ -124,7 +124,7 @@ impl<S: Service> Copying<S> {
         if !matches!(end, CheckpointEnd::Durable) {
             return Ok(self.on_failed_checkpoint(now, source, end, journal));
         }
-        Ok(CopyProgress::Installed(machine.restart_with_copy(replica, observer)))
+        Ok(CopyProgress::Installed(machine.restart(replica)))
     }
 
     /// Begins again, because the copy of `source` has not become durable.

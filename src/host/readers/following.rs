@@ -442,9 +442,7 @@ impl<S: Service> Following<S> {
             Ok(replica) => replica,
             Err(why) => return Ok(CopyProgress::Unreadable(from, why)),
         };
-        let original = observer.wants_steps().then(|| replica.clone());
         machine.node().adopt_copy(&mut replica);
-        machine.trace_copy(from, original, &replica, observer);
         copy.begin_install((from, now), replica, machine, journal, observer)
     }
 

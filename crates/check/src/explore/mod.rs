@@ -1,7 +1,7 @@
 //! The explorer: a page that shows the states of a model to people, and beside it stateright's own.
 //!
 //! `page` handles HTTP, `explorer` answers, `path` takes steps, and `picture` describes states.
-//! `recorded` answers for scenarios and traces. The server stores nothing for a browser, because every
+//! `recorded` answers for scenarios. The server stores nothing for a browser, because every
 //! request contains its place.
 
 mod explorer;
@@ -108,34 +108,19 @@ fn start_page(args: &ExploreArgs) -> Result<StartPage, CliError> {
     Ok(StartPage::place(model, mutant, &Location::start(model, mutant)))
 }
 
-/// Opens the traces of a directory, or a scenario, into which `mutant` is put.
+/// Opens a scenario, into which `mutant` is put.
 fn from_file(file: &Path, mutant: Option<&'static Mutant>) -> Result<StartPage, CliError> {
     let complain = |what: String| CliError(format!("{}: {what}", file.display()));
-    if file.is_dir() {
-        if mutant.is_some() {
-            return Err(complain("--mutant has no effect on recorded traces".to_owned()));
-        }
-        let mut recording = chinwag_models::trace::record_directory(file, &subject().services)
-            .map_err(|error| CliError(error.to_string()))?;
-        recording.run.title = format!("the trace in {}", file.display());
-        recording.notes.insert(0, TRACED.to_owned());
-        return StartPage::run(recording.run.title.clone(), Opened::Recording(Box::new(recording)));
-    }
     let (title, script) = scenario::read(&scenario_of(file).map_err(complain)?)?;
     // Record the run once here, to report errors at the start.
     let recorded = recorded::record(&title, &script, mutant.map(ProtocolVariant::from));
     recorded.map_err(|CliError(why)| complain(why))?;
-    let mut start_page =
-        StartPage::run(format!("the scenario {title}"), Opened::Scenario(title, script))?;
+    let mut start_page = StartPage::run(format!("the scenario {title}"), Opened { title, script })?;
     if let Some(mutant) = mutant {
         start_page.hash += &format!("&bug={}", mutant.name.replace(' ', "+"));
     }
     Ok(start_page)
 }
-
-/// The limits of a trace.
-const TRACED: &str =
-    "A trace records only replicas. It does not show the state of clients or lost messages.";
 
 /// Returns the scenario for a file: `--trace-dir` writes `NAME.scenario.txt` beside the other files of a run.
 fn scenario_of(file: &Path) -> Result<PathBuf, String> {
@@ -143,7 +128,7 @@ fn scenario_of(file: &Path) -> Result<PathBuf, String> {
         return Ok(file.to_owned());
     }
     if !file.is_file() {
-        return Err("there is no such file, directory or model".to_owned());
+        return Err("there is no such file or model".to_owned());
     }
     let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let stem = FORMATS.iter().find_map(|format| name.strip_suffix(format)?.strip_suffix('.'));

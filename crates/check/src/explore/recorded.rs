@@ -1,5 +1,4 @@
-//! Recorded runs: scenarios, traces, and runs from the command line. The page shows them like the states of
-//! a model, but without possible steps.
+//! The runs of scenarios. The page shows them like the states of a model, but without possible steps.
 
 use super::links;
 use crate::{
@@ -23,7 +22,7 @@ pub const OPENED: &str = "opened";
 pub struct RunLocation {
     /// The scenario, or [`OPENED`].
     pub run: String,
-    /// The enabled seeded bug, for scenarios only.
+    /// The enabled seeded bug.
     #[serde(default)]
     pub mutant: Option<String>,
     /// How many steps to show. The default is all.
@@ -34,12 +33,10 @@ pub struct RunLocation {
     pub format: Option<String>,
 }
 
-/// The run from the command line.
-pub enum Opened {
-    /// A scenario's text, which can be played with a seeded bug.
-    Scenario(String, Script),
-    /// A recorded run.
-    Recording(Box<Recording>),
+/// The scenario from the command line.
+pub struct Opened {
+    pub title: String,
+    pub script: Script,
 }
 
 /// A seeded bug: of the protocol, or of the host where scenarios know one.
@@ -68,27 +65,19 @@ impl Bug {
 /// Shows, or writes, a place.
 pub fn answer(opened: Option<&Opened>, location: &RunLocation) -> Result<Value, CliError> {
     let bug = location.mutant.as_deref().map(Bug::named).transpose()?;
-    let made;
-    let recording = match (opened.filter(|_| location.run == OPENED), bug) {
-        (Some(Opened::Recording(recording)), None) => recording,
-        (Some(Opened::Recording(_)), Some(_)) => {
-            return Err(CliError("a seeded bug cannot be added to a recorded run".to_owned()));
-        }
-        (Some(Opened::Scenario(title, script)), _) => {
-            made = record(title, script, bug.map(|bug| bug.by))?;
-            &made
-        }
-        (None, _) => {
+    let by = bug.map(|bug| bug.by);
+    let recording = match opened {
+        Some(Opened { title, script }) if location.run == OPENED => record(title, script, by)?,
+        _ => {
             let (name, text) = links::find_scenario(&location.run)
                 .ok_or_else(|| CliError(format!("there is no scenario \"{}\"", location.run)))?;
             let script = Script::read(text).map_err(CliError)?;
-            made = record(name, &script, bug.map(|bug| bug.by))?;
-            &made
+            record(name, &script, by)?
         }
     };
     match &location.format {
-        Some(format) => export(recording, bug, format),
-        None => Ok(view(recording, bug, location.at)),
+        Some(format) => export(&recording, bug, format),
+        None => Ok(view(&recording, bug, location.at)),
     }
 }
 
@@ -178,19 +167,14 @@ fn without_text(run: render::Run) -> render::Run {
     render::Run { lanes, steps, outcome, ..render::Run::default() }
 }
 
-/// Lists the messages in flight and those that have just left the network. New ones are marked. Returns null
-/// if the messages are unknown.
+/// Lists the messages in flight and those that have just left the network. New ones are marked.
 fn messages(recording: &Recording, at: usize) -> Value {
     let flight = |at: usize| match at.checked_sub(1).map(|last| &recording.frames[last]) {
-        None => Some([].as_slice()),
-        Some(moment) => moment.in_flight.as_deref(),
+        None => [].as_slice(),
+        Some(moment) => moment.in_flight.as_slice(),
     };
-    let (Some(before), Some(after)) = (flight(at.saturating_sub(1)), flight(at)) else {
-        return Value::Null;
-    };
-    if recording.frames.iter().all(|moment| moment.in_flight.is_none()) {
-        return Value::Null; // Nor at the start.
-    }
+    let before = flight(at.saturating_sub(1));
+    let after = flight(at);
     let row = |envelope: &InFlightMessage, mark: &str| {
         let InFlightMessage { text, kind, .. } = envelope;
         json!({ "text": text, "kind": kind, "mark": mark })

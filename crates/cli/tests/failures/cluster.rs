@@ -5,12 +5,9 @@ use crate::common::processes::{
     Process, TIMEOUT, chinwag, config, connect, program, text, toml_of, wait_until,
 };
 use chinwag::{
-    Client, Config, ReplicaId, Route, Timestamp,
-    config::ReplicaConfig,
-    services::{OrSet, READY_MADE},
+    Client, Config, ReplicaId, Route, Timestamp, config::ReplicaConfig, services::OrSet,
     wire::Status,
 };
-use chinwag_models::trace::{self, Conformance, Summary};
 use rustix::process::Signal;
 use std::{
     collections::BTreeSet,
@@ -77,25 +74,13 @@ impl Cluster {
         cluster
     }
 
-    /// Writes the configuration file of a replica that records a trace.
+    /// Writes the configuration file of a replica.
     pub fn configure(&self, id: u16, data_dir: &Path) {
-        let text = format!("id = {id}\ndata_dir = 'x'\ngossip_interval_ms = 20\nrecord = 'trace'");
+        let text = format!("id = {id}\ndata_dir = 'x'\ngossip_interval_ms = 20");
         let replica: ReplicaConfig = toml::from_str(&text).unwrap();
         let replica = ReplicaConfig { data_dir: data_dir.into(), ..replica };
         let config = Config { replica: Some(replica), ..self.as_seen_by(End::Replica(id)) };
         fs::write(self.path(&format!("rm{id}.toml")), toml_of(&config)).unwrap();
-    }
-
-    /// Restarts a replica without its recording, which computes a digest of the whole value in each step.
-    pub fn stop_recording(&mut self, id: u16) {
-        let path = self.path(&format!("rm{id}.toml"));
-        let text = fs::read_to_string(&path).unwrap();
-        let others: Vec<_> = text.lines().filter(|line| !line.starts_with("record =")).collect();
-        assert_eq!(others.len() + 1, text.lines().count(), "{text}");
-        fs::write(path, others.join("\n")).unwrap();
-        self.kill(id);
-        self.run(id, false);
-        self.wait_until_ready();
     }
 
     /// Returns the configuration with which a client or replica reaches the others through the network.
@@ -242,28 +227,13 @@ impl Cluster {
         (0..REPLICAS).map(|id| read_at(&mut client, id)).collect()
     }
 
-    /// Stops all replicas with SIGTERM or SIGINT. Their recording must be a complete execution of the model.
-    pub fn stop_and_check_trace(mut self) -> Summary {
+    /// Stops all replicas with SIGTERM or SIGINT. Each must end without an error.
+    pub fn stop(mut self) {
         for id in 0..REPLICAS {
             self.signal(id, [Signal::TERM, Signal::INT][usize::from(id) % 2]);
         }
         for id in 0..REPLICAS {
             assert_eq!(self.wait_for_end(id).code(), Some(0));
-        }
-        accepted(&self.path("trace"))
-    }
-}
-
-/// Checks that the recording in this directory is a complete execution of the model.
-pub fn accepted(trace: &Path) -> Summary {
-    match trace::check_directory(trace, &READY_MADE).unwrap() {
-        Conformance::Accepted(summary) => {
-            assert_eq!(summary.missing, Vec::<String>::new(), "parts of the trace are missing");
-            assert!(summary.quiescent && summary.forged_requests == 0, "{summary:?}");
-            summary
-        }
-        Conformance::Refused(refused) => {
-            panic!("the trace is no execution of the model: {refused}")
         }
     }
 }

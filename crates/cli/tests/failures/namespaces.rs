@@ -1,6 +1,6 @@
 //! Replicas with separate network stacks: see `namespaces.sh`.
 
-use super::cluster::{accepted, may};
+use super::cluster::may;
 use crate::common::processes::program;
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
@@ -29,7 +29,6 @@ fn replicas_partitioned_by_the_kernel_serve_and_converge() {
     let log = fs::read_to_string(directory.path().join("rm0.log")).unwrap();
     assert!(log.contains("cannot send to"), "{log}");
     assert!(log.contains("stopped, with"), "{log}");
-    accepted(&directory.path().join("trace"));
 }
 
 fn text(bytes: &[u8]) -> String {

@@ -43,7 +43,7 @@ fn ends_and_comes_back(limits: impl FnOnce(&Cluster) -> String, code: Option<i32
         cluster.run(0, false);
         progress.wait(&ALL, 5);
     });
-    cluster.stop_and_check_trace();
+    cluster.stop();
 }
 
 #[test]

@@ -79,7 +79,7 @@ impl<S: Service> Shared<S> {
         let serves = ServiceKind::Transcript;
         let level = DurabilityLevel::Fsync;
         let plan = Plan { seed: 0, settings, serves, level, operations: vec![], faults: vec![] };
-        let cluster = Cluster::new(&plan, None, false, None);
+        let cluster = Cluster::new(&plan, None, false);
         let sent = [(); 3].map(|()| vec![0; replicas.into()]);
         Self(Rc::new(RefCell::new(World { cluster, sent })))
     }

@@ -110,9 +110,9 @@ function draw() {
   drawHead();
   drawNews();
   $('parties').replaceChildren(...shown.parties.filter((party) => party.after).map(seen).map(card));
-  const messages = shown.messages ?? [];
+  const messages = shown.messages;
   const flying = messages.filter((one) => one.mark !== 'gone').length;
-  $('messages-count').textContent = shown.messages ? `${flying || 'none'}` : 'not recorded';
+  $('messages-count').textContent = `${flying || 'none'}`;
   $('messages').replaceChildren(...messages.map(message));
   drawSteps();
   drawPath();
