@@ -21,5 +21,4 @@ pub mod shard;
 pub mod store;
 pub mod system;
 pub mod test_cluster;
-pub mod trace;
 pub mod view;

@@ -13,4 +13,3 @@ mod engines;
 mod exported;
 mod histories;
 mod reductions;
-mod trace_checkers;
