@@ -34,7 +34,7 @@ spec:
           args:
             - |
               shard=$((JOB_COMPLETION_INDEX + 1))/8
-              check --deep --quiet --shard $shard --json /reports/check-$JOB_COMPLETION_INDEX.json
+              check --all --quiet --shard $shard --json /reports/check-$JOB_COMPLETION_INDEX.json
               simulate --seed 1 --seeds 100000 --threads 4 --shard $shard \
                 --json /reports/simulate-$JOB_COMPLETION_INDEX.json
           resources:

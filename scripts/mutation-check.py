@@ -62,13 +62,13 @@ pub fn is_on(id: usize) -> bool { reach(id); ACTIVE.load(Relaxed) == id }
 
 JUDGE = """//! Searches the models on standard input, each with its bound, up to the first violation.
 use chinwag::{protocol::rules::STANDARD, switch};
-use chinwag_models::{catalogue::CATALOGUE, engine::{Options, Tables}, model::ExpectedVerdict, pairs::PAIRS};
+use chinwag_models::{catalogue::CATALOGUE, engine::{Options, Tables}, model::{ExpectedVerdict, Tier}, pairs::PAIRS};
 use chinwag_models::{node::DriverMutation, system::{System, search}};
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 #[path = "../tests/changes.rs"]
 mod walks;
 fn main() {
-    let all = || CATALOGUE.iter().chain(PAIRS.iter()).filter(|m| !m.deep && m.expected == ExpectedVerdict::Holds);
+    let all = || CATALOGUE.iter().chain(PAIRS.iter()).filter(|m| m.tier() != Tier::All && m.expected == ExpectedVerdict::Holds);
     let Some(mutant) = std::env::args().nth(1) else {
         for m in all() { println!("{} {}", m.name, m.states_max.unwrap_or(0)); }
         return;

@@ -14,7 +14,7 @@ mod readers;
 mod store;
 
 use crate::{
-    model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, ServiceKind},
+    model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, ServiceKind, Tier},
     node::UNLIMITED,
 };
 
@@ -252,7 +252,7 @@ pub const CATALOGUE: &[Model] = &[
         links: Links::Only(&[(0, 1), (1, 2), (2, 0), (0, 2)]),
         records_per_gossip_max: 1,
         network: NetworkModel::DuplicatesAll,
-        deep: true,
+        fixed_tier: Some(Tier::All),
         expected_size: (7_264_279, 41),
         ..DEFAULTS
     },
@@ -436,7 +436,7 @@ pub const CATALOGUE: &[Model] = &[
         scripts: &["uq", "q", "q"],
         network: NetworkModel::DuplicatesToSameReplica,
         crashes: &[1],
-        deep: true,
+        fixed_tier: Some(Tier::All),
         expected_size: (13_987_666, 27),
         ..DEFAULTS
     },
@@ -447,7 +447,7 @@ pub const CATALOGUE: &[Model] = &[
         scripts: &["uu"],
         network: NetworkModel::DuplicatesToSameReplica,
         tracks_late_duplicates: true,
-        deep: true,
+        fixed_tier: Some(Tier::All),
         expected_size: (16_621_753, 37),
         ..DEFAULTS
     },
@@ -458,7 +458,7 @@ pub const CATALOGUE: &[Model] = &[
         scripts: &["u", "q"],
         network: NetworkModel::CountsCopies,
         copies: 2,
-        deep: true,
+        fixed_tier: Some(Tier::All),
         expected_size: (112_473_569, 38),
         ..DEFAULTS
     },
@@ -470,7 +470,7 @@ pub const CATALOGUE: &[Model] = &[
         network: NetworkModel::CountsCopies,
         copies: 2,
         crashes: &[1],
-        deep: true,
+        fixed_tier: Some(Tier::All),
         expected_size: (184_003_774, 43),
         ..DEFAULTS
     },

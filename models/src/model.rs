@@ -75,6 +75,34 @@ pub enum ExpectedVerdict {
     Violated(&'static str),
 }
 
+/// Models with more states than this are in the tier [`Tier::Deep`].
+pub const SMALL_STATES_MAX: u64 = 200_000;
+
+/// The command that searches a model. Each of the first three includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tier {
+    /// `check`: the small models, and the pairs whose search is exhaustive.
+    Default,
+    /// `check --deep`: models that take seconds, or up to a minute.
+    Deep,
+    /// `check --all`: models that take minutes and gigabytes.
+    All,
+    /// `check random`: the pairs of which only the first states are searched.
+    Sampled,
+}
+
+impl Tier {
+    /// Returns the printed name.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Default => "default",
+            Self::Deep => "deep",
+            Self::All => "all",
+            Self::Sampled => "sampled",
+        }
+    }
+}
+
 /// A group of models, which share one line in the output of `check`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Family {
@@ -201,7 +229,7 @@ pub struct Model {
     /// Whether the properties of nodes and pairs are also judged where a run without further faults ends.
     /// Nodes remember violated step properties, so these are judged for the whole run.
     pub final_invariants: bool,
-    /// The number of states after which the search ends as expected, for a generated model.
+    /// The number of states after which the search ends, for a generated model.
     pub states_max: Option<u64>,
     /// Do clients keep their histories, for the testers that look at nothing else?
     pub histories: bool,
@@ -209,8 +237,8 @@ pub struct Model {
     pub tracks_late_duplicates: bool,
     /// Reduction: replies that are waited for arrive at once.
     pub eager: bool,
-    /// Whether only `--deep` verifies the model.
-    pub deep: bool,
+    /// The tier, if it does not follow from the expected number of states.
+    pub fixed_tier: Option<Tier>,
     /// The expected result.
     pub expected: ExpectedVerdict,
     /// Unique states and depth of the complete search.
@@ -258,12 +286,22 @@ pub const DEFAULTS: Model = Model {
     histories: false,
     tracks_late_duplicates: false,
     eager: false,
-    deep: false,
+    fixed_tier: None,
     expected: ExpectedVerdict::Holds,
     expected_size: (0, 0),
 };
 
 impl Model {
+    /// Returns the tier of the model.
+    pub fn tier(&self) -> Tier {
+        self.fixed_tier.unwrap_or(if self.is_small() { Tier::Default } else { Tier::Deep })
+    }
+
+    /// Returns whether the model is expected to have at most [`SMALL_STATES_MAX`] states.
+    pub fn is_small(&self) -> bool {
+        self.expected_size.0 <= SMALL_STATES_MAX
+    }
+
     /// Returns the family of the model.
     pub fn family(&self) -> Family {
         let is_observed = self.subscribers

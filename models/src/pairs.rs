@@ -4,7 +4,9 @@
 //! by hand, and are larger.
 
 use crate::changes::{ChangeRequest, GroupChange};
-use crate::model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, Restart, ServiceKind};
+use crate::model::{
+    DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, Restart, ServiceKind, Tier,
+};
 use std::sync::LazyLock;
 
 /// The search of a pair ends after about this number of states, which are those nearest to the start. Each
@@ -13,6 +15,10 @@ pub const PAIR_STATES_MAX: u64 = 2_000;
 
 /// The number of searched states in a pair with a join, whose runs to the end are much longer.
 pub const JOIN_PAIR_STATES_MAX: u64 = 200;
+
+/// The pairs whose search ends before its bound. The line `a: b c` stands for `a+b` and `a+c`.
+/// `check --print-expected` prints this text.
+const EXHAUSTIVE: &str = include_str!("exhaustive_pairs.txt");
 
 /// One way in which a model can differ from two replicas without faults.
 #[derive(Clone, Copy, Debug)]
@@ -163,6 +169,11 @@ fn pairs() -> impl Iterator<Item = (&'static Feature, &'static Feature)> {
     (1..).zip(FEATURES).flat_map(|(next, a)| FEATURES[next..].iter().map(move |b| (a, b)))
 }
 
+fn is_exhaustive(a: &Feature, b: &Feature) -> bool {
+    let partners = EXHAUSTIVE.lines().find_map(|line| line.strip_prefix(a.name)?.strip_prefix(':'));
+    partners.is_some_and(|partners| partners.split_whitespace().any(|name| name == b.name))
+}
+
 fn combine(a: &Feature, b: &Feature) -> Result<Model, &'static str> {
     if let Some(reason) = conflict(&[a.name, b.name]) {
         return Err(reason);
@@ -171,6 +182,7 @@ fn combine(a: &Feature, b: &Feature) -> Result<Model, &'static str> {
         name: format!("{}+{}", a.name, b.name).leak(),
         purpose: "a pair of features",
         states_max: Some(PAIR_STATES_MAX),
+        fixed_tier: Some(if is_exhaustive(a, b) { Tier::Default } else { Tier::Sampled }),
         ..DEFAULTS
     };
     a.add_to(&mut model);
@@ -235,6 +247,14 @@ mod tests {
 
         assert_eq!(PAIRS.len() + left_out().count(), count);
         assert!(left_out().count() < count / 8);
+    }
+
+    #[test]
+    fn only_exhaustive_pairs_are_in_the_default_tier() {
+        let tier = |name| PAIRS.iter().find(|model| model.name == name).unwrap().tier();
+
+        assert_eq!(tier("query+one-replica"), Tier::Default);
+        assert_eq!(tier("causal+duplicates"), Tier::Sampled);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Serves simple pages: the metrics and health of a replica, `chinwag cluster --watch`, and the explorer.
+//! Serves simple pages: the metrics and health of a replica, and `chinwag cluster --watch`.
 //!
 //! Each connection carries one request. When [`CONNECTIONS_MAX`] connections are open, the next one closes
 //! the oldest of the address that has the most. So a probe never waits for idle or slow clients.

@@ -2,7 +2,7 @@
 
 use crate::numbers::{parse_number, parse_positive, parse_seconds, parse_size, parse_threads};
 use chinwag_history::formats::Format;
-use chinwag_models::shard::Shard;
+use chinwag_models::{model::Tier, shard::Shard};
 use clap::{
     ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
     error::{ContextKind, ErrorKind},
@@ -17,7 +17,7 @@ use std::{
 const EXAMPLES: &str = "\
 Examples:
   check
-      verify all models that take seconds
+      verify the small models
   check --model MODEL --mutant \"answers too early\"
       one model with a seeded bug
   check history FILE
@@ -53,7 +53,7 @@ pub struct Cli {
     pub command: Option<Command>,
     /// List models, properties and seeded bugs
     #[arg(long, conflicts_with_all = [
-        "models", "deep", "print_expected", "json", "report", "threads", "timeout", "memory_limit",
+        "models", "deep", "all", "print_expected", "json", "report", "threads", "timeout", "memory_limit",
         "trace_dir", "quiet", "ascii", "width", "verbose", "engine", "Custom",
     ])]
     pub list: bool,
@@ -67,9 +67,12 @@ pub struct Cli {
     /// Run the models on the whole protocol, with every order of its messages
     #[arg(long, conflicts_with = "list")]
     pub protocol: bool,
-    /// Verify the large models too: minutes and gigabytes
+    /// Verify the large models too: about a minute more
     #[arg(long)]
     pub deep: bool,
+    /// Verify the largest models too: minutes and gigabytes
+    #[arg(long)]
+    pub all: bool,
     /// Print a line for each model, and the reachability checks
     #[arg(long, short)]
     pub verbose: bool,
@@ -82,7 +85,7 @@ pub struct Cli {
     /// Verify only a share of the models, to split the work over machines; see `check merge`
     #[arg(long, value_name = "I/N")]
     pub shard: Option<Shard>,
-    /// Print the numbers of states for the catalogue
+    /// Print the numbers of states for the catalogue, and the exhaustive pairs
     #[arg(long = "print-expected")]
     pub print_expected: bool,
     /// Options of several commands.
@@ -105,7 +108,7 @@ pub enum Engine {
 /// Options that define a model.
 #[derive(Args, Debug, Default, PartialEq, Eq)]
 #[command(next_help_heading = "Verify a model of your own")]
-#[group(conflicts_with_all = ["models", "deep"])]
+#[group(conflicts_with_all = ["models", "deep", "all"])]
 pub struct Custom {
     /// For each client, such as uq,f: u update, i independent, f forced, m immediate, q query,
     /// a asynchronous query, t0 tell client 0, w wait until told [default: uq]
@@ -128,7 +131,7 @@ pub struct Custom {
 /// Options of several commands. [`IGNORED`] lists where each has no effect.
 #[derive(Args, Debug)]
 pub struct Common {
-    /// Threads of a search; 0: one per processor
+    /// Threads that search; 0: one per processor
     #[arg(long, global = true, default_value_t = 0, value_name = "N", value_parser = parse_threads)]
     pub threads: usize,
     /// Stop after this time
@@ -208,7 +211,7 @@ pub enum Command {
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
     },
-    /// Walk through a model at random and check each state
+    /// Walk through a model at random, or sample the large pairs of features
     #[command(allow_negative_numbers = true)]
     Random(WalkArgs),
     /// Click through the states of a model or a run in a browser
@@ -293,22 +296,22 @@ pub enum ConsistencyArg {
 /// A random walk.
 #[derive(Args, Debug)]
 pub struct WalkArgs {
-    /// The model
-    pub model: String,
+    /// The model; otherwise the first states of each pair that is too large for `check` are searched
+    pub model: Option<String>,
     /// Enable this seeded bug
     #[arg(long, value_name = "BUG")]
     pub mutant: Option<String>,
     /// Repeat the walks of this seed; otherwise a new one is chosen and printed
-    #[arg(long, value_parser = parse_number::<u64>)]
+    #[arg(long, value_parser = parse_number::<u64>, requires = "model")]
     pub seed: Option<u64>,
     /// Steps of each walk
-    #[arg(long, default_value_t = 200, value_parser = parse_positive::<usize>)]
+    #[arg(long, default_value_t = 200, value_parser = parse_positive::<usize>, requires = "model")]
     pub steps: usize,
     /// Number of walks
-    #[arg(long, default_value_t = 1000, value_parser = parse_positive::<u64>)]
+    #[arg(long, default_value_t = 1000, value_parser = parse_positive::<u64>, requires = "model")]
     pub walks: u64,
     /// Show the last walk even if it violates nothing
-    #[arg(long)]
+    #[arg(long, requires = "model")]
     pub show: bool,
 }
 
@@ -379,6 +382,21 @@ impl Cli {
         })
     }
 
+    /// Returns the tier that the command line selects, unless it names or defines models.
+    pub fn tier(&self) -> Option<Tier> {
+        if !self.models.is_empty() || self.custom != Custom::default() {
+            None
+        } else if matches!(self.command, Some(Command::Random(_))) {
+            Some(Tier::Sampled)
+        } else if self.all {
+            Some(Tier::All)
+        } else if self.deep {
+            Some(Tier::Deep)
+        } else {
+            Some(Tier::Default)
+        }
+    }
+
     /// A combination of options that has no effect, or a file that cannot be written in the end.
     pub fn usage_error(&self) -> Option<String> {
         let options = [
@@ -387,6 +405,7 @@ impl Cli {
             ("--updates", self.updates.is_some()),
             ("--protocol", self.protocol),
             ("--deep", self.deep),
+            ("--all", self.all),
             ("--verbose", self.verbose),
             ("--engine", self.engine.is_some()),
             ("an option that defines a model", self.custom != Custom::default()),

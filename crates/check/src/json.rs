@@ -83,7 +83,7 @@ fn model(one: &ModelResult) -> Value {
         "name": one.model.name,
         "purpose": one.model.purpose,
         "family": one.model.family().name(),
-        "deep": one.model.deep,
+        "tier": one.model.tier().name(),
         "bounded": one.is_bounded(),
         "expected": expected,
         "refutes": refutes,

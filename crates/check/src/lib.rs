@@ -140,7 +140,7 @@ fn command(cli: &Cli, console: &Console) -> CommandResult {
     let common = &cli.common;
     match &cli.command {
         None if cli.list => list::list(console, common),
-        None => verify::verify(cli, console),
+        None => verify::verify(cli, cli.mutant.as_deref(), console),
         Some(Command::Mutants { name: None, states_max, keep_going }) => {
             let limits = SearchLimits { keep_going: *keep_going, states_max: Some(*states_max) };
             mutants::all(limits, common, console)
@@ -153,7 +153,10 @@ fn command(cli: &Cli, console: &Console) -> CommandResult {
         Some(Command::Conformance { directory }) => trace::trace(directory, common, console),
         Some(Command::Scenario(args)) => scenario::scenarios(args, common, console),
         Some(Command::Merge { files }) => merge::merge(files, common, console),
-        Some(Command::Random(walk)) => walk::walk(walk, common, console),
+        Some(Command::Random(args)) => match &args.model {
+            Some(model) => walk::walk(model, args, common, console),
+            None => verify::verify(cli, args.mutant.as_deref(), console),
+        },
         Some(Command::Explore(args)) => explore::explore(args, common, console),
     }
 }

@@ -8,7 +8,7 @@ use crate::{
 };
 use chinwag_models::{
     explain,
-    model::{ExpectedVerdict, Family},
+    model::{ExpectedVerdict, Family, Tier},
     mutants::{BUGS, Bug, Expected, Mutant},
     pairs::{self, FEATURES, PAIRS},
     properties::{Kind, PROPERTIES, invariants},
@@ -20,8 +20,12 @@ use std::collections::BTreeMap;
 pub fn list(console: &Console, _: &Common) -> CommandResult {
     console.print_line(&console.style(Style::Bold, "Models"));
     for model in subject().models.iter().filter(|model| model.family() != Family::Pairs) {
-        let deep = if model.deep { " (deep)" } else { "" };
-        console.print_line(&format!("  {}{deep}: {}", model.name, model.purpose));
+        let option = match model.tier() {
+            Tier::Default | Tier::Sampled => "",
+            Tier::Deep => " (--deep)",
+            Tier::All => " (--all)",
+        };
+        console.print_line(&format!("  {}{option}: {}", model.name, model.purpose));
         console.print_line(&format!("      {}", explain::describe_bounds(model, None)));
         if let ExpectedVerdict::Violated(property_name) = model.expected {
             console.print_line(&format!("      refutes: {property_name}"));

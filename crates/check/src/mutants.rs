@@ -64,15 +64,20 @@ pub fn all(limits: SearchLimits, common: &Common, console: &Console) -> CommandR
     let runner = SearchRunner::new(common);
     matrix::heading(console);
     let mut all = Vec::new();
-    let mut written = 0;
-    for mutant in MUTANTS.iter() {
-        let one = run_mutant(&runner, mutant, limits);
-        matrix::line(console, &one);
-        if common.trace_dir.is_some() {
-            written += trace(&runner, &one, common)?;
-        }
-        all.push(one);
-    }
+    let mut traces = Vec::new();
+    let mutants: Vec<_> = MUTANTS.iter().collect();
+    runner.side_by_side(
+        &mutants,
+        |runner, mutant| run_mutant(runner, mutant, limits),
+        |one| {
+            matrix::line(console, &one);
+            if common.trace_dir.is_some() {
+                traces.push(trace(&runner, &one, common));
+            }
+            all.push(one);
+        },
+    );
+    let written = traces.into_iter().sum::<Result<usize, CliError>>()?;
     if let Some(dir) = &common.trace_dir {
         console.print_line(&format!("\nwrote {} to {}", plural(written, "file"), dir.display()));
     }
@@ -203,7 +208,7 @@ fn expect_killed(
 
 /// Checks that no property finds the bug in any small model that is expected to hold.
 fn expect_survival(runner: &SearchRunner, mut one: MutantResult) -> MutantResult {
-    let small = |m: &&Model| !m.deep && m.expected_size.0 <= SURVIVAL_STATES_MAX;
+    let small = |m: &&Model| m.expected_size.0 <= SURVIVAL_STATES_MAX;
     for model in CATALOGUE.iter().filter(small).filter(|m| m.expected == ExpectedVerdict::Holds) {
         let tables = runner::tables(model, Some(one.mutant));
         let limits = SearchLimits { keep_going: false, states_max: Some(2 * SURVIVAL_STATES_MAX) };

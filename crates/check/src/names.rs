@@ -12,6 +12,35 @@ use chinwag_models::{
 
 /// The model of this name.
 pub fn model(name: &str) -> Result<&'static Model, CliError> {
+    if let Some(spec) = name.strip_prefix("cand") {
+        // TEMP
+        use chinwag_models::{changes::*, model::*};
+        let d: Vec<usize> = spec.bytes().map(|b| (b - b'0') as usize).collect();
+        let mut r = vec![GroupChange::Leave(d[0] as u16).at(d[1] as u16)];
+        if d[2] > 0 {
+            r.push(GroupChange::Renew.at(0));
+        }
+        let mut c = Changes::NONE.and(&r);
+        if d[2] > 1 {
+            c.trims = &[0];
+        }
+        let rep: [&'static [(u16, u16)]; 5] =
+            [&[(1, 0)], &[(0, 1)], &[(1, 0), (0, 1)], &[], &[(0, 1)]];
+        c.repairs = rep[d[3]];
+        c.early_gossip = (d[4] < 4).then(|| rep[d[4]]);
+        c.prompt_votes = d[5] > 0;
+        let s: [&'static [&'static str]; 4] = [&[""], &["u"], &["uq"], &["u", "u"]];
+        let h = [ReplicaChoice::Any, ReplicaChoice::Home(&[0, 1]), ReplicaChoice::Home(&[1, 0])];
+        return Ok(Box::leak(Box::new(Model {
+            name: name.to_owned().leak(),
+            changes: c,
+            scripts: s[d[6]],
+            replica_choice: h[d[7]],
+            states_max: [Some(200), None][d[8]],
+            fixed_tier: Some(Tier::Sampled),
+            ..DEFAULTS
+        })));
+    }
     let models = subject().models;
     let found = models.iter().find(|model| model.name == name).or_else(|| catalogue::find(name));
     // Hundreds of pairs contain each part of a name.

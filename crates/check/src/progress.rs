@@ -56,6 +56,16 @@ impl ProgressLine {
             p.seconds
         ));
     }
+
+    /// Shows how many of several searches have ended.
+    pub fn count(&self, ended: usize, total: usize) {
+        self.bar.set_message(format!("{}  {ended} of {total}", self.name));
+    }
+
+    /// Hides the line while `print` runs.
+    pub fn suspend(&self, print: impl FnOnce()) {
+        self.bar.suspend(print);
+    }
 }
 
 impl Drop for ProgressLine {

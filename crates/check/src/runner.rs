@@ -1,4 +1,4 @@
-//! Runs one search within the remaining bounds, and survives a panic in it.
+//! Runs searches within the remaining bounds, alone or side by side, and survives a panic in one.
 
 use crate::{
     cli::Common,
@@ -13,9 +13,15 @@ use chinwag_models::{
     system::{System, search, shortest},
 };
 use std::{
+    collections::BTreeMap,
     fs,
     panic::{self, AssertUnwindSafe},
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+        mpsc,
+    },
+    thread,
     time::{Duration, Instant},
 };
 
@@ -70,7 +76,10 @@ impl SearchRunner {
         let started = Instant::now();
         let timeout = common.timeout.and_then(|s| Duration::try_from_secs_f64(s.max(0.0)).ok());
         SearchRunner {
-            threads: common.threads,
+            threads: match common.threads {
+                0 => thread::available_parallelism().map_or(1, |n| n.get()),
+                n => n,
+            },
             quiet: common.quiet,
             started,
             deadline: timeout.map(|timeout| started + timeout),
@@ -86,6 +95,62 @@ impl SearchRunner {
     /// Returns the seconds since the start.
     pub fn seconds(&self) -> f64 {
         self.started.elapsed().as_secs_f64()
+    }
+
+    /// Returns the number of threads that search.
+    pub fn threads(&self) -> usize {
+        self.threads
+    }
+
+    /// Runs `work` for each item on one thread, and passes the results to `on_result` in the order of the
+    /// items. A single item gets all threads.
+    ///
+    /// The limit on memory applies to the process, so the searches share it.
+    pub fn side_by_side<T: Sync, R: Send>(
+        &self,
+        items: &[T],
+        work: impl Fn(&SearchRunner, &T) -> R + Sync,
+        mut on_result: impl FnMut(R),
+    ) {
+        if let [item] = items {
+            return on_result(work(self, item));
+        }
+        let single = &SearchRunner { threads: 1, quiet: true, ..self.clone() };
+        let line = ProgressLine::begin("searching", self.quiet);
+        let next = &AtomicUsize::new(0);
+        let work = &work;
+        let (sender, results) = mpsc::channel();
+        thread::scope(|scope| {
+            for _ in 0..self.threads.min(items.len()) {
+                let sender = sender.clone();
+                scope.spawn(move || {
+                    loop {
+                        let place = next.fetch_add(1, Relaxed);
+                        let Some(item) = items.get(place) else { return };
+                        if sender.send((place, work(single, item))).is_err() {
+                            return;
+                        }
+                    }
+                });
+            }
+            drop(sender);
+            let mut early = BTreeMap::new();
+            let mut passed = 0;
+            for (place, result) in results {
+                early.insert(place, result);
+                while let Some(result) = early.remove(&passed) {
+                    line.suspend(|| on_result(result));
+                    passed += 1;
+                }
+                line.count(passed + early.len(), items.len());
+            }
+        });
+    }
+
+    /// Searches a generated model up to its bound, only to count its states. No run is followed to its end.
+    pub fn count_states(&self, model: &Model) -> Result<Report, Panicked> {
+        let options = Options { threads: 1, keep_going: true, ..self.options(model.states_max) };
+        catch_panic(|| search(&tables(model, None), &options, &mut |_| {}))
     }
 
     /// Searches a system.

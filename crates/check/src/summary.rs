@@ -11,11 +11,10 @@ use crate::{
     verify::ModelResult,
 };
 use chinwag_models::{
-    changes::Changes,
     engine::{Expectation, Report},
-    model::{ExpectedVerdict, Family, Model},
+    model::{ExpectedVerdict, Model, Tier},
     mutants::Mutant,
-    pairs::{self, JOIN_PAIR_STATES_MAX, PAIR_STATES_MAX, PAIRS},
+    pairs::{self, JOIN_PAIR_STATES_MAX, PAIR_STATES_MAX},
     properties::{Kind, PROPERTIES},
 };
 
@@ -302,13 +301,8 @@ fn as_expected(all: &[ModelResult]) -> String {
              there.",
             plural(bounded, "generated model"),
             count(PAIR_STATES_MAX),
-count(JOIN_PAIR_STATES_MAX)
+            count(JOIN_PAIR_STATES_MAX)
         ));
-    }
-    let generated = all.iter().filter(|one| one.model.family() == Family::Pairs).count();
-    if generated > 0 && generated == PAIRS.len() {
-        let left_out = plural(pairs::left_out().count(), "pair");
-        sentences.push(format!("There is no model for {left_out} of features (check --list)."));
     }
     if refuted > 0 {
         let models = plural(refuted, "model");
@@ -316,44 +310,75 @@ count(JOIN_PAIR_STATES_MAX)
     }
     sentences.push(
         "From each state, one run without further faults was followed to its end, and judged there. \
-         The requests, retries and crashes of a model are limited (check --list), the order and delay \
-         of messages are not. This says nothing about larger clusters or more requests."
+         Requests, retries and crashes are limited, so this says nothing about larger clusters or more \
+         requests."
             .to_owned(),
     );
-    let split = all.iter().filter(|one| !one.model.constants().connected).count();
-    if split > 0 {
-        sentences.push(format!(
-            "In {}, a replica stays cut off or down, so the convergence of all replicas is not judged.",
-            plural(split, "model")
-        ));
-    }
-    let late = all.iter().filter(|one| one.model.late_gossip).count();
-    if late > 0 {
-        let models = plural(late, "model");
-        sentences.push(format!("In {models}, timers send gossip only after the last fault."));
-    }
-    let is_bounded = |changes: Changes| changes.early_gossip.is_some() || changes.prompt_votes;
-    let changing = all.iter().filter(|one| is_bounded(one.model.changes)).count();
-    if changing > 0 {
-        let models = plural(changing, "model");
-        sentences.push(format!(
-            "In {models} with changes of the members, early gossip uses only some links, or \
-             votes arrive at once."
-        ));
-    }
-    let outages = all.iter().filter(|one| !one.model.outage.is_empty()).count();
-    if outages > 0 {
-        let models = plural(outages, "model");
-        sentences.push(format!(
-            "In {models} with a stopped replica, its successors decline an immediate update at once."
-        ));
-    }
-    let eager = all.iter().filter(|one| one.model.eager).count();
-    if eager > 0 {
-        sentences.push(format!(
-            "In {}, replies arrive at once. Tests compare this reduction with complete searches.",
-            plural(eager, "model")
-        ));
+    let bounds = FURTHER_BOUNDS.iter().filter_map(|bound| {
+        let models = all.iter().filter(|one| (bound.applies)(one.model)).count();
+        (models > 0).then(|| format!("in {}, {}", plural(models, "model"), bound.words))
+    });
+    let bounds: Vec<_> = bounds.collect();
+    if !bounds.is_empty() {
+        sentences.push(format!("Further bounds (check --list): {}.", bounds.join("; ")));
     }
     sentences.join(" ")
+}
+
+/// A bound or a reduction that only some models have.
+struct Bound {
+    applies: fn(&Model) -> bool,
+    words: &'static str,
+}
+
+const FURTHER_BOUNDS: [Bound; 5] = [
+    Bound {
+        applies: |model| !model.constants().connected,
+        words: "a replica stays cut off or down, so convergence is not judged",
+    },
+    Bound {
+        applies: |model| model.late_gossip,
+        words: "timers send gossip only after the last fault",
+    },
+    Bound {
+        applies: |model| model.changes.early_gossip.is_some() || model.changes.prompt_votes,
+        words: "early gossip uses only some links, or votes arrive at once",
+    },
+    Bound {
+        applies: |model| !model.outage.is_empty(),
+        words: "a new leader declines an immediate update at once",
+    },
+    Bound { applies: |model| model.eager, words: "replies arrive at once" },
+];
+
+/// Names the properties and situations that the default tier does not exercise, if there are any.
+pub fn not_exercised(all: &[ModelResult]) -> Option<String> {
+    let Vacuous { unseen, untested } = Vacuous::find(all);
+    let mut sentences = Vec::new();
+    if !untested.is_empty() {
+        sentences.push(format!("Not tested without --deep: {}.", untested.join("; ")));
+    }
+    if !unseen.is_empty() {
+        sentences.push(format!("Not reached without --deep: {}.", unseen.join("; ")));
+    }
+    (!sentences.is_empty()).then(|| sentences.join(" "))
+}
+
+/// Names the models that a run of this tier leaves out, and the commands that search them.
+pub fn left_out(tier: Tier) -> Option<String> {
+    if tier == Tier::Sampled {
+        return None;
+    }
+    let number = |tier| subject().models.iter().filter(|model| model.tier() == tier).count();
+    let mut parts = Vec::new();
+    if tier < Tier::Deep {
+        parts.push(format!("{} (--deep)", plural(number(Tier::Deep), "large model")));
+    }
+    if tier < Tier::All {
+        parts.push(format!("the {} largest models (--all)", number(Tier::All)));
+    }
+    let sampled = number(Tier::Sampled);
+    parts.push(format!("{sampled} pairs of features that can only be sampled (check random)"));
+    parts.push(format!("and {} pairs without a model (check --list)", pairs::left_out().count()));
+    Some(format!("Left out: {}.", parts.join(", ")))
 }

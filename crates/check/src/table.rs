@@ -1,9 +1,9 @@
 //! The table of results, with one line for each model or for each family of models.
 
 use crate::{
-    cli::Cli,
     console::{Console, Style, count, plural, seconds},
     progress,
+    runner::SearchRunner,
     subject::subject,
     verify::ModelResult,
 };
@@ -12,6 +12,7 @@ use chinwag_models::{
     engine::{End, Report},
     model::{ExpectedVerdict, Model},
     mutants::Mutant,
+    pairs::{FEATURES, PAIRS},
 };
 
 /// Prints the names of the columns.
@@ -19,13 +20,9 @@ pub fn heading(
     console: &Console,
     models: &[&'static Model],
     mutant: Option<&Mutant>,
-    cli: &Cli,
+    threads: usize,
     is_brief: bool,
 ) {
-    let threads = match cli.common.threads {
-        0 => std::thread::available_parallelism().map_or(1, |n| n.get()),
-        n => n,
-    };
     console.print_line(&format!(
         "chinwag {}: {}, {}{}",
         env!("CARGO_PKG_VERSION"),
@@ -199,6 +196,33 @@ pub fn print_expected_sizes(console: &Console, all: &[ModelResult]) {
             )),
             None => console
                 .print_line(&format!("        name: \"{}\",  // not exhaustive", one.model.name)),
+        }
+    }
+}
+
+/// Counts the states of all pairs, and prints the text of `models/src/exhaustive_pairs.txt`.
+pub fn print_exhaustive_pairs(console: &Console, runner: &SearchRunner) {
+    let mut exhaustive = Vec::new();
+    let mut is_complete = true;
+    let search = |runner: &SearchRunner, model: &Model| {
+        (model.name, runner.count_states(model).map(|report| report.end))
+    };
+    runner.side_by_side(&PAIRS, search, |(name, end)| match end {
+        Ok(End::Exhaustive) => exhaustive.extend(name.split_once('+')),
+        Ok(End::States) => {}
+        _ => is_complete = false,
+    });
+    console.print_line("");
+    if !is_complete {
+        return console
+            .warn("the exhaustive pairs are unknown, because a search failed or met a limit");
+    }
+    console.print_line("models/src/exhaustive_pairs.txt:");
+    for feature in FEATURES {
+        let pairs = exhaustive.iter().filter(|(first, _)| *first == feature.name);
+        let partners: Vec<_> = pairs.map(|(_, second)| *second).collect();
+        if !partners.is_empty() {
+            console.print_line(&format!("{}: {}", feature.name, partners.join(" ")));
         }
     }
 }

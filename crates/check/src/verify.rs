@@ -13,7 +13,7 @@ use crate::{
 };
 use chinwag_models::{
     engine::{End, Finding, Report},
-    model::{ExpectedVerdict, Family, Model},
+    model::{ExpectedVerdict, Family, Model, Tier},
     mutants::Mutant,
     reachability::required_witnesses,
     render::Run,
@@ -62,9 +62,9 @@ impl ModelResult {
 }
 
 /// Verifies the models that the command line selects.
-pub fn verify(cli: &Cli, console: &Console) -> CommandResult {
+pub fn verify(cli: &Cli, mutant: Option<&str>, console: &Console) -> CommandResult {
     let chosen = chosen(cli)?;
-    let mutant = names::optional_mutant(cli.mutant.as_deref())?;
+    let mutant = names::optional_mutant(mutant)?;
     let work = work(&chosen, mutant);
     let shard = cli.shard.unwrap_or(Shard::ALL);
     let models = (0..).zip(chosen).filter(|(place, _)| shard.contains(*place));
@@ -73,22 +73,29 @@ pub fn verify(cli: &Cli, console: &Console) -> CommandResult {
         return with_stateright::verify(&models, mutant, cli, console);
     }
     let runner = SearchRunner::new(&cli.common);
-    let is_whole = cli.models.is_empty() && cli.custom == Custom::default();
+    let is_whole = cli.tier().is_some();
     let is_brief = is_whole && !cli.verbose && !subject().is_user_service;
-    table::heading(console, &models, mutant, cli, is_brief);
+    table::heading(console, &models, mutant, runner.threads(), is_brief);
     let mut all: Vec<ModelResult> = Vec::new();
-    for family in models.chunk_by(|a, b| a.family() == b.family()) {
-        let first = all.len();
-        for model in family {
-            let one = verify_model(&runner, model, mutant);
-            if !is_brief {
-                table::line(console, &one);
-            }
-            all.push(one);
+    let mut family_start = 0;
+    let mut on_result = |one: ModelResult| {
+        let family = one.model.family();
+        if !is_brief {
+            table::line(console, &one);
         }
-        if is_brief {
-            table::family_line(console, &all[first..]);
+        all.push(one);
+        if is_brief && models.get(all.len()).is_none_or(|next| next.family() != family) {
+            table::family_line(console, &all[family_start..]);
+            family_start = all.len();
         }
+    };
+    // The levels of a small model are too narrow for several threads. A large model runs alone.
+    for group in models.chunk_by(|a, b| a.is_small() && b.is_small()) {
+        runner.side_by_side(
+            group,
+            |runner, model| verify_model(runner, model, mutant),
+            &mut on_result,
+        );
     }
     let mut shown = Vec::new();
     // One mistake usually shows in hundreds of pairs.
@@ -98,15 +105,27 @@ pub fn verify(cli: &Cli, console: &Console) -> CommandResult {
     for one in all.iter().filter(|one| !is_pair(one)).chain(pairs) {
         shown.extend(counterexamples(cli, console, &runner, one, mutant)?);
     }
-    let must_reach = is_whole && mutant.is_none() && !subject().is_user_service;
-    // The test for vacuity needs all models, without a bug.
+    // The test for vacuity needs the large models too, without a bug.
+    let has_large_models = matches!(cli.tier(), Some(Tier::Deep | Tier::All));
+    let must_reach = has_large_models && mutant.is_none() && !subject().is_user_service;
     let vacuous =
         if must_reach && shard == Shard::ALL { Vacuous::find(&all) } else { Vacuous::default() };
     let exit = overall(&all, &vacuous);
-    let verdict = summary::verdict(&all, &vacuous, mutant, exit);
+    let mut verdict = summary::verdict(&all, &vacuous, mutant, exit);
+    if let Some(tier) = cli.tier()
+        && exit == Exit::AsExpected
+    {
+        if tier == Tier::Default && shard == Shard::ALL && mutant.is_none() {
+            verdict.paragraphs.extend(summary::not_exercised(&all));
+        }
+        verdict.paragraphs.extend(summary::left_out(tier));
+    }
     summary::summary(console, &runner, &all, &vacuous, cli, is_brief, &verdict);
     if cli.print_expected {
         table::print_expected_sizes(console, &all);
+        if all.iter().any(|one| is_pair(&one)) {
+            table::print_exhaustive_pairs(console, &runner);
+        }
     }
     let words = || report::verified(&cli.common, &runner, &all, &vacuous, &shown, &verdict);
     report::write(&cli.common, report::VERIFIED, words)?;
@@ -139,12 +158,16 @@ fn chosen(cli: &Cli) -> Result<Vec<&'static Model>, CliError> {
     if cli.custom != Custom::default() {
         return Ok(vec![custom::model(&cli.custom)?]);
     }
-    if !cli.models.is_empty() {
+    let Some(tier) = cli.tier() else {
         let named =
             cli.models.iter().enumerate().filter(|(at, name)| !cli.models[..*at].contains(name));
         return named.map(|(_, name)| names::model(name)).collect();
-    }
-    let mut all: Vec<_> = subject().models.iter().filter(|model| cli.deep || !model.deep).collect();
+    };
+    let is_chosen = |model: &&Model| match tier {
+        Tier::Sampled => model.tier() == Tier::Sampled,
+        Tier::Default | Tier::Deep | Tier::All => model.tier() <= tier,
+    };
+    let mut all: Vec<_> = subject().models.iter().filter(is_chosen).collect();
     if !subject().is_user_service {
         all.sort_by_key(|model| model.family());
     }
@@ -215,6 +238,13 @@ fn refuted(model: &Model) -> Option<&'static str> {
 fn problems_of(model: &Model, report: &Report) -> Vec<String> {
     let mut problems = violations(model, report);
     let refutes = refuted(model);
+    if report.end == End::States && model.states_max.is_some() && model.tier() != Tier::Sampled {
+        problems.push(
+            "NOT EXHAUSTIVE, although expected: the pair has more states than before. If this is intended, \
+             copy the output of --print-expected into models/src/exhaustive_pairs.txt"
+                .to_owned(),
+        );
+    }
     if !report.is_exhaustive() {
         return problems; // Witnesses and counts need a complete search.
     }
@@ -354,6 +384,27 @@ mod tests {
             found,
             ["NOT REACHED, although expected: an identifier leaves the deduplication table"]
         );
+    }
+
+    #[test]
+    fn pair_of_the_default_tier_must_be_exhaustive() {
+        let sampled = names::model("causal+duplicates").expect("it is a pair");
+        let listed = Model { fixed_tier: Some(Tier::Default), ..sampled.clone() };
+        let options = Options { states_max: Some(10), ..Options::default() };
+
+        let report = search(&runner::tables(sampled, None), &options, &mut |_| {});
+
+        assert_eq!(problems_of(sampled, &report), [""; 0]);
+        assert!(problems_of(&listed, &report)[0].starts_with("NOT EXHAUSTIVE"));
+    }
+
+    #[test]
+    fn verdict_names_the_properties_that_were_not_tested() {
+        let all = [verified("monotonic-reads", &Options { liveness: true, ..Options::default() })];
+
+        let words = summary::not_exercised(&all).expect("one model cannot test everything");
+
+        assert!(words.contains("a late duplicate is never applied again"), "{words}");
     }
 
     #[test]

@@ -21,8 +21,8 @@ use stateright::Model as _;
 use std::{sync::Arc, time::SystemTime};
 
 /// Walks, and shows the first violation.
-pub fn walk(args: &WalkArgs, common: &Common, console: &Console) -> CommandResult {
-    let model = names::model(&args.model)?;
+pub fn walk(name: &str, args: &WalkArgs, common: &Common, console: &Console) -> CommandResult {
+    let model = names::model(name)?;
     let mutant = names::optional_mutant(args.mutant.as_deref())?;
     let seed = args.seed.unwrap_or_else(seed_from_clock);
     console.print_line(&format!(
@@ -52,7 +52,7 @@ pub fn walk(args: &WalkArgs, common: &Common, console: &Console) -> CommandResul
         if let Some(property) = violated {
             let again = format!("seed {} finds it in its first walk", seed.wrapping_add(number));
             let found = (&walked.actions[..], Some(property));
-            let command = command(args, seed.wrapping_add(number));
+            let command = command(name, args, seed.wrapping_add(number));
             present(&tables, found, mutant, &command, common, console)?;
             console.print_line(
                 &console.style(Style::Bad, &format!("VIOLATED: {} ({again})", property.name)),
@@ -62,8 +62,8 @@ pub fn walk(args: &WalkArgs, common: &Common, console: &Console) -> CommandResul
         last = walked.actions;
     }
     if args.show {
-        let command =
-            command(args, seed.wrapping_add(args.walks.saturating_sub(1))) + " --walks 1 --show";
+        let command = command(name, args, seed.wrapping_add(args.walks.saturating_sub(1)))
+            + " --walks 1 --show";
         present(&tables, (&last, None), mutant, &command, common, console)?;
     }
     let witnessed = properties.iter().filter(|p| p.expectation == Expectation::Sometimes);
@@ -77,9 +77,9 @@ pub fn walk(args: &WalkArgs, common: &Common, console: &Console) -> CommandResul
 }
 
 /// The command that repeats the walk.
-fn command(args: &WalkArgs, seed: u64) -> String {
+fn command(model: &str, args: &WalkArgs, seed: u64) -> String {
     let mut command =
-        format!("{} random {} --seed {seed} --steps {}", subject().command, args.model, args.steps);
+        format!("{} random {} --seed {seed} --steps {}", subject().command, model, args.steps);
     if let Some(mutant) = &args.mutant {
         command += &format!(" --mutant {}", show::quoted(mutant));
     }

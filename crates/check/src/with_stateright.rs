@@ -60,7 +60,8 @@ pub fn verify(
     let agreed = exits.iter().filter(|exit| **exit == Exit::AsExpected).count();
     let words = format!(
         "In {agreed} of {}, stateright found the same number of states, the same violations and the \
-         same situations as chinwag's engine ({}). Stateright judges no properties of the end of a run.",
+         same situations as chinwag's engine ({}). If votes arrive at once, the numbers of states are not \
+         compared. Stateright judges no properties of the end of a run.",
         plural(exits.len(), "model"),
         seconds(runner.seconds())
     );
@@ -75,7 +76,9 @@ fn compare(model: &Model, report: &Report) -> (Exit, Style, String) {
     let judged = report.findings.iter().filter(|f| f.property.expectation != Expectation::Finally);
     let ours: BTreeSet<_> = judged.filter(|f| f.depth.is_some()).map(|f| f.property.name).collect();
     let unique = checker.unique_state_count() as u64;
-    if unique != report.unique || ours != theirs {
+    // Stateright also counts the states before a prompt vote, and without this bound the model is too large.
+    let is_counted = !model.changes.prompt_votes;
+    if (is_counted && unique != report.unique) || ours != theirs {
         let differing: Vec<_> = ours.symmetric_difference(&theirs).collect();
         let words =
             format!("DIFFERENT: stateright has {unique} states; other verdicts: {differing:?}");
@@ -84,7 +87,10 @@ fn compare(model: &Model, report: &Report) -> (Exit, Style, String) {
     match (crate::verify::violations(model, report).first(), report.violations().next()) {
         (Some(problem), _) => (Exit::Violation, Style::Bad, problem.clone()),
         (None, Some(_)) => (Exit::AsExpected, Style::Good, "refuted by both, as expected".into()),
-        (None, None) => (Exit::AsExpected, Style::Good, "holds in both".into()),
+        (None, None) if is_counted => (Exit::AsExpected, Style::Good, "holds in both".into()),
+        (None, None) => {
+            (Exit::AsExpected, Style::Good, "holds in both, counts not compared".into())
+        }
     }
 }
 

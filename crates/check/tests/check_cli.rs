@@ -4,6 +4,7 @@ mod history;
 
 use serde_json::Value;
 use std::{
+    collections::BTreeSet,
     fs,
     io::{BufRead, BufReader, Read},
     net::TcpListener,
@@ -109,7 +110,35 @@ fn whole_run_has_a_line_for_each_family() {
     let lines = |args: &[&str]| stdout(&check(args)).lines().count();
 
     assert!(lines(&["--timeout", "0"]) < 25);
-    assert!(lines(&["--timeout", "0", "--verbose"]) > 600);
+    assert!(lines(&["--timeout", "0", "--verbose"]) > 400);
+}
+
+#[test]
+fn each_command_selects_its_tiers() {
+    let tiers = |args: &[&str]| {
+        let output = check(&[args, &["--timeout", "0", "--json", "-"]].concat());
+        let report: Value = serde_json::from_str(&stdout(&output)).expect("only JSON is there");
+        let models = report["models"].as_array().expect("the models are listed");
+        let tiers: BTreeSet<_> = models.iter().filter_map(|model| model["tier"].as_str()).collect();
+        Vec::from_iter(tiers).join(" ")
+    };
+
+    assert_eq!(tiers(&[]), "default");
+    assert_eq!(tiers(&["--deep"]), "deep default");
+    assert_eq!(tiers(&["--all"]), "all deep default");
+    assert_eq!(tiers(&["random"]), "sampled");
+}
+
+#[test]
+fn results_keep_the_order_of_the_models() {
+    let names = ["client-messages", "single-replica", "forged-timestamp"];
+    let models = names.map(|name| ["--model", name]).concat();
+
+    let output = check(&[&models[..], &["--threads", "3", "--json", "-"]].concat());
+
+    assert_exit(&output, 0);
+    let report: Value = serde_json::from_str(&stdout(&output)).expect("only JSON is there");
+    assert_eq!([0, 1, 2].map(|place| &report["models"][place]["name"]), names);
 }
 
 #[test]
@@ -118,6 +147,14 @@ fn stateright_agrees_on_an_ordered_model() {
 
     assert_exit(&output, 0);
     assert!(stdout(&output).contains("368  holds in both"), "{}", stdout(&output));
+}
+
+#[test]
+fn stateright_agrees_on_a_model_with_prompt_votes() {
+    let output = check(&["--engine", "stateright", "--model", "remove-twice"]);
+
+    assert_exit(&output, 0);
+    assert!(stdout(&output).contains("counts not compared"), "{}", stdout(&output));
 }
 
 #[test]
@@ -206,6 +243,8 @@ fn options_without_an_effect_are_rejected() {
         &["explore", "two-clients", "--json", "it.json"],
         &["explore", "two-clients", "--trace-dir", "out"],
         &["--model", "two-clients", "--trace-dir", "-"],
+        &["--all", "mutants"],
+        &["random", "--walks", "1"],
         &["random", "two-clients", "--walks", "0"],
         &["random", "two-clients", "--steps", "0"],
     ] {

@@ -13,7 +13,7 @@ use super::{
     visited::Visited,
     worker::{Counts, Worker},
 };
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
@@ -117,16 +117,20 @@ impl<'a, S: System> Run<'a, S> {
             return workers[0].run(shared); // A thread would cost more than it saves.
         }
         let this_thread = thread::current();
+        // A thread that has just woken this one does not count as finished yet, and one that panics never
+        // lowers this number.
+        let running = &AtomicUsize::new(workers.len().min(blocks));
         thread::scope(|scope| {
             let mut handles = Vec::new();
             for worker in workers.iter_mut().take(blocks) {
                 let this_thread = &this_thread;
                 handles.push(scope.spawn(move || {
                     worker.run(shared);
+                    running.fetch_sub(1, Relaxed);
                     this_thread.unpark();
                 }));
             }
-            while !handles.iter().all(|handle| handle.is_finished()) {
+            while running.load(Relaxed) > 0 && !handles.iter().all(|handle| handle.is_finished()) {
                 thread::park_timeout(PARKED_MAX);
                 self.tick();
             }

@@ -5,7 +5,7 @@ use super::support;
 use chinwag::protocol::{Limits, rules::STANDARD};
 use chinwag_models::{
     catalogue::{self, CATALOGUE},
-    model::{Family, Model},
+    model::{Family, Model, Tier},
     mutants::{Expected, MUTANTS, Mutant},
     node::DriverMutation,
 };
@@ -84,7 +84,7 @@ fn models(fits: impl Fn(&Model) -> bool) -> Vec<&'static Model> {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn steps_in_the_small_models_equal_the_proved_ones() {
     let is_proved = |model: &Model| model.limits == Limits::STANDARD;
-    let small = models(|m| m.expected_size.0 <= SMALL_STATES_MAX && !m.deep && is_proved(m));
+    let small = models(|m| m.expected_size.0 <= SMALL_STATES_MAX && is_proved(m));
     assert_eq!((small.len(), compare_all(&small)), (52, (90_787, 23_370_083)));
 }
 
@@ -92,7 +92,8 @@ fn steps_in_the_small_models_equal_the_proved_ones() {
 #[test]
 #[ignore = "half a minute, optimised"]
 fn steps_in_the_larger_models_equal_the_proved_ones() {
-    let larger = models(|model| model.expected_size.0 > SMALL_STATES_MAX && !model.deep);
+    let larger =
+        models(|model| model.expected_size.0 > SMALL_STATES_MAX && model.tier() != Tier::All);
     assert_eq!((larger.len(), compare_all(&larger)), (6, (28_131, 63_964_187)));
 }
 
@@ -100,7 +101,8 @@ fn steps_in_the_larger_models_equal_the_proved_ones() {
 #[test]
 #[ignore = "minutes, optimised"]
 fn steps_in_the_deep_models_equal_the_proved_ones() {
-    let deep = models(|model| model.expected_size.0 <= DEEP_STATES_MAX && model.deep);
+    let deep =
+        models(|model| model.expected_size.0 <= DEEP_STATES_MAX && model.tier() == Tier::All);
     assert_eq!((deep.len(), compare_all(&deep)), (4, (8_452, 303_206_716)));
 }
 

@@ -26,6 +26,7 @@ pub struct ServiceTable {
     pub(crate) type_id: TypeId,
     pub(crate) version: u32,
     pub(crate) describe: fn() -> String,
+    #[cfg_attr(not(feature = "http"), allow(dead_code))]
     pub(crate) json_schemas: fn() -> tracer::JsonSchemas,
     pub(super) encoding: Encoding,
     /// By [`Part::INDEX`](super::Part::INDEX).

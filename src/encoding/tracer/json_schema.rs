@@ -16,6 +16,7 @@ const DEPTH_MAX: usize = 32;
 
 /// The schemas of a service. They refer to each struct and enum as `#/components/schemas/service.NAME`.
 #[derive(Debug, Default)]
+#[cfg_attr(not(feature = "http"), allow(dead_code))]
 pub(crate) struct JsonSchemas {
     pub operation: Value,
     pub query: Value,

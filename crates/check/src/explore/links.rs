@@ -3,7 +3,7 @@
 use super::FIRST_MODEL;
 use crate::subject::subject;
 use chinwag_models::{
-    model::{ExpectedVerdict, Family, Model},
+    model::{ExpectedVerdict, Family, Model, Tier},
     mutants::{Expected, MUTANTS},
     properties::{Kind, PROPERTIES},
     scenario::{NamedScenario, SCENARIOS},
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 /// Everything that the page lists.
 pub fn catalogue() -> Value {
-    let is_listed = |model: &&Model| !model.deep && model.family() != Family::Pairs;
+    let is_listed = |model: &&Model| model.tier() != Tier::All && model.family() != Family::Pairs;
     let models = subject().models.iter().filter(is_listed).map(|model| {
         let refutes = match model.expected {
             ExpectedVerdict::Violated(property_name) => Some(property_name),

@@ -5,6 +5,7 @@
 //! request contains its place.
 
 mod explorer;
+mod http;
 mod links;
 mod location;
 mod nearest;

@@ -1,10 +1,11 @@
 //! Serves the page and answers its requests, over HTTP on the loopback.
 //!
-//! Any program that can reach the port can send requests. So a request must name this host, which excludes
-//! pages of other sites with a name for 127.0.0.1, and only scripts of this page can send JSON.
+//! Any program that can reach the port can send requests. So `http.rs` requires that a request names this
+//! host, and only scripts of this page can send JSON.
 
 use super::{
     explorer::Explorer,
+    http::{self, JSON, Request, Response},
     location::{Location, Walk},
     recorded::{self, Opened, RunLocation},
 };
@@ -12,13 +13,7 @@ use crate::{
     CliError,
     runner::{self, Panicked},
 };
-use chinwag::{
-    http::pages::{self as http, Request},
-    telemetry::{
-        live,
-        pages::{JSON, Response},
-    },
-};
+use chinwag::telemetry::live;
 use chinwag_models::model::Model;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
@@ -43,11 +38,8 @@ pub fn serve(listener: TcpListener, setting: PageSettings, explorer: Explorer) -
     http::serve(listener, move |request| reply(request, &setting, &explorer))
 }
 
-fn reply(request: &Request, setting: &PageSettings, explorer: &Explorer) -> Response {
-    if let Some(refusal) = request.refuse_remote() {
-        return refusal;
-    }
-    match (request.method(), request.path()) {
+fn reply(request: &Request<'_>, setting: &PageSettings, explorer: &Explorer) -> Response {
+    match (request.method, request.path) {
         ("GET", "/") => Response::ok("text/html; charset=utf-8", include_str!("assets/page.html")),
         ("GET", "/page.css") => Response::ok("text/css", live::STYLE),
         ("GET", "/page.js") => Response::ok("text/javascript", include_str!("assets/page.js")),
@@ -60,14 +52,14 @@ fn reply(request: &Request, setting: &PageSettings, explorer: &Explorer) -> Resp
             Response::ok(JSON, all.to_string())
         }
         // A form of another site cannot send this type.
-        ("POST", _) if request.header("content-type") != Some(JSON) => {
+        ("POST", _) if request.content_type != Some(JSON) => {
             Response::text(415, "the body must be application/json")
         }
-        ("POST", path) => match str::from_utf8(request.body()) {
+        ("POST", path) => match str::from_utf8(request.body) {
             Ok(body) => parse_request(path, body, setting, explorer),
             Err(error) => Response::text(BAD_REQUEST, &format!("the body is not text: {error}")),
         },
-        _ => Response::not_found(),
+        _ => Response::text(404, "there is no such page"),
     }
 }
 

@@ -1,0 +1,147 @@
+//! A small HTTP server that answers only this machine. `page.rs` has the content.
+//!
+//! `tiny_http` reads the head of a request, and limits neither its size nor its time, nor the number of
+//! connections. The explorer of stateright in the same process has the same server.
+
+use std::{
+    io::{self, Read, Write},
+    net::{SocketAddr, TcpListener},
+    sync::Arc,
+    thread,
+};
+use tiny_http::{Method, Server, StatusCode};
+
+/// The media type of JSON.
+pub const JSON: &str = "application/json";
+
+/// Maximum size of the address and the headers of a request that is answered, in bytes.
+const HEAD_BYTES_MAX: usize = 8_192;
+
+/// Maximum number of headers in a request that is answered.
+const HEADERS_MAX: usize = 64;
+
+/// Maximum size of the body of a request, in bytes.
+const BODY_BYTES_MAX: usize = 64 << 10;
+
+/// A page can load only files of the same server, nothing inline, and nothing in a frame.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+                      img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+/// A request from this machine, with its complete body.
+pub struct Request<'a> {
+    /// The method. HEAD arrives as GET, and the server then leaves out the body of the response.
+    pub method: &'a str,
+    /// The path, without the query.
+    pub path: &'a str,
+    /// The media type of the body, if the request names exactly one.
+    pub content_type: Option<&'a str>,
+    /// The body.
+    pub body: &'a [u8],
+}
+
+/// A response.
+pub struct Response {
+    status: u16,
+    content_type: &'static str,
+    body: String,
+}
+
+impl Response {
+    /// Returns a page of this media type.
+    pub fn ok(content_type: &'static str, body: impl Into<String>) -> Self {
+        Self { status: 200, content_type, body: body.into() }
+    }
+
+    /// Returns a line of text with this status.
+    pub fn text(status: u16, line: &str) -> Self {
+        Self { status, content_type: "text/plain; charset=utf-8", body: format!("{line}\n") }
+    }
+}
+
+/// Serves on this socket, on threads that end with the process. `respond` may block.
+pub fn serve(
+    listener: TcpListener,
+    respond: impl Fn(&Request<'_>) -> Response + Send + Sync + 'static,
+) -> io::Result<()> {
+    let address = listener.local_addr()?;
+    let server = Server::from_listener(listener, None).map_err(io::Error::other)?;
+    let respond = Arc::new(respond);
+    thread::Builder::new().spawn(move || {
+        for mut request in server.incoming_requests() {
+            let respond = Arc::clone(&respond);
+            // Without a thread, the request is dropped, and `tiny_http` answers with the status 500.
+            let _ = thread::Builder::new().spawn(move || {
+                let response = answer(&mut request, address, &*respond);
+                let _ = send(request, &response); // The client may have gone.
+            });
+        }
+    })?;
+    Ok(())
+}
+
+fn answer(
+    request: &mut tiny_http::Request,
+    address: SocketAddr,
+    respond: &impl Fn(&Request<'_>) -> Response,
+) -> Response {
+    let headers = request.headers();
+    let sizes = headers.iter().map(|header| header.field.as_str().len() + header.value.len());
+    if headers.len() > HEADERS_MAX || request.url().len() + sizes.sum::<usize>() > HEAD_BYTES_MAX {
+        return Response::text(431, "the head of the request is too large");
+    }
+    if !is_local(request, address) {
+        let why = "only for this machine, as its loopback address or localhost, with the port";
+        return Response::text(403, why);
+    }
+    let mut body = Vec::new();
+    let read = request.as_reader().take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut body);
+    let is_incomplete = request.body_length().is_some_and(|length| body.len() < length);
+    if read.is_err() || is_incomplete || body.len() > BODY_BYTES_MAX {
+        let why = format!("the body is incomplete, or has more than {BODY_BYTES_MAX} bytes");
+        return Response::text(413, &why);
+    }
+    let url = request.url();
+    respond(&Request {
+        method: if *request.method() == Method::Head { "GET" } else { request.method().as_str() },
+        path: url.split_once('?').map_or(url, |(path, _)| path),
+        content_type: header(request, "content-type"),
+        body: &body,
+    })
+}
+
+/// Returns whether a request comes from this machine and is addressed to it. A page of another site whose
+/// name resolves to 127.0.0.1 (DNS rebinding) sends the name of that site.
+fn is_local(request: &tiny_http::Request, address: SocketAddr) -> bool {
+    let ours = [address.to_string(), format!("localhost:{}", address.port())];
+    let is_ours = header(request, "host").is_some_and(|host| ours.iter().any(|ours| ours == host));
+    let is_near = request.remote_addr().is_some_and(|from| from.ip().is_loopback());
+    is_ours && is_near && address.ip().is_loopback()
+}
+
+/// Returns the value of a header that the request has exactly once.
+fn header<'a>(request: &'a tiny_http::Request, name: &'static str) -> Option<&'a str> {
+    let mut found = request.headers().iter().filter(|header| header.field.equiv(name));
+    match (found.next(), found.next()) {
+        (Some(only), None) => Some(only.value.as_str()),
+        _ => None,
+    }
+}
+
+/// Writes the response by hand, because `tiny_http` cannot ask the client to close the connection. An open
+/// connection occupies one of its threads, for which another connection may wait.
+fn send(request: tiny_http::Request, response: &Response) -> io::Result<()> {
+    let Response { status, content_type, body } = response;
+    let mut text = format!(
+        "HTTP/1.1 {status} {}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n\
+         Content-Security-Policy: {POLICY}\r\nX-Content-Type-Options: nosniff\r\n\
+         Referrer-Policy: no-referrer\r\nCache-Control: no-store\r\nConnection: close\r\n\r\n",
+        StatusCode(*status).default_reason_phrase(),
+        body.len()
+    );
+    if *request.method() != Method::Head {
+        text += body;
+    }
+    let mut writer = request.into_writer();
+    writer.write_all(text.as_bytes())?;
+    writer.flush()
+}
