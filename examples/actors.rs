@@ -4,14 +4,11 @@
 //! cargo run --example actors -- check | explore | spawn
 //! ```
 
-use chinwag::{
-    protocol::{Hashable, Membership},
-    services::Counter,
-    testing::{
-        Request,
-        actor::{Actors, Answered, Parties, Party, equal_timestamps_equal_answers},
-    },
+use chinwag_proto::{
+    Hashable, Membership, Request,
+    actor::{Actors, Answered, Parties, Party, equal_timestamps_equal_answers},
 };
+use chinwag_services::Counter;
 use stateright::{
     Checker, Expectation, Model,
     actor::{ActorModel, Network},
@@ -94,7 +91,7 @@ fn free_addresses(count: usize) -> Vec<SocketAddrV4> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use chinwag::services::{BankAccount, BankOp};
+    use chinwag_services::{BankAccount, BankOp};
 
     #[test]
     fn properties_hold_in_the_model() {

@@ -4,7 +4,7 @@
 #   scripts/build-times.sh [workspace] [edit] [embedded]     the default is all three
 #
 # `workspace` builds everything in an empty directory, with all dependencies. `edit` changes the to-do list of
-# examples/todo.rs in a package of its own, with Cargo's default profiles. `embedded` does the same for a
+# crates/chinwag/examples/todo.rs in a package of its own, with Cargo's default profiles. `embedded` does the same for a
 # program that runs `Server::<Todo>` with the HTTP API. Times are user time plus system time.
 set -eu
 root=$(cd "$(dirname "$0")/.." && pwd)

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures how many mistakes in src/protocol the properties of `check` find (docs/internals/mutation.md).
+"""Measures how many mistakes in src the properties of `check` find (docs/internals/mutation.md).
 
 Takes a random sample of the mutants of `cargo mutants` from each part of the protocol, and compiles all of them
 into one copy of the workspace, each behind a switch. For each mutant, it searches the models of `check`, and
@@ -180,7 +180,7 @@ def build(copy, target):
         if message.get("level") == "error":
             marks = []
             for span in message["spans"]:
-                if span["file_name"].startswith("src/protocol"):
+                if span["file_name"].startswith("src"):
                     before = open(os.path.join(copy, span["file_name"])).readlines()[: span["line_start"]]
                     marks += re.findall(r"^// (mutant \d+|end)$", "".join(before), re.M)[-1:]
             numbers = {int(mark.split()[1]) for mark in marks if mark != "end"}
@@ -211,10 +211,10 @@ def search(judge, mutant, models, seconds):
 
 def list_mutants(since):
     """Returns the mutants by name."""
-    command = "cargo mutants --list --json --package chinwag --file src/protocol/**".split()
+    command = "cargo mutants --list --json --package chinwag --file src/**".split()
     with tempfile.NamedTemporaryFile() as diff:
         if since:
-            subprocess.run(["git", "diff", since, "--", "src/protocol"], cwd=ROOT, stdout=diff, check=True)
+            subprocess.run(["git", "diff", since, "--", "src"], cwd=ROOT, stdout=diff, check=True)
             command += ["--in-diff", diff.name]
         listed = json.loads(subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout)
     return {m["name"]: m for m in listed if m["function"] and not NO_DECISION.search(m["name"])}

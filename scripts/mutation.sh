@@ -1,5 +1,5 @@
 #!/bin/sh
-# Mutates src/protocol, one place at a time, and runs the fast tests of it (docs/internals/mutation.md).
+# Mutates src, one place at a time, and runs the fast tests of it (docs/internals/mutation.md).
 #
 #   scripts/mutation.sh [options of `cargo mutants`]     needs: cargo install cargo-mutants
 #
@@ -7,5 +7,5 @@
 set -eu
 cd "$(dirname "$0")/.."
 export CARGO_INCREMENTAL=1
-exec cargo mutants --package chinwag --file 'src/protocol/**' --file 'src/types/**' --test-package chinwag \
+exec cargo mutants --package chinwag --file 'src/**' --file 'src/types/**' --test-package chinwag \
   --baseline skip --timeout 600 --cargo-arg=--test=library "$@"

@@ -48,7 +48,7 @@ def read_arguments():
     parser.add_argument("parts", nargs="*", metavar="PART", help="default: all")
     option("--systems", ",".join(SYSTEMS), "the systems to measure; '' only reports", lambda text: text.split(","), "LIST")
     option("--chinwag", os.environ.get("CHINWAG"), "the build to measure, or $CHINWAG", os.path.abspath, "PROGRAM")
-    option("--load", None, "a build of examples/size_load.rs", os.path.abspath, "PROGRAM")
+    option("--load", None, "a build of crates/chinwag/examples/size_load.rs", os.path.abspath, "PROGRAM")
     option("--baseline", None, "rates: an earlier build", os.path.abspath, "PROGRAM")
     option("--dir", ".", "the place for data; it must not be in memory", os.path.abspath, "DIR")
     option("--json", "size.json", "gets all figures after each step", pathlib.Path, "FILE")

@@ -14,7 +14,6 @@ mod collection;
 mod copies;
 mod duplicates;
 mod gossip;
-mod leading;
 mod limits;
 mod messages;
 mod recovery;

@@ -5,8 +5,8 @@
 //! `PROPTEST_CASES=20000 cargo test --release --test library schedules`.
 
 use crate::common::{Cluster, ClusterExt, Ghost, rules};
-use chinwag::protocol::Sender;
 use chinwag_models::test_cluster::{Setting, Step};
+use chinwag_proto::Sender;
 use proptest::prelude::*;
 
 fn setting() -> impl Strategy<Value = Setting> {

@@ -1,6 +1,6 @@
 //! Timestamps form a lattice. The tests check {0..3}^3 exhaustively, and larger timestamps at random.
 
-use chinwag::{ReplicaId, Timestamp};
+use chinwag_proto::{ReplicaId, Timestamp};
 use proptest::prelude::*;
 use std::cmp::Ordering;
 

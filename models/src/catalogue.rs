@@ -279,6 +279,7 @@ pub const CATALOGUE: &[Model] = &[
     absences::ABSENCE,
     absences::REPAIR,
     absences::REPAIR_IMMEDIATE,
+    absences::REPAIR_LEAVE,
     absences::OUTVOTED,
     absences::PERIODS,
     absences::PERIODS_DUPLICATES,

@@ -5,10 +5,7 @@ use crate::{
     changes::GroupChange,
     node::{ClientNodeState, MemberState, ReplicaNode, ReplicaNodeState},
 };
-use chinwag::{
-    ReplicaId, RequestId, Timestamp,
-    protocol::{GroupAction, Message, Phase, Sequencing},
-};
+use chinwag_proto::{GroupAction, Message, Phase, ReplicaId, RequestId, Sequencing, Timestamp};
 
 /// Returns whether the message can never affect this replica again.
 pub(crate) fn is_dead_at_replica(

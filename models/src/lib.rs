@@ -22,3 +22,4 @@ pub mod store;
 pub mod system;
 pub mod test_cluster;
 pub mod view;
+pub mod world;

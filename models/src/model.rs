@@ -7,9 +7,8 @@ use crate::{
     node::{ChangeRole, ClientAction, ClientNode, Clock, DriverMutation, Node, ReplicaNode, Role},
     view::Constants,
 };
-use chinwag::{
-    ReplicaId, Timestamp,
-    protocol::{ClientId, FrontEnd, Limits, Membership, ReplicaManager, Routing, Rules},
+use chinwag_proto::{
+    ClientId, FrontEnd, Limits, Membership, ReplicaId, ReplicaManager, Routing, Rules, Timestamp,
 };
 
 /// The replicas that clients use.
@@ -75,7 +74,7 @@ pub enum ExpectedVerdict {
     Violated(&'static str),
 }
 
-/// Models with more states than this are in the tier [`Tier::Deep`].
+/// Models with more states than this are in the tier [`Tier::Deep`], unless they have a fixed tier.
 pub const SMALL_STATES_MAX: u64 = 200_000;
 
 /// The command that searches a model. Each of the first three includes those before it.

@@ -12,16 +12,13 @@ use crate::{
     properties,
     store::StoreBug,
 };
-use chinwag::{
-    ReplicaId, Timestamp,
-    protocol::{
-        MemberState, RecordKey, Rules, Serial,
-        rules::{Repeat, STANDARD, first_beyond},
-    },
-    wire::seeded::SeededBug,
+use chinwag_proto::{
+    MemberState, RecordKey, ReplicaId, Rules, Serial, Timestamp,
+    rules::{Repeat, STANDARD, first_beyond},
 };
 use runtime::{
-    ClientMutation, DiskMutation, HostMutation, Mutation, StorageMutation, WireMutation,
+    ClientMutation, DiskMutation, HostMutation, Mutation, RuntimeMutation, StorageMutation,
+    WireMutation,
 };
 use std::sync::LazyLock;
 
@@ -568,10 +565,10 @@ pub const BUGS: &[Bug] = bugs! {
     "storage: recovers by rewriting", { Storage(StorageMutation::RecoversByRewriting) } => simulator;
     "client: reuses request numbers", { Client(ClientMutation::ReusesRequestNumbers) } => simulator;
     "client: reuses its incarnation", { Client(ClientMutation::ReusesIncarnation) } => simulator;
-    "pool: numbers requests by loans", { Runtime(SeededBug::CountsLoans) } => simulator;
-    "pool: key omits the dependencies", { Runtime(SeededBug::KeyOmitsDependencies) } => simulator;
-    "session: trusts every token", { Runtime(SeededBug::TrustsTokens) } => simulator;
-    "host: compares only counts of records", { Runtime(SeededBug::ComparesOnlyCounts) } => simulator;
+    "pool: numbers requests by loans", { Runtime(RuntimeMutation::CountsLoans) } => simulator;
+    "pool: key omits the dependencies", { Runtime(RuntimeMutation::KeyOmitsDependencies) } => simulator;
+    "session: trusts every token", { Runtime(RuntimeMutation::TrustsTokens) } => simulator;
+    "host: compares only counts of records", { Runtime(RuntimeMutation::ComparesOnlyCounts) } => simulator;
     "disk: syncs every second time", { Disk(DiskMutation::SyncsEverySecondTime) } => simulator;
     "disk: does not sync directories", { Disk(DiskMutation::SkipsDirectorySync) } => simulator;
 };

@@ -3,9 +3,9 @@
 //! A feature is a kind of request, a fault, a setting or a low limit. The models of the catalogue are written
 //! by hand, and are larger.
 
-use crate::changes::{ChangeRequest, GroupChange};
-use crate::model::{
-    DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, Restart, ServiceKind, Tier,
+use crate::{
+    changes::{ChangeRequest, GroupChange},
+    model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, Restart, ServiceKind, Tier},
 };
 use std::sync::LazyLock;
 

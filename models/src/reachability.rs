@@ -103,6 +103,7 @@ const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["absence"], &[TRIMMED, MEMBER_COPIED]),
     (&["repair"], &[MEMBER_COPIED, DISCARDED]),
     (&["repair-immediate"], &[MEMBER_COPIED, UPDATE_WAITS]),
+    (&["repair-leave"], &[MEMBER_COPIED, REMOVED]),
     (&["periods"], &[EXPIRED, "an update of a later period is recorded"]),
     (&["periods-forced"], &[EXPIRED, ORDERED]),
     (&["periods-duplicates"], &[EXPIRED, RECORDED_TWICE]),

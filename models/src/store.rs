@@ -2,10 +2,8 @@
 //! `node/clock.rs` lets time pass, and `properties/store.rs` judges the results.
 
 use crate::application::{Tag, name};
-use chinwag::{
-    Order, RequestId, Service,
-    services::{Blob, Condition, Store, StoreOp, StoreQuery, Version},
-};
+use chinwag_proto::{Order, RequestId, Service};
+use chinwag_services::{Blob, Condition, Store, StoreOp, StoreQuery, Version};
 use serde::{Deserialize, Serialize};
 
 /// The duration of every lease and of every key that expires, in milliseconds.

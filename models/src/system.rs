@@ -15,9 +15,8 @@ use crate::{
     properties::{Kind, MAJORITY_PROGRESS, PROPERTIES, Property, Scope},
     view::{Constants, View},
 };
-use chinwag::{
-    ReplicaId,
-    protocol::{ClientId, Input, Message, Phase, Refusal, Rules, Sender, Sequencing, Timer},
+use chinwag_proto::{
+    ClientId, Input, Message, Phase, Refusal, ReplicaId, Rules, Sender, Sequencing, Timer,
 };
 
 /// A model's system.
@@ -104,22 +103,22 @@ impl System {
     ) -> Transition<Self> {
         for (_, to) in self.model.broken_links.iter().filter(|(from, _)| usize::from(*from) == node)
         {
-            sends.retain(|sent| sent.0 != chinwag::protocol::Destination::Replica(ReplicaId(*to)));
+            sends.retain(|sent| sent.0 != chinwag_proto::Destination::Replica(ReplicaId(*to)));
         }
         // A member has no address for the number of the readers. Only a seeded bug makes it send there.
-        sends.retain(|sent| sent.0 != chinwag::protocol::Destination::Replica(ReplicaId::READER));
+        sends.retain(|sent| sent.0 != chinwag_proto::Destination::Replica(ReplicaId::READER));
         if self.model.loses_forwards {
             sends.retain(|sent| !matches!(sent.1, Message::Sequencing(Sequencing::Forward(_))));
         }
         let to = |destination| match destination {
-            chinwag::protocol::Destination::Replica(id) => Receivers::Node(id.index()),
-            chinwag::protocol::Destination::FrontEnd(id) => {
+            chinwag_proto::Destination::Replica(id) => Receivers::Node(id.index()),
+            chinwag_proto::Destination::FrontEnd(id) => {
                 Receivers::Node(self.replicas() + id.0 as usize)
             }
-            chinwag::protocol::Destination::AnyReplica => {
+            chinwag_proto::Destination::AnyReplica => {
                 Receivers::Any { first: 0, end: self.replicas() }
             }
-            chinwag::protocol::Destination::AnyMember => {
+            chinwag_proto::Destination::AnyMember => {
                 let has_joins = self.model.changes.joins() > 0;
                 let end = if has_joins { self.replicas() } else { self.model.replicas.into() };
                 Receivers::Any { first: 0, end }

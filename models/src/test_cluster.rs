@@ -3,15 +3,12 @@
 //! There is no clock, so a test fires the timers that it needs. The cluster checks nothing itself: a [`Hook`]
 //! sees each step. Hosts, disks and time are the subject of the simulator.
 
-use chinwag::{
-    ReplicaId, RequestId, Service, Timestamp,
-    protocol::{
-        Change, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input,
-        ManagerState, Membership, Message, Replica, ReplicaManager, Request, Routing, Rules,
-        Sender, Serial, Timer, Update,
-    },
-    services::{Store, StoreOp, StoreQuery},
+use chinwag_proto::{
+    Change, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input, ManagerState,
+    Membership, Message, Replica, ReplicaId, ReplicaManager, Request, RequestId, Routing, Rules,
+    Sender, Serial, Service, Timer, Timestamp, Update,
 };
+use chinwag_services::{Store, StoreOp, StoreQuery};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Replicas, clients, and the messages in flight between them.

@@ -4,10 +4,7 @@ use crate::{
     application::{Tag, Tags},
     node::{ClientNodeState, NodeState, ReplicaNodeState},
 };
-use chinwag::{
-    ReplicaId, Timestamp,
-    protocol::{LogRecord, Membership},
-};
+use chinwag_proto::{LogRecord, Membership, ReplicaId, Timestamp};
 
 /// The constants of the system.
 #[derive(Clone, Debug)]

@@ -7,7 +7,6 @@
 mod actor;
 
 use actor::{ANY_MEMBER, ANY_REPLICA, Msg, NodeActor};
-use chinwag::protocol::{Membership, Message, Rules, Timer};
 use chinwag_models::{
     engine::System as _,
     model::{Model, NetworkModel},
@@ -16,9 +15,10 @@ use chinwag_models::{
     system::{NodeEvent, System},
     view::{Constants, View},
 };
-use stateright::Model as _;
-use stateright::actor::{
-    ActorModel, ActorModelAction, ActorModelState, Envelope, Id, LossyNetwork, Network,
+use chinwag_proto::{Membership, Message, Rules, Timer};
+use stateright::{
+    Model as _,
+    actor::{ActorModel, ActorModelAction, ActorModelState, Envelope, Id, LossyNetwork, Network},
 };
 use std::{
     borrow::Cow,

@@ -1,14 +1,14 @@
 //! The history checkers against each other, against stateright's and against a correct cluster.
 
 use super::support;
-use chinwag::{
-    services::Transcript,
-    testing::world::{Move, World},
+use chinwag_models::{
+    consistency::{
+        CausalConsistencyTester, Level, ServiceSpec,
+        sessions::{self, History, SessionEvent, Violation},
+    },
+    world::{Move, World},
 };
-use chinwag_models::consistency::{
-    CausalConsistencyTester, Level, ServiceSpec,
-    sessions::{self, History, SessionEvent, Violation},
-};
+use chinwag_services::Transcript;
 use quickcheck::QuickCheck;
 use stateright::semantics::{
     ConsistencyTester, LinearizabilityTester, SequentialConsistencyTester, SequentialSpec,

@@ -1,7 +1,6 @@
 //! Random runs with changes of the members, trimming, periods and all other features together. Each run ends
 //! with a fair continuation, and every property is judged.
 
-use chinwag::protocol::{Limits, Rules, rules::STANDARD};
 use chinwag_models::{
     application::Application,
     changes::{ChangeRequest, Changes, GroupChange},
@@ -13,10 +12,11 @@ use chinwag_models::{
     properties::TERMINATION,
     system::{NodeEvent, System},
 };
+use chinwag_proto::{Limits, Rules, rules::STANDARD};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus, seq::SliceRandom};
 use std::collections::BTreeSet;
 
-type Message = chinwag::protocol::Message<Application>;
+type Message = chinwag_proto::Message<Application>;
 
 /// The number of runs in each test.
 const WALKS: u64 = 120;
@@ -266,7 +266,7 @@ impl Walk {
             NodeEvent::Membership(MembershipEvent::Submit(_)) if !self.has_commands => return,
             NodeEvent::Crash
             | NodeEvent::Membership(MembershipEvent::Lost | MembershipEvent::Repair(_)) => 10,
-            NodeEvent::Timer(chinwag::protocol::Timer::Order) => 3,
+            NodeEvent::Timer(chinwag_proto::Timer::Order) => 3,
             NodeEvent::Timer(_) | NodeEvent::Membership(_) => 1,
         };
         // A reader sends this poll only once, so it must not be lost.

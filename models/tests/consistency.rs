@@ -1,12 +1,13 @@
 //! The history checkers on histories whose verdict is known.
 
 use super::support;
-use chinwag::{Service, services::*};
 use chinwag_models::consistency::{
     CausalConsistencyTester, Consistency, Level, OPERATIONS_MAX, ServiceOp, ServiceRet,
     ServiceSpec,
     sessions::{self, History, SessionEvent},
 };
+use chinwag_proto::Service;
+use chinwag_services::*;
 use stateright::semantics::{
     ConsistencyTester, SequentialConsistencyTester, SequentialSpec,
     register::{Register, RegisterOp::*, RegisterRet::*},

@@ -2,8 +2,7 @@
 //! under stateright's own checkers and under a textbook search, and the packed search. Without reductions
 //! they agree on every count, every verdict and every shortest path.
 
-use super::actor_model::UnreducedModel;
-use super::small;
+use super::{actor_model::UnreducedModel, small};
 use chinwag_models::{
     engine::{Interned, Report},
     model::Model,

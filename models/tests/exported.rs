@@ -1,6 +1,5 @@
 //! Paths of models as texts of scenarios: played again, they pass the same states and come to the same end.
 
-use chinwag::protocol::rules::STANDARD;
 use chinwag_models::{
     catalogue::{self, CATALOGUE},
     engine::{
@@ -14,6 +13,7 @@ use chinwag_models::{
     scenario::{PROTOCOL, Script, StopReason, export, is_exportable},
     system::System,
 };
+use chinwag_proto::rules::STANDARD;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use serde_json::Value;
 use stateright::Model as _;

@@ -1,8 +1,7 @@
 //! The history checkers see only the observations of clients: they accept every history of the protocol, and
 //! each of them rejects a violated session guarantee.
 
-use super::actor_model::UnreducedModel;
-use super::small;
+use super::{actor_model::UnreducedModel, small};
 use chinwag_models::{
     application::Tag,
     consistency::sessions::{self, History},

@@ -1,6 +1,5 @@
 //! Small models of every kind that the catalogue has, and verdicts that can be compared.
 
-use chinwag::protocol::{Rules, rules::STANDARD};
 use chinwag_models::{
     catalogue,
     engine::{self, Options, Report, Tables, search},
@@ -9,6 +8,7 @@ use chinwag_models::{
     node::DriverMutation,
     system::System,
 };
+use chinwag_proto::{Rules, rules::STANDARD};
 use std::{
     collections::{BTreeMap, HashSet},
     hash::Hash,

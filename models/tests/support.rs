@@ -1,14 +1,11 @@
 //! Histories of a transcript, for any tester.
 
-use chinwag::{
-    RequestId,
-    protocol::{ClientId, Serial},
-    services::Transcript,
-};
 use chinwag_models::consistency::{
     CausalConsistencyTester, Consistency, Level, ServiceOp, ServiceRet, ServiceSpec,
     sessions::{History, SessionEvent},
 };
+use chinwag_proto::{ClientId, RequestId, Serial};
+use chinwag_services::Transcript;
 use stateright::semantics::ConsistencyTester;
 
 /// The exact verdict on a history of transcripts.

@@ -89,7 +89,7 @@ Proof.
   - apply Go; [apply vle_refl|lia].
 Qed.
 
-(** ** Fragments, as [Gossip::fragments] of src/protocol/message.rs cuts them, of any sizes *)
+(** ** Fragments, as [Gossip::fragments] of src/message.rs cuts them, of any sizes *)
 
 (** The timestamp that a log reaches. *)
 Definition reached (l : list urec) : vec :=

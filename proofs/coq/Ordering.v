@@ -1,5 +1,5 @@
 (** The handlers of ordered updates: each follows the function of the same name in
-    src/protocol/replica_manager/sequencer.rs. [Ordered] proves that they take only steps of [Sequencer]. *)
+    src/replica_manager/sequencer.rs. [Ordered] proves that they take only steps of [Sequencer]. *)
 From Coq Require Import List Arith Bool.
 Import ListNotations.
 From Chinwag Require Import Vec Core Handlers Sequencer.

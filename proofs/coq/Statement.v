@@ -5,7 +5,7 @@
     [partners_kept]; Deployed [event] [undisturbed]; Handlers
     [cfg] [mgr] [start] [is_owed]. The proofs need no trust: Coq checks them. Nor do the functions that the claim
     is about (Handlers [on_update] [on_query_message] [on_gossip] [on_pull] [on_gossip_timer] [on_start]); but
-    see the README for how they are tied to src/protocol.
+    see the README for how they are tied to src.
 
     Vocabulary. [nR] replicas are writable, [nX] more are read-only, [nM] is their sum; all three
     are arbitrary, and count places, including unused ones.

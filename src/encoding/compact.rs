@@ -33,7 +33,7 @@ pub(super) fn take<T: DeserializeOwned>(
 }
 
 /// Lets `postcard` append to a buffer without moving it. Most values have one byte.
-pub(crate) struct Append<'a>(pub &'a mut Vec<u8>);
+pub struct Append<'a>(pub &'a mut Vec<u8>);
 
 impl ser_flavors::Flavor for Append<'_> {
     type Output = ();

@@ -18,17 +18,17 @@ struct Details {
 }
 
 impl DataError {
-    pub(crate) fn new(problem: impl fmt::Display) -> Self {
+    pub fn new(problem: impl fmt::Display) -> Self {
         let problem = cut(&problem.to_string(), PROBLEM_BYTES_MAX).into();
         Self(Box::new(Details { place: String::new(), problem }))
     }
 
-    pub(super) fn too_deep(depth_max: usize) -> Self {
+    pub fn too_deep(depth_max: usize) -> Self {
         Self::new(format_args!("the data are nested deeper than {depth_max} levels"))
     }
 
     /// Adds the field, key or variant that contains the place so far. An empty name adds nothing.
-    pub(super) fn inside(mut self, name: &str) -> Self {
+    pub fn inside(mut self, name: &str) -> Self {
         let dot = if self.0.place.is_empty() || name.is_empty() { "" } else { "." };
         let place = format!("{}{dot}{}", cut(name, PLACE_BYTES_MAX).escape_debug(), self.0.place);
         self.0.place = cut(&place, PLACE_BYTES_MAX).into();

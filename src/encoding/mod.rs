@@ -1,33 +1,24 @@
 //! Turns the values, operations, queries and answers of a service into bytes, and back.
 //!
 //! All functions use the [`Service::ENCODING`] of their parameter `S`. The runtime puts the bytes into
-//! messages and files.
+//! messages and files. The protocol itself needs them for its limits, which count bytes.
 
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
-
-pub(crate) mod toml_reader;
-
-pub use toml_reader::{from_secret_toml, secret_file_name};
-
-pub mod erased;
-pub(crate) mod tracer;
 
 mod cbor_reader;
 mod cbor_writer;
 mod compact;
 mod difference;
+mod erasure;
 mod error;
-mod sequence_order;
-mod strict_json;
+pub mod sequence_order;
 mod tables;
-mod value_digest;
 
-pub(crate) use compact::Append;
+pub use compact::Append;
+pub use erasure::{Encode, Erasure, Scope};
 pub use error::DataError;
-pub use strict_json::check_json_fields;
-pub use value_digest::{DigestComparison, ValueDigest};
 
-use crate::types::{Datum, Encoding, ReadFailure, Service};
+use crate::{Datum, Encoding, ReadFailure, Service};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Maximum nesting of an operation or a query in the self-describing encoding. Each struct, collection, tuple
@@ -43,7 +34,7 @@ const BUFFER_BYTES: usize = 256;
 /// Where bytes come from. Requests have the lower limits, because an operation that one replica has accepted
 /// must be readable everywhere, also inside a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub enum Origin {
     Client,
     Replica,
 }
@@ -66,9 +57,7 @@ pub fn encode<S: Service, T: Datum>(value: &T) -> Result<Vec<u8>, DataError> {
 /// Encodes data so that the order in a `HashMap` or a `HashSet` does not change the bytes. This does not hold
 /// for the compact encoding.
 pub fn encode_sorted<S: Service, T: Datum>(value: &T) -> Result<Vec<u8>, DataError> {
-    if const { S::IS_ERASED }
-        && let Some(object) = erased::object(value)
-    {
+    if let Some(object) = erasure::object::<S>(value) {
         return object.encode_sorted();
     }
     if const { can_use::<S>(Encoding::SelfDescribing) } && !is_compact::<S>() {
@@ -87,32 +76,30 @@ pub fn decode<S: Service, T: Datum>(bytes: &[u8]) -> Result<T, DataError> {
 /// Encodes data of a service, and checks that the bytes decode to an equal value.
 pub fn encode_checked<S: Service, T: Datum>(value: &T) -> Result<Vec<u8>, DataError> {
     let bytes = encode::<S, T>(value)?;
-    check_equal(value, &decode::<S, T>(&bytes)?).map(|()| bytes)
+    check_equal::<S, T>(value, &decode::<S, T>(&bytes)?).map(|()| bytes)
 }
 
 /// Checks that replicas can read an operation or a query, and that it arrives unchanged.
-pub(crate) fn check_request<S: Service, T: Datum>(request: &T) -> Result<(), DataError> {
+pub fn check_request<S: Service, T: Datum>(request: &T) -> Result<(), DataError> {
     let bytes = encode::<S, T>(request)?;
-    check_equal(request, &whole(take::<S, T>(&bytes, Origin::Client)?)?)
+    check_equal::<S, T>(request, &whole(take::<S, T>(&bytes, Origin::Client)?)?)
 }
 
 /// Compares a value with its decoded copy. A value with a NaN equals nothing, so only its bytes count.
 #[expect(clippy::eq_op, reason = "this finds a NaN")]
-pub(crate) fn check_equal<T: Datum>(value: &T, decoded: &T) -> Result<(), DataError> {
+pub fn check_equal<S: Service, T: Datum>(value: &T, decoded: &T) -> Result<(), DataError> {
     if value == decoded || decoded != decoded {
         return Ok(());
     }
     Err(DataError::new(format_args!(
         "`{}` differs after decoding. Look for `serde(skip)` and ambiguous untagged variants",
-        erased::object(value).map_or(std::any::type_name::<T>(), |object| object.type_name())
+        erasure::object::<S>(value).map_or(std::any::type_name::<T>(), |object| object.type_name())
     )))
 }
 
 /// Encodes data at the end of a buffer.
-pub(crate) fn append<S: Service, T: Datum>(value: &T, out: &mut Vec<u8>) -> Result<(), DataError> {
-    if const { S::IS_ERASED }
-        && let Some(object) = erased::object(value)
-    {
+pub fn append<S: Service, T: Datum>(value: &T, out: &mut Vec<u8>) -> Result<(), DataError> {
+    if let Some(object) = erasure::object::<S>(value) {
         return object.append(out);
     }
     guard(|| {
@@ -127,10 +114,8 @@ pub(crate) fn append<S: Service, T: Datum>(value: &T, out: &mut Vec<u8>) -> Resu
 }
 
 /// Returns the size of the encoded data, in bytes.
-pub(crate) fn size<S: Service, T: Datum>(value: &T) -> Result<usize, DataError> {
-    if const { S::IS_ERASED }
-        && let Some(object) = erased::object(value)
-    {
+pub fn size<S: Service, T: Datum>(value: &T) -> Result<usize, DataError> {
+    if let Some(object) = erasure::object::<S>(value) {
         return object.size();
     }
     if const { can_use::<S>(Encoding::Compact) } && is_compact::<S>() {
@@ -144,10 +129,7 @@ pub(crate) fn size<S: Service, T: Datum>(value: &T) -> Result<usize, DataError> 
 ///
 /// The bytes are those of the whole struct. The value is encoded apart, because it is the largest part of a
 /// snapshot, and erased data are slow inside other types.
-pub(crate) fn encode_with_value<S: Service, T: Datum>(
-    value: &S,
-    rest: &T,
-) -> Result<Vec<u8>, DataError> {
+pub fn encode_with_value<S: Service, T: Datum>(value: &S, rest: &T) -> Result<Vec<u8>, DataError> {
     let (head, unit) = before_rest::<S>();
     let mut bytes = head.to_vec();
     append::<S, S>(value, &mut bytes).map_err(in_value::<S>)?;
@@ -158,7 +140,7 @@ pub(crate) fn encode_with_value<S: Service, T: Datum>(
 }
 
 /// Decodes the result of [`encode_with_value`].
-pub(crate) fn decode_with_value<S: Service, T: Datum>(bytes: &[u8]) -> Result<(S, T), DataError> {
+pub fn decode_with_value<S: Service, T: Datum>(bytes: &[u8]) -> Result<(S, T), DataError> {
     let (head, unit) = before_rest::<S>();
     let bytes = bytes.strip_prefix(head).ok_or_else(|| DataError::new("missing field `value`"))?;
     let (value, rest) = take::<S, S>(bytes, Origin::Replica).map_err(in_value::<S>)?;
@@ -179,13 +161,8 @@ fn in_value<S: Service>(error: DataError) -> DataError {
 ///
 /// The result is encoded again and compared with the input, because serde ignores unknown fields and fills in
 /// missing ones. The comparison also shows that an operation stays the same in the journal and in gossip.
-pub(crate) fn take<S: Service, T: Datum>(
-    bytes: &[u8],
-    origin: Origin,
-) -> Result<(T, &[u8]), DataError> {
-    if const { S::IS_ERASED }
-        && let Some(taken) = erased::take(bytes, origin)
-    {
+pub fn take<S: Service, T: Datum>(bytes: &[u8], origin: Origin) -> Result<(T, &[u8]), DataError> {
+    if let Some(taken) = erasure::take::<S, T>(bytes, origin) {
         return taken;
     }
     let (value, rest) = guard(|| {
@@ -209,7 +186,7 @@ pub(crate) fn take<S: Service, T: Datum>(
             difference::check(read, &again)?;
         }
         if origin == Origin::Client {
-            check_equal(&value, &decode::<S, T>(&again)?)?;
+            check_equal::<S, T>(&value, &decode::<S, T>(&again)?)?;
         }
     }
     Ok((value, rest))
@@ -226,11 +203,12 @@ pub fn typed_integers<T: Datum>(value: &T) -> Result<Vec<bool>, DataError> {
 
 /// Returns whether a service can have this encoding. In a `const` block, this keeps the compiler from
 /// generating code for the other one.
-pub(crate) const fn can_use<S: Service>(encoding: Encoding) -> bool {
-    S::IS_ERASED || S::ENCODING as u8 == encoding as u8
+pub const fn can_use<S: Service>(encoding: Encoding) -> bool {
+    S::ERASURE.is_some() || S::ENCODING as u8 == encoding as u8
 }
 
-fn is_compact<S: Service>() -> bool {
+/// Returns whether a service has the encoding [`Encoding::Compact`].
+pub fn is_compact<S: Service>() -> bool {
     S::encoding() == Encoding::Compact
 }
 

@@ -5,7 +5,7 @@
 
 /// The meaning of the order in which a collection presents its elements or entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SequenceOrder {
+pub enum SequenceOrder {
     /// The order is a part of the data, as in a `Vec`.
     Significant,
     /// Equal collections can have different orders, as two `HashSet`s do.

@@ -1,8 +1,8 @@
 //! Encodes the rows of tables, each by itself and in the encoding of its service. `storage/checkpoint.rs`
 //! decides which rows are written.
 
-use super::{decode, encode_checked, erased::ServiceTable, size};
-use crate::types::{
+use super::{Scope, decode, encode_checked, size};
+use crate::{
     AnyTable, AppliedUpdate, Datum, DetachedTable, EncodedChanges, Encoding, FrozenLayer, Key,
     ReadFailure, Rows, Service, Stored, Table, Tables,
 };
@@ -15,7 +15,7 @@ impl Tables<'_> {
     /// Each table of a service needs its own name, of at most 200 bytes. Stored rows are found by this name,
     /// so another name needs a new [`Service::VERSION`].
     pub fn add<K: Key + Datum, V: Datum>(&mut self, name: &str, table: &mut Table<K, V>) {
-        (self.visit)(name, &mut Encoded { table, encoding: self.encoding });
+        (self.visit)(name, &mut Encoded { table, encoding: self.encoding, scope: self.scope });
     }
 }
 
@@ -23,6 +23,7 @@ impl Tables<'_> {
 struct Encoded<T> {
     table: T,
     encoding: Encoding,
+    scope: Option<&'static dyn Scope>,
 }
 
 impl<K: Key + Datum, V: Datum> AnyTable for Encoded<&mut Table<K, V>> {
@@ -43,7 +44,7 @@ impl<K: Key + Datum, V: Datum> AnyTable for Encoded<&mut Table<K, V>> {
     }
 
     fn rebase(&mut self, frozen: &FrozenLayer, rows: &Arc<dyn Rows>, prefix: &[u8]) {
-        self.table.rebase(frozen, stored(self.encoding, rows, prefix));
+        self.table.rebase(frozen, stored(self.encoding, self.scope, rows, prefix));
     }
 
     fn thaw(&mut self) {
@@ -51,11 +52,15 @@ impl<K: Key + Datum, V: Datum> AnyTable for Encoded<&mut Table<K, V>> {
     }
 
     fn attach(&mut self, rows: &Arc<dyn Rows>, prefix: &[u8], len: usize) {
-        *self.table = Table::stored(stored(self.encoding, rows, prefix), len);
+        *self.table = Table::stored(stored(self.encoding, self.scope, rows, prefix), len);
     }
 
     fn detach(&mut self) -> Box<dyn DetachedTable> {
-        Box::new(Encoded { table: mem::take(self.table), encoding: self.encoding })
+        Box::new(Encoded {
+            table: mem::take(self.table),
+            encoding: self.encoding,
+            scope: self.scope,
+        })
     }
 
     fn put_back(&mut self, detached: &dyn DetachedTable) {
@@ -105,15 +110,25 @@ fn cut(key: &impl Datum) -> String {
     format!("{key:?}").chars().take(80).collect()
 }
 
-fn stored<V: Datum>(encoding: Encoding, rows: &Arc<dyn Rows>, prefix: &[u8]) -> Stored<V> {
-    // The log of an earlier version of the service is read while the present one is written.
-    let scope = ServiceTable::scoped();
+fn stored<V: Datum>(
+    encoding: Encoding,
+    scope: Option<&'static dyn Scope>,
+    rows: &Arc<dyn Rows>,
+    prefix: &[u8],
+) -> Stored<V> {
     let decode = move |bytes: &[u8]| {
-        let row = ServiceTable::within(scope, || match encoding {
-            Encoding::Compact => decode::<Format<true>, V>(bytes),
-            Encoding::SelfDescribing => decode::<Format<false>, V>(bytes),
-        });
-        row.unwrap_or_else(|why| {
+        let mut row = None;
+        let mut decode_row = || {
+            row = Some(match encoding {
+                Encoding::Compact => decode::<Format<true>, V>(bytes),
+                Encoding::SelfDescribing => decode::<Format<false>, V>(bytes),
+            });
+        };
+        match scope {
+            Some(scope) => scope.enter(&mut decode_row),
+            None => decode_row(),
+        }
+        row.expect("a scope calls its function").unwrap_or_else(|why| {
             ReadFailure(format!(
                 "a stored row is intact, but this service cannot decode it: {why}. If a type was changed, \
                  undo the change, or increase `Service::VERSION` and write a migration"

@@ -1,6 +1,6 @@
 //! Data of earlier versions of a service.
 
-use crate::types::Service;
+use crate::Service;
 
 /// Turns data of an earlier version of a service into data of this version.
 ///

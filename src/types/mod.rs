@@ -12,17 +12,15 @@ mod timestamp;
 
 pub use keys::Keys;
 pub use migration::MigrateFrom;
-pub(crate) use panics::panic_message;
+pub use panics::panic_message;
 pub use panics::validate;
 pub use panics::{Interruption, PANIC_TEXT_MAX, ServicePanic};
 pub use request_id::{ClientId, RecordKey, RequestId, Serial};
 pub use samples::{Completed, Model, Property, Samples, model};
-pub(crate) use service::reason_to_decline;
+pub use service::reason_to_decline;
 pub use service::{
     AppliedUpdate, Datum, Encoding, Hashable, Migrations, Order, Request, Service, ServiceTypes,
 };
-pub(crate) use table::{
-    AnyTable, DetachedTable, EncodedChanges, FrozenLayer, Merge, Stored, keys_with,
-};
+pub use table::{AnyTable, DetachedTable, EncodedChanges, FrozenLayer, Merge, Stored, keys_with};
 pub use table::{EncodedKeys, EncodedRows, KEY_BYTES_MAX, Key, ReadFailure, Rows, Table, Tables};
 pub use timestamp::{ReplicaId, Timestamp};

@@ -25,11 +25,7 @@ pub struct ServicePanic {
 
 impl ServicePanic {
     /// Calls a method of a service. After a panic, the caller must not use data that the method can change.
-    pub(crate) fn catch<T>(
-        method: &str,
-        input: &impl Debug,
-        call: impl FnOnce() -> T,
-    ) -> Result<T, Self> {
+    pub fn catch<T>(method: &str, input: &impl Debug, call: impl FnOnce() -> T) -> Result<T, Self> {
         catch_unwind(AssertUnwindSafe(call))
             .map_err(|cause| Self::new(method, input, &*ReadFailure::pass_on(cause)))
     }
@@ -59,7 +55,7 @@ pub struct Interruption {
 }
 
 /// Returns the message of a panic from its payload, cut to [`PANIC_TEXT_MAX`] bytes.
-pub(crate) fn panic_message(cause: &(dyn Any + Send)) -> String {
+pub fn panic_message(cause: &(dyn Any + Send)) -> String {
     if let Some(interruption) = cause.downcast_ref::<Interruption>() {
         return interruption.panic.to_string();
     }

@@ -1,7 +1,7 @@
 //! The description of a service for its checks: operations, queries, properties and models. `testing/search`
 //! runs them.
 
-use crate::types::{ClientId, Request, RequestId, Serial, Service};
+use crate::{ClientId, Request, RequestId, Serial, Service};
 use derive_where::derive_where;
 use std::{fmt, sync::Arc};
 
@@ -14,6 +14,11 @@ type EndTest<S> = Arc<dyn Fn(&S, &[Completed<<S as Service>::Op>]) -> bool + Sen
 /// Few operations on one or two keys find most mistakes, because only operations on the same data conflict.
 ///
 /// ```
+/// # mod chinwag {
+/// #     pub use chinwag_proto::*;
+/// #     pub use chinwag_services::{self as services, *};
+/// #     pub mod testing { pub use chinwag_proto::*; }
+/// # }
 /// use chinwag::{services::{OrSet, OrSetOp}, testing::Samples};
 ///
 /// let samples = Samples::<OrSet>::new()
@@ -73,6 +78,11 @@ pub struct Completed<Op> {
 /// each. A query makes its later updates depend on the updates in the answer.
 ///
 /// ```
+/// # mod chinwag {
+/// #     pub use chinwag_proto::*;
+/// #     pub use chinwag_services::{self as services, *};
+/// #     pub mod testing { pub use chinwag_proto::*; }
+/// # }
 /// use chinwag::{services::{OrSet, OrSetOp}, testing::{Model, Request}};
 ///
 /// let add = || Request::Update(OrSetOp::Add("milk".into()));

@@ -121,6 +121,14 @@ pub struct ServiceTypes {
     pub fingerprint: u32,
 }
 
+impl ServiceTypes {
+    /// Returns whether data of these types can be read as the other types.
+    pub fn fits(self, other: Self) -> bool {
+        let is_known = self.fingerprint != 0 && other.fingerprint != 0;
+        self.version == other.version && (!is_known || self.fingerprint == other.fingerprint)
+    }
+}
+
 /// `version 2 (types 5f3a12bc)`.
 impl fmt::Display for ServiceTypes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -140,7 +148,7 @@ impl fmt::Display for ServiceTypes {
 /// `check` tests this with the [samples](Service::samples).
 ///
 /// Services that break the law diverge. An example is an account that refuses withdrawals by itself:
-/// [`NaiveAccount`](crate::services::NaiveAccount). Operations that cannot commute need another
+/// `NaiveAccount`. Operations that cannot commute need another
 /// [`Order`].
 ///
 /// # Panics
@@ -163,9 +171,9 @@ pub trait Service: Datum + Default {
     /// The format of the data. Another format needs a new [`Service::VERSION`], as another type does.
     const ENCODING: Encoding = Encoding::SelfDescribing;
 
-    /// Whether this type stands for a service that is chosen at run time: see `encoding/erased`.
+    /// Only a type that stands for a service chosen at run time has these functions.
     #[doc(hidden)]
-    const IS_ERASED: bool = false;
+    const ERASURE: Option<crate::encoding::Erasure> = None;
 
     /// Returns the name: [`Service::NAME`], or else the name of the type.
     fn name() -> &'static str {
@@ -201,9 +209,9 @@ pub trait Service: Datum + Default {
     /// Receives a further timestamp of an update that was applied before. The operation must not be applied
     /// again.
     ///
-    /// Only services that compare timestamps need this method, and [`data_fields!`](crate::data_fields)
+    /// Only services that compare timestamps need this method, and `data_fields!`
     /// writes it for the ready-made types. The replica calls it before it applies any update whose `prev`
-    /// covers this timestamp. [`Stamps`](crate::services::Stamps) explains the reason.
+    /// covers this timestamp. `Stamps` explains the reason.
     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Self::Op>) {
         let _ = update;
     }
@@ -276,7 +284,7 @@ pub trait Service: Datum + Default {
     /// Returns whether an operation is a result of [`Service::decide`] that no client may send, for example
     /// `Reserved { seat }`. By default, this holds for the refusals.
     ///
-    /// The client gets the decision as the [outcome](crate::Acknowledged::outcome) of its update.
+    /// The client gets the decision as the outcome of its update.
     fn is_decision(op: &Self::Op) -> bool {
         Self::refusal(op).is_some()
     }
@@ -284,7 +292,7 @@ pub trait Service: Datum + Default {
     /// Returns a forced operation that changes nothing, if the service has one.
     ///
     /// Clients that need the newest value send it before a query: see
-    /// [`Client::synchronize`](crate::client::Client::synchronize). It also takes the place of an
+    /// `Client::synchronize`. It also takes the place of an
     /// [immediate](Order::Immediate) update that cannot be applied.
     fn fence() -> Option<Self::Op> {
         None
@@ -305,7 +313,7 @@ pub trait Service: Datum + Default {
     /// updates proposes one each second, without [`Service::decide`]. The sum of all `elapsed_ms` never runs
     /// ahead of the true time, and it stops without a majority. The operation must be
     /// [forced](Order::Forced), and a [decision](Service::is_decision), so that no client can send it.
-    /// [`Expiring`](crate::data::Expiring) has an example.
+    /// `Expiring` has an example.
     fn tick(&self, elapsed_ms: u64) -> Option<Self::Op> {
         let _ = elapsed_ms;
         None
@@ -434,7 +442,7 @@ pub enum Request<S: Service> {
 /// How a service reads data of earlier versions.
 pub struct Migrations<S: Service> {
     /// The migration from the version before. Its type belongs to `encoding`, a higher layer.
-    pub(crate) last: Option<&'static (dyn Any + Send + Sync)>,
+    pub last: Option<&'static (dyn Any + Send + Sync)>,
     service: PhantomData<S>,
 }
 
@@ -444,13 +452,13 @@ impl<S: Service> Migrations<S> {
         Self::new(None)
     }
 
-    pub(crate) fn new(last: Option<&'static (dyn Any + Send + Sync)>) -> Self {
+    pub fn new(last: Option<&'static (dyn Any + Send + Sync)>) -> Self {
         Self { last, service: PhantomData }
     }
 }
 
 /// Returns the reason for the client, if a decided operation means that its update has no effect.
-pub(crate) fn reason_to_decline<S: Service>(decided: &S::Op) -> Option<String> {
+pub fn reason_to_decline<S: Service>(decided: &S::Op) -> Option<String> {
     if S::fence().as_ref() == Some(decided) {
         return Some("a replica that takes updates does not answer, or has a failed update".into());
     }

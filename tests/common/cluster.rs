@@ -1,11 +1,8 @@
 //! The cluster of most tests: its service is [`Transcript`], and [`Ghost`] checks each step.
 
 use super::{Transcript, ghost::Ghost, rules};
-use chinwag::{
-    ReplicaId, RequestId, Timestamp,
-    protocol::{Membership, ReplicaManager},
-};
 use chinwag_models::test_cluster::{self, TestCluster};
+use chinwag_proto::{Membership, ReplicaId, ReplicaManager, RequestId, Timestamp};
 use std::collections::BTreeSet;
 
 pub type Cluster = TestCluster<Transcript, Ghost>;

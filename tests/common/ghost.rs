@@ -2,14 +2,11 @@
 //! each step.
 
 use super::{Packet, Texts, Transcript, entries};
-use chinwag::{
-    ReplicaId, RequestId, Timestamp,
-    protocol::{
-        Change, Effects, Event, FrontEndState, Input, LogRecord, ManagerState, Membership, Message,
-        RecordKey, Replica, ReplicaManager, Request, Sender,
-    },
-};
 use chinwag_models::test_cluster::{Hook, TestReplica};
+use chinwag_proto::{
+    Change, Effects, Event, FrontEndState, Input, LogRecord, ManagerState, Membership, Message,
+    RecordKey, Replica, ReplicaId, ReplicaManager, Request, RequestId, Sender, Timestamp,
+};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     convert::Infallible,

@@ -7,8 +7,6 @@
 
 mod cluster;
 mod ghost;
-pub mod hosts;
-pub mod packets;
 mod seeded_bug;
 mod transcript;
 
@@ -18,7 +16,7 @@ pub use ghost::Ghost;
 pub use seeded_bug::rules;
 pub use transcript::{Transcript, entries};
 
-use chinwag::{ReplicaId, Timestamp};
+use chinwag_proto::{ReplicaId, Timestamp};
 
 /// Returns the identifier of replica `n`.
 pub fn rm(n: u16) -> ReplicaId {

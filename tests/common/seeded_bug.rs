@@ -3,8 +3,8 @@
 //! `CHINWAG_BUG="deduplicates only by the log" cargo test --test library protocol` uses the rules of this
 //! seeded bug in every cluster of the tests. `check --list` lists the bugs.
 
-use chinwag::protocol::{Rules, rules::STANDARD};
 use chinwag_models::mutants;
+use chinwag_proto::{Rules, rules::STANDARD};
 use std::sync::LazyLock;
 
 /// The rules of every cluster in this process.

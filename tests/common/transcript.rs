@@ -1,7 +1,7 @@
 //! The service of the tests. Its value lists the applied updates in order.
 
-use chinwag::{AppliedUpdate, Service, Timestamp};
 use chinwag_models::test_cluster::Numbered;
+use chinwag_proto::{AppliedUpdate, Service, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 

@@ -1,9 +1,8 @@
 //! The inductive invariants, and for each of them a seeded bug that violates it.
 
 use super::sample::{Act, Ran};
-use chinwag::{
-    ReplicaId, RequestId,
-    protocol::{Input, ManagerState, Message, RecordKey, ReplicaManager},
+use chinwag_proto::{
+    Input, ManagerState, Message, RecordKey, ReplicaId, ReplicaManager, RequestId,
 };
 use std::collections::BTreeSet;
 

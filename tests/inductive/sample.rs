@@ -9,13 +9,10 @@
 //! replica.
 
 use super::invariants::peers;
-use chinwag::{
-    AppliedUpdate, ReplicaId, RequestId, Service, Timestamp,
-    protocol::{
-        Change, ClientId, Effects, Gossip, GroupReport, Input, LogRecord, ManagerState, Membership,
-        Message, Replica, ReplicaManager, Rules, Sender, Serial, Standing, Timer, Update,
-        WaitingQuery, rules::STANDARD,
-    },
+use chinwag_proto::{
+    AppliedUpdate, Change, ClientId, Effects, Gossip, GroupReport, Input, LogRecord, ManagerState,
+    Membership, Message, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Sender, Serial,
+    Service, Standing, Timer, Timestamp, Update, WaitingQuery, rules::STANDARD,
 };
 use quickcheck::{Arbitrary, Gen};
 use std::sync::Arc;

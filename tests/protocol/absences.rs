@@ -1,17 +1,14 @@
 //! Trimming, copies at members, and periods, in situations that the models are too small for.
 
 use crate::common::{rm, ts};
-use chinwag::{
-    ReplicaId, RequestId, Service, Timestamp,
-    protocol::{
-        Change, ClientId, CopyRefusal, Destination, Effects, FrontEnd, GAP_NUMBERS, Gap, Group,
-        GroupAction, GroupCommand, Input, LogRecord, ManagerState, Membership, Message, Period,
-        Refusal, Replica, ReplicaManager, Request, Routing, Rules, Sender, Sequencing, Serial,
-        Timer, Update, rules::STANDARD,
-    },
-    services::{BankAccount, BankOp},
-};
 use chinwag_models::mutants::rules_of;
+use chinwag_proto::{
+    Change, ClientId, CopyRefusal, Destination, Effects, FrontEnd, GAP_NUMBERS, Gap, Group,
+    GroupAction, GroupCommand, Input, LogRecord, ManagerState, Membership, Message, Period,
+    Refusal, Replica, ReplicaId, ReplicaManager, Request, RequestId, Routing, Rules, Sender,
+    Sequencing, Serial, Service, Timer, Timestamp, Update, rules::STANDARD,
+};
+use chinwag_services::{BankAccount, BankOp};
 use std::{collections::VecDeque, sync::Arc};
 
 type Sent = (Destination, Message<BankAccount>);

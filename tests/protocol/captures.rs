@@ -1,19 +1,17 @@
 //! Replicas compute equal values at a common timestamp, whenever they have captured their values.
 
 use crate::common::{rm, ts};
-use chinwag::{
-    AppliedUpdate, ReplicaId, RequestId, Service, Timestamp,
-    encoding::ValueDigest,
-    protocol::{
-        Capture, Change, ClientId, Effects, Gap, Interruption, LogRecord, ManagerState, Reach,
-        Replica, ReplicaManager, Rules, Serial, ServicePanic, Update, rules::STANDARD,
-    },
-    services::{Counter, Store, StoreOp},
-};
 use chinwag_models::{
     mutants::rules_of,
     test_cluster::{Hook, Numbered, Setting, Step, TestCluster, TestReplica},
 };
+use chinwag_proto::{
+    AppliedUpdate, Capture, Change, ClientId, Effects, Gap, Interruption, LogRecord, ManagerState,
+    Reach, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Serial, Service, ServicePanic,
+    Timestamp, Update, rules::STANDARD,
+};
+use chinwag_reflect::ValueDigest;
+use chinwag_services::{Counter, Store, StoreOp};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc};

@@ -1,17 +1,14 @@
 //! Changes of the members in situations that the models are too small for.
 
 use crate::common::{rm, ts};
-use chinwag::{
-    ReplicaId, RequestId,
-    protocol::{
-        Change, ClientId, Effects, GAP_NUMBERS, GAPS_MAX, Gap, Gossip, Group, GroupAction,
-        GroupCommand, GroupReport, Input, LogRecord, MEMBERS_MAX, ManagerState, MemberName,
-        Membership, Message, Objection, Replica, ReplicaManager, Rules, Sender, Sequencing, Serial,
-        Update, rules::STANDARD,
-    },
-    services::{BankAccount, BankOp},
-};
 use chinwag_models::mutants::rules_of;
+use chinwag_proto::{
+    Change, ClientId, Effects, GAP_NUMBERS, GAPS_MAX, Gap, Gossip, Group, GroupAction,
+    GroupCommand, GroupReport, Input, LogRecord, MEMBERS_MAX, ManagerState, MemberName, Membership,
+    Message, Objection, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Sender, Sequencing,
+    Serial, Update, rules::STANDARD,
+};
+use chinwag_services::{BankAccount, BankOp};
 
 /// A replica with its state.
 struct Played(ReplicaManager, ManagerState<BankAccount>);

@@ -1,11 +1,11 @@
 //! States that come from another replica, and must be checked first.
 
 use crate::common::*;
-use chinwag::{
-    RequestId, Timestamp,
-    protocol::{Change, ClientId, LogRecord, Replica, Rules, Serial, Update, rules::STANDARD},
-};
 use chinwag_models::mutants;
+use chinwag_proto::{
+    Change, ClientId, LogRecord, Replica, RequestId, Rules, Serial, Timestamp, Update,
+    rules::STANDARD,
+};
 use std::sync::Arc;
 
 fn key(front_end: u64) -> RequestId {

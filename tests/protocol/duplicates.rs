@@ -1,13 +1,10 @@
 //! Repeated requests, and replicas or clients that lose their state. See `docs/corner-cases.md`.
 
 use crate::common::*;
-use chinwag::{
-    RequestId, Timestamp,
-    protocol::{
-        ClientId, Effects, Event, Gossip, ManagerState, Membership, Message, Refusal, Replica,
-        ReplicaManager, Serial, Update,
-        rules::{Known, Repeat},
-    },
+use chinwag_proto::{
+    ClientId, Effects, Event, Gossip, ManagerState, Membership, Message, Refusal, Replica,
+    ReplicaManager, RequestId, Serial, Timestamp, Update,
+    rules::{Known, Repeat},
 };
 
 /// Creates an update that two replicas have recorded, because the first reply was lost.
@@ -56,8 +53,8 @@ fn reply_to_a_copy_covers_all_records() {
     let acknowledged = Serial::default();
     let update =
         Update { id, period: 0, acknowledged, prev: ts([0, 0, 0]), op: "a".into(), time_ms: 0 };
-    let input = chinwag::protocol::Input::Message(
-        chinwag::protocol::Sender::FrontEnd(ClientId(0)),
+    let input = chinwag_proto::Input::Message(
+        chinwag_proto::Sender::FrontEnd(ClientId(0)),
         Message::Update(update),
     );
 
@@ -147,7 +144,7 @@ fn an_independent_update_waits_for_nothing() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.update(ann, "a");
-    let id = cluster.request(ann, chinwag::protocol::Request::Independent("b".into()));
+    let id = cluster.request(ann, chinwag_proto::Request::Independent("b".into()));
 
     assert_eq!(cluster.network.len(), 2);
     cluster.deliver(1);

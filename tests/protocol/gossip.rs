@@ -1,13 +1,10 @@
 //! Timestamps, gossip and pulls. See `docs/corner-cases.md`.
 
 use crate::common::*;
-use chinwag::{
-    RequestId, Timestamp,
-    protocol::{
-        Change, ClientId, Effects, GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, GossipWindow, Input,
-        LogRecord, ManagerState, Membership, Message, Replica, ReplicaManager, Routing, Sender,
-        Serial, Timer, Update, rules::STANDARD,
-    },
+use chinwag_proto::{
+    Change, ClientId, Effects, GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, GossipWindow, Input, LogRecord,
+    ManagerState, Membership, Message, Replica, ReplicaManager, RequestId, Routing, Sender, Serial,
+    Timer, Timestamp, Update, rules::STANDARD,
 };
 
 /// An answer must not claim records that the replica holds but has not applied.

@@ -2,15 +2,12 @@
 //! the rules that they were given.
 
 use crate::common::*;
-use chinwag::{
-    RequestId,
-    protocol::{
-        Change, ClientId, Effects, FrontEnd, LogRecord, ManagerState, Membership, Message,
-        PENDING_UPDATES_MAX, Refusal, Replica, ReplicaManager, Request, Routing, Serial, Update,
-        WAITING_QUERIES_MAX, WaitingQuery, rules::STANDARD,
-    },
-};
 use chinwag_models::mutants;
+use chinwag_proto::{
+    Change, ClientId, Effects, FrontEnd, LogRecord, ManagerState, Membership, Message,
+    PENDING_UPDATES_MAX, Refusal, Replica, ReplicaManager, Request, RequestId, Routing, Serial,
+    Update, WAITING_QUERIES_MAX, WaitingQuery, rules::STANDARD,
+};
 use std::sync::Arc;
 
 fn id(number: u64) -> RequestId {

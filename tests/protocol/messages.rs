@@ -1,12 +1,10 @@
 //! Fragments of messages, the order of messages, and the common interface of replicas and clients.
 
 use crate::common::*;
-use chinwag::{
-    RequestId, Timestamp,
-    protocol::{
-        ClientId, Destination, Effects, FrontEnd, Gossip, Input, LogRecord, Membership, Message,
-        Node, NodeState, Refusal, ReplicaManager, Request, Routing, Sender, Serial, Update,
-    },
+use chinwag_proto::{
+    ClientId, Destination, Effects, FrontEnd, Gossip, Input, LogRecord, Membership, Message, Node,
+    NodeState, Refusal, ReplicaManager, Request, RequestId, Routing, Sender, Serial, Timestamp,
+    Update,
 };
 use std::{cmp::Ordering, sync::Arc};
 

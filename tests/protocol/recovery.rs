@@ -2,15 +2,12 @@
 //!
 //! The lost members continue among themselves, and can return before the recovery has ended.
 
-use chinwag::{
-    ReplicaId, RequestId, Timestamp,
-    protocol::{
-        Change, ClientId, Destination, Effects, Group, GroupAction, GroupCommand, Input,
-        ManagerState, Membership, Message, RecordKey, Replica, ReplicaManager, Rules, Sender,
-        Sequencing, Serial, Timer, Update, rules::STANDARD,
-    },
-    services::{BankAccount, BankOp},
+use chinwag_proto::{
+    Change, ClientId, Destination, Effects, Group, GroupAction, GroupCommand, Input, ManagerState,
+    Membership, Message, RecordKey, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Sender,
+    Sequencing, Serial, Timer, Timestamp, Update, rules::STANDARD,
 };
+use chinwag_services::{BankAccount, BankOp};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use std::{collections::BTreeMap, sync::Arc};
 

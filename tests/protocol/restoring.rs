@@ -1,15 +1,12 @@
 //! The initial state of a cluster that is restored from a backup.
 
 use crate::common::*;
-use chinwag::{
-    ReplicaId, RequestId, Service, Timestamp,
-    protocol::{
-        Change, ClientId, GroupAction, GroupCommand, Input, Limits, LogRecord, ManagerState,
-        Membership, Message, RESTORES_MAX, Replica, ReplicaManager, Sender, Sequencing, Serial,
-        Update, rules::STANDARD,
-    },
-    services::{OrSet, OrSetOp, Store, StoreOp, StoreQuery},
+use chinwag_proto::{
+    Change, ClientId, GroupAction, GroupCommand, Input, Limits, LogRecord, ManagerState,
+    Membership, Message, RESTORES_MAX, Replica, ReplicaId, ReplicaManager, RequestId, Sender,
+    Sequencing, Serial, Service, Timestamp, Update, rules::STANDARD,
 };
+use chinwag_services::{OrSet, OrSetOp, Store, StoreOp, StoreQuery};
 
 const START: u64 = 1_000;
 

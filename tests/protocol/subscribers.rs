@@ -1,10 +1,9 @@
 //! The encoded operations of a feed. The models `subscribers` and `subscribers-twice` check its decisions.
 
-use chinwag::{
-    ReplicaId, RequestId, Timestamp,
-    protocol::{ClientId, Feed, Serial, Unseen, Update, rules::STANDARD},
-    services::Counter,
+use chinwag_proto::{
+    ClientId, Feed, ReplicaId, RequestId, Serial, Timestamp, Unseen, Update, rules::STANDARD,
 };
+use chinwag_services::Counter;
 
 /// The operations have 1 to 9 bytes, and go around the feed's ring buffer many times.
 #[test]
@@ -21,8 +20,8 @@ fn feed_returns_operations_of_different_sizes() {
         let (id, op) = request(seq);
         let update =
             Update { id, period: 0, acknowledged: id.serial, prev: zero.clone(), op, time_ms: 0 };
-        let record = chinwag::protocol::LogRecord::new(origin, ts(seq), update).into();
-        feed.note(&[chinwag::protocol::ProcessedRecord { record, is_first: true }]);
+        let record = chinwag_proto::LogRecord::new(origin, ts(seq), update).into();
+        feed.note(&[chinwag_proto::ProcessedRecord { record, is_first: true }]);
         feed.forget_while(&STANDARD, |feed| feed.len() > 7);
 
         let seen = seq.saturating_sub(7);

@@ -1,7 +1,7 @@
 //! Statements 45 and 46: the cost of an update, and of a larger batch.
 
 use crate::common::*;
-use chinwag::protocol::Membership;
+use chinwag_proto::Membership;
 
 /// Creates `batches` full batches of `batch` updates at each of the first `loaded` replicas, without any
 /// message loss.

@@ -1,9 +1,7 @@
 //! Statements 1 to 21: guarantees for clients, requests, responses, coordination.
 
 use crate::common::*;
-use chinwag::protocol::{
-    ClientId, Effects, FrontEnd, Membership, Node, NodeState, Request, Routing,
-};
+use chinwag_proto::{ClientId, Effects, FrontEnd, Membership, Node, NodeState, Request, Routing};
 
 /// Statement 1 of `docs/protocol.md`.
 #[test]
@@ -335,8 +333,6 @@ fn session_can_move_to_another_client() {
     let mut fx = Effects::default();
     front_end.on_request(&mut state, Request::Query(()), &mut fx);
 
-    let [(_, chinwag::protocol::Message::Query { prev, .. })] = &fx.sends[..] else {
-        panic!("{fx:?}")
-    };
+    let [(_, chinwag_proto::Message::Query { prev, .. })] = &fx.sends[..] else { panic!("{fx:?}") };
     assert_eq!(*prev, ts([3, 0]));
 }

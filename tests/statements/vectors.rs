@@ -46,7 +46,7 @@ fn results_match_the_golden_vectors() {
 /// - `docs/corner-cases.md#c3-applying-one-update-makes-others-ready`
 pub fn master_interleaving() -> (Cluster, usize) {
     let mut cluster =
-        Cluster::build(chinwag::protocol::Membership::of(3), |manager| manager.pulls = false);
+        Cluster::build(chinwag_proto::Membership::of(3), |manager| manager.pulls = false);
     let ann = cluster.client(rm(0));
     assert_eq!(cluster.post(ann, "a"), ts([1, 0, 0]));
     cluster.turn_to(ann, rm(1));

@@ -1,11 +1,11 @@
 //! Texts of the steps of a model, and the steps that follow by themselves.
 
-use chinwag::protocol::Timer;
 use chinwag_models::{
     engine::{Envelope, Receivers, System as _},
     explain::{self, Action, Snapshot},
     system::{NodeEvent, System},
 };
+use chinwag_proto::Timer;
 
 /// Describes an action in one line.
 pub fn describe(system: &System, action: &Action) -> String {

@@ -4,7 +4,6 @@ use crate::{
     cli::Common,
     progress::{self, ProgressLine},
 };
-use chinwag::protocol::{Rules, rules::STANDARD};
 use chinwag_models::{
     engine::{End, Expectation, Options, PropertyInfo, Report, Tables, Target, Trace},
     model::Model,
@@ -12,6 +11,7 @@ use chinwag_models::{
     node::DriverMutation,
     system::{System, search, shortest},
 };
+use chinwag_proto::{Rules, rules::STANDARD};
 use std::{
     collections::BTreeMap,
     fs,

@@ -365,7 +365,7 @@ pub fn left_out(tier: Tier) -> Option<String> {
     if tier == Tier::Sampled {
         return None;
     }
-    let number = |tier| names::models().filter(|model| model.tier() == tier).count();
+    let number = |tier| crate::names::models().filter(|model| model.tier() == tier).count();
     let mut parts = Vec::new();
     if tier < Tier::Deep {
         parts.push(format!("{} (--deep)", plural(number(Tier::Deep), "large model")));

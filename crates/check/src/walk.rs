@@ -77,8 +77,7 @@ pub fn walk(name: &str, args: &WalkArgs, common: &Common, console: &Console) -> 
 
 /// The command that repeats the walk.
 fn command(model: &str, args: &WalkArgs, seed: u64) -> String {
-    let mut command =
-        format!("{COMMAND} random {model} --seed {seed} --steps {}", args.steps);
+    let mut command = format!("{COMMAND} random {model} --seed {seed} --steps {}", args.steps);
     if let Some(mutant) = &args.mutant {
         command += &format!(" --mutant {}", show::quoted(mutant));
     }

@@ -1,15 +1,15 @@
 //! `chinwag backup` and `chinwag restore`.
 
 use crate::{CliError, config_with, contents, progress::Bar, read_config, services, status};
-use chinwag::encoding::erased::ErasedService;
-use chinwag::{
-    Config, ReplicaId,
+use chinwag_node::{
+    config::Config,
     session::KnownReplica,
-    storage::{
-        Backup, BackupError, BackupFile, BackupHeader, BackupWriter, is_empty, restore_start,
-    },
+    storage::{Backup, BackupError, BackupHeader, BackupWriter},
     wire::{Readiness, Status},
 };
+use chinwag_proto::ReplicaId;
+use chinwag_reflect::erased::ErasedService;
+use chinwag_runtime::files::{self, BackupFile, is_empty, restore_start};
 use clap::Args;
 use serde_json::json;
 use std::{
@@ -80,7 +80,7 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
         Some(at) => status::find_replica(&mut client, at, wait / 10)?,
         None => {
             let statuses = status::ask_all(&mut client, wait / 10);
-            most_advanced(&status::with_replicas(&client, &statuses))?
+            most_advanced(&status::with_replicas(&mut client, &statuses))?
         }
     };
     let (header, bytes) = save(&mut client, &config, at, &args.file, wait)?;
@@ -112,7 +112,7 @@ pub fn save(
     let mut bytes = 0;
     let mut fetch = |out: &mut dyn Write| {
         let mut writer = BackupWriter::new(config.identity::<ErasedService>(at), out, path);
-        client.backup(&mut writer, wait, |done, total| {
+        client.connection().backup(&mut writer, wait, |done, total| {
             bytes = done;
             bar.set(done, total);
         })
@@ -176,7 +176,9 @@ pub fn restore(args: &RestoreArgs) -> Result<(), CliError> {
         let replica = config.replica.as_ref().expect("it was just looked at");
         let id = ReplicaId(replica.id);
         bar.begin(format!("restoring {id:?}"), backup.bytes());
-        config.restore::<ErasedService>(&backup, start).map_err(|error| to_cli_error(&error))?;
+        let identity = config.identity::<ErasedService>(id);
+        files::restore::<ErasedService>(&backup, &identity, &replica.data_dir, start)
+            .map_err(|error| to_cli_error(&error))?;
         bar.clear();
         let path = replica.data_dir.display();
         if args.json {
@@ -201,9 +203,9 @@ fn read(path: &Path, bar: &Bar) -> Result<Backup, CliError> {
     let backup = if path.is_dir() {
         bar.begin(
             "verifying the files",
-            chinwag::storage::inspect(path).map_or(0, |found| found.table_bytes()),
+            chinwag_runtime::files::inspect(path).map_or(0, |found| found.table_bytes()),
         );
-        Backup::of_directory::<ErasedService>(path, &bar.progress())
+        chinwag_runtime::files::backup_of_directory::<ErasedService>(path, &bar.progress())
     } else {
         read_file(path, bar)
     };
@@ -212,7 +214,7 @@ fn read(path: &Path, bar: &Bar) -> Result<Backup, CliError> {
 
 fn read_file(path: &Path, bar: &Bar) -> Result<Backup, BackupError> {
     bar.begin("verifying the backup", path.metadata().map_or(0, |file| file.len()));
-    let backup = Backup::read(path, &bar.progress());
+    let backup = chinwag_runtime::files::read_backup(path, &bar.progress());
     bar.clear();
     backup
 }

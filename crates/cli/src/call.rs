@@ -1,29 +1,24 @@
 //! `chinwag update` and `chinwag query`.
 
-use crate::services::ErasedSyntax;
 use crate::{
     CliError, config_with,
     output::{self, program_name},
-    services, stop_flag,
+    services::{self, ErasedSyntax},
+    stop_flag,
     syntax::{
         JSON_USAGE, render_json,
         store::{self, if_version, with_ttl},
     },
 };
-use chinwag::{
-    Acknowledged, ClientError, Config, Order, ReplicaId, Route, Schema, SessionToken,
-    client::{QuicConnection, SessionFile, SessionFileError},
-    protocol::Refusal,
-    services::{Store, StoreAnswer, StoreQuery, StoreValue, Version},
-    subscription::{NotificationKind, Since},
-    wire::MESSAGE_BYTES_MAX,
+use chinwag_node::{
+    config::Config,
+    session::{Acknowledged, ClientError, Route},
+    wire::{MESSAGE_BYTES_MAX, NotificationKind, Position, Schema, SessionToken, Since},
 };
-use chinwag::{Client, encoding::erased::ErasedService};
-use chinwag::{
-    Service,
-    encoding::erased::{ErasedOp, ErasedQuery},
-    subscription::Position,
-};
+use chinwag_proto::{Order, Refusal, ReplicaId, Service};
+use chinwag_reflect::erased::{ErasedOp, ErasedQuery, ErasedService};
+use chinwag_runtime::client::{Client, QuicConnection, SessionFile, SessionFileError};
+use chinwag_services::{Store, StoreAnswer, StoreQuery, StoreValue, Version};
 use clap::Args;
 use serde_json::json;
 use std::{
@@ -143,9 +138,9 @@ pub fn update(options: &UpdateArgs) -> Result<(), CliError> {
     }
     let (mut client, session) = session(args, &config)?;
     // A session with a history builds on that history, and must not replace values that it has not seen.
-    if args.nearest && client.seen().entries().all(|(_, count)| count == 0) {
+    if args.nearest && client.connection().seen().entries().all(|(_, count)| count == 0) {
         let order = Some(ErasedService::order(&op));
-        QuicConnection::catch_up_nearest(&mut client, order)
+        QuicConnection::catch_up_nearest(client.connection(), order)
             .map_err(|error| to_cli_error(&error))?;
     }
     let result = send_update(service, &mut client, op, args.json);
@@ -270,7 +265,7 @@ fn save_session(
     session: Option<SessionFile>,
 ) -> Result<(), CliError> {
     // A false token of `--token` must not enter the file.
-    if let Some(session) = session.filter(|_| client.check_tokens().is_ok()) {
+    if let Some(session) = session.filter(|_| client.connection().check_tokens().is_ok()) {
         let saved = session.save(&client.token());
         saved.map_err(|error| {
             CliError::new(
@@ -372,7 +367,7 @@ fn print_changes(
     client.subscribe(query, since).map_err(CliError::usage)?;
     while !stop.load(Ordering::Relaxed) {
         let next = client
-            .next_notification(chinwag::net::STOP_POLL)
+            .next_notification(chinwag_runtime::net::STOP_POLL)
             .map_err(|error| to_cli_error(&error))?;
         let Some(news) = next else { continue };
         if as_json {
@@ -430,7 +425,7 @@ fn session(
     let (seen, file) = match &args.session {
         None => (None, None),
         Some(path) => {
-            let patience = timeout.unwrap_or(chinwag::client::REQUEST_TIMEOUT);
+            let patience = timeout.unwrap_or(chinwag_node::session::REQUEST_TIMEOUT);
             let (file, seen) = open_session(path, config, patience)?;
             (Some(seen), Some(file))
         }

@@ -1,14 +1,9 @@
 //! The command `check` of a service's program. `chinwag::testing` has the search, and this module its report.
 
 use crate::{CliError, output, services};
-use chinwag::{
-    Service,
-    encoding::erased::ErasedService,
-    testing::{
-        Samples, Searched,
-        search::{self, Failure, Mistake, Options},
-    },
-};
+use chinwag_proto::{Samples, Service};
+use chinwag_reflect::erased::ErasedService;
+use chinwag_search::{self as search, Failure, Mistake, Options, Searched};
 use clap::Args;
 use indicatif::HumanCount;
 use serde_json::{Value, json};

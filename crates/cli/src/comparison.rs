@@ -1,10 +1,8 @@
 //! Compares the values of replicas for `chinwag doctor` and `chinwag repair`, which print the verdicts.
 
 use crate::status::StatusClient;
-use chinwag::{
-    ReplicaId,
-    host::{CAPTURE_IDLE_TIMEOUT, Comparison, Verdict},
-};
+use chinwag_node::host::{CAPTURE_IDLE_TIMEOUT, Comparison, Verdict};
+use chinwag_proto::ReplicaId;
 use std::{
     thread,
     time::{Duration, Instant},
@@ -28,7 +26,8 @@ pub fn compare(
             return comparison.verdicts();
         }
         // The wait for a silent replica must not cost the others their captures.
-        for (from, report) in client.value_reports(&requests, within.min(CAPTURE_IDLE_TIMEOUT / 4))
+        for (from, report) in
+            client.connection().value_reports(&requests, within.min(CAPTURE_IDLE_TIMEOUT / 4))
         {
             comparison.on_report(began.elapsed(), from, report);
         }

@@ -1,11 +1,9 @@
 //! Verifies and prints the contents of a replica, a row at a time. `directory.rs` and `backup.rs` open it.
 
 use crate::{CliError, progress::Bar};
-use chinwag::{
-    encoding::erased::ErasedService,
-    protocol::Replica,
-    storage::{catch_read_failure, verify_tables},
-};
+use chinwag_node::storage::{catch_read_failure, verify_tables};
+use chinwag_proto::Replica;
+use chinwag_reflect::erased::ErasedService;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{
@@ -96,7 +94,7 @@ fn write_json_or_text(out: &mut impl Write, data: &(impl Serialize + Debug)) -> 
 }
 
 /// Returns small data as [`write_json_or_text`] writes them.
-pub fn json_or_text(data: &impl chinwag::Datum) -> Value {
+pub fn json_or_text(data: &impl chinwag_proto::Datum) -> Value {
     serde_json::to_value(data).unwrap_or_else(|_| format!("{data:?}").into())
 }
 

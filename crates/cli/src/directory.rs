@@ -6,11 +6,10 @@ use crate::{
     progress::Bar,
     services,
 };
-use chinwag::encoding::erased::ErasedService;
-use chinwag::{
-    protocol::Change,
-    storage::{Inspection, inspect, journal_name},
-};
+use chinwag_node::storage::journal_name;
+use chinwag_proto::Change;
+use chinwag_reflect::erased::ErasedService;
+use chinwag_runtime::files::{Inspection, inspect};
 use clap::Args;
 use serde_json::{Value, json};
 use std::path::PathBuf;

@@ -1,10 +1,12 @@
 //! `chinwag gateway`: the HTTP API without a replica.
 
 use crate::{CliError, config_with, reload_flag, services, stop_flag};
-use chinwag::config::Origin;
-use chinwag::encoding::erased::ErasedService;
-use chinwag::http::{Api, Settings};
-use chinwag::net::STOP_POLL;
+use chinwag_node::config::Origin;
+use chinwag_reflect::erased::ErasedService;
+use chinwag_runtime::{
+    http::{Api, Settings},
+    net::STOP_POLL,
+};
 use clap::Args;
 use std::{io::ErrorKind, net::SocketAddr, path::PathBuf, sync::atomic::Ordering, thread};
 

@@ -7,14 +7,14 @@ use crate::{
     output::rename_program,
     status::{self, StatusArgs, StatusClient},
 };
-use chinwag::{
-    ReplicaId,
+use chinwag_node::{
     host::{Verdict, lagging_replicas},
-    net,
-    protocol::MemberName,
     session::KnownReplica,
+    transport::CongestionControl,
     wire::{LinkError, LostPeer, PanicReport, Status},
 };
+use chinwag_proto::{MemberName, ReplicaId};
+use chinwag_runtime::net;
 use clap::Args;
 use serde_json::json;
 use std::time::{Duration, Instant};
@@ -50,10 +50,10 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     let mut client = status::client(&config, wait)?;
     // Connects and measures the round trips, so that neither counts against the first replica.
     status::ask_all(&mut client, wait / 2);
-    let known = client.known_replicas();
+    let known = client.connection().known_replicas();
     let asked = known.iter().map(|KnownReplica { name, address, .. }| {
         let start = Instant::now();
-        let status = client.status(name.id, wait);
+        let status = client.connection().status(name.id, wait);
         Probe { replica: name.id, member: *name, name: address, status, took: start.elapsed() }
     });
     let asked: Vec<_> = asked.collect();
@@ -157,12 +157,12 @@ impl Probe<'_> {
     }
 
     /// Suggests another congestion control if a distant link loses many packets.
-    fn lossy_link(&self, config: &chinwag::Config) -> Option<String> {
+    fn lossy_link(&self, config: &chinwag_node::config::Config) -> Option<String> {
         let links = self.status.as_ref()?.links.iter();
         let distant = links.filter(|link| link.round_trip() >= LOSSY_ROUND_TRIP_MIN);
         let worst = distant.max_by_key(|link| link.loss_permille)?;
         let is_lossy = worst.loss_permille >= LOSSY_PERMILLE_MIN;
-        (is_lossy && config.congestion_control != Some(net::CongestionControl::Bbr)).then(|| {
+        (is_lossy && config.congestion_control != Some(CongestionControl::Bbr)).then(|| {
             format!(
                 "{:.1} % of its packets to {:?} are lost, which slows down replication. If the link is not \
                  simply full, set `congestion_control = \"bbr\"`",

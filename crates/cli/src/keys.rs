@@ -1,7 +1,7 @@
 //! `chinwag keygen` and `chinwag keys`: the file of pre-shared keys.
 
 use crate::CliError;
-use chinwag::net::{Key, KeyRing, KeyUse, NamedKey};
+use chinwag_runtime::net::{Key, KeyRing, KeyUse, NamedKey};
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
 use std::path::{Path, PathBuf};

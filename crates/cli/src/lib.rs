@@ -50,7 +50,9 @@ mod top;
 
 pub use syntax::Syntax;
 
-use chinwag::{Config, Service, encoding::erased::ServiceTable};
+use chinwag_node::config::Config;
+use chinwag_proto::Service;
+use chinwag_reflect::erased::ServiceTable;
 use error::CliError;
 use services::ErasedSyntax;
 use std::{

@@ -6,14 +6,18 @@ use crate::{
     cluster::replica_config,
     status::{self, StatusClient},
 };
-use chinwag::{
-    Config, ReplicaId,
-    config::ReplicaConfig,
-    http::pages::{self as http, Request},
-    net::{Clock, SystemClock},
+use chinwag_node::{
+    config::{Config, ReplicaConfig},
     session::KnownReplica,
+    transport::Clock,
+};
+use chinwag_proto::ReplicaId;
+use chinwag_reflect::view::{CARDS, STYLE};
+use chinwag_runtime::{
+    http::pages::{self as http, Request},
+    net::SystemClock,
     telemetry::{
-        live::{CARDS, PUBLISH_INTERVAL, STYLE},
+        live::PUBLISH_INTERVAL,
         pages::{JSON, Response},
     },
 };
@@ -83,7 +87,8 @@ impl SnapshotCache {
                 let mut client = self.client.lock().unwrap_or_else(PoisonError::into_inner);
                 // The first reply shows a change, and a later call gets the new members.
                 let _ = client.catch_up_nearest();
-                let text = cluster(&self.main, &client.known_replicas(), &self.clock).to_string();
+                let text = cluster(&self.main, &client.connection().known_replicas(), &self.clock)
+                    .to_string();
                 *last = Some((now, text.clone()));
                 text
             }

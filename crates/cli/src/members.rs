@@ -1,15 +1,21 @@
 //! `chinwag members` and `chinwag remove`. A replica joins by `chinwag serve --join`.
 
 use crate::{CliError, config_with, services, status::StatusArgs, survey::Survey};
-use chinwag::{
-    Config, ReplicaId, Service, Timestamp,
-    config::replica_options,
-    encoding::erased::ErasedService,
-    net::{ReplicaTransport, Transport, lookup},
-    protocol::{Group, GroupAction, GroupCommand, MemberName, MemberState, Objection, Sender},
-    services::Counter,
+use chinwag_node::{
+    config::Config,
+    transport::Transport,
     wire::{Codec, GroupReply, GroupRequest, Packet},
 };
+use chinwag_proto::{
+    Group, GroupAction, GroupCommand, MemberName, MemberState, Objection, ReplicaId, Sender,
+    Service, Timestamp,
+};
+use chinwag_reflect::erased::ErasedService;
+use chinwag_runtime::{
+    net::{ReplicaTransport, lookup},
+    settings::replica_options,
+};
+use chinwag_services::Counter;
 use clap::Args;
 use serde_json::json;
 use std::{

@@ -1,6 +1,6 @@
 //! The progress bar of the commands that read or write all data.
 
-use chinwag::storage::Progress;
+use chinwag_node::storage::Progress;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use std::{
     io::{Read, Write},

@@ -8,13 +8,12 @@ use crate::{
     status::StatusArgs,
     survey::Survey,
 };
-use chinwag::{
-    Config,
-    net::lookup,
-    protocol::{GroupAction, GroupCommand, MemberName, Objection},
-    storage::restore_start,
+use chinwag_node::{
+    config::Config,
     wire::{GroupReply, GroupRequest},
 };
+use chinwag_proto::{GroupAction, GroupCommand, MemberName, Objection};
+use chinwag_runtime::{files::restore_start, net::lookup};
 use clap::Args;
 use serde_json::json;
 use std::{

@@ -9,13 +9,12 @@ use crate::{
     status::{self, StatusArgs, StatusClient},
     survey::Survey,
 };
-use chinwag::{
-    ReplicaId,
+use chinwag_node::{
     host::Verdict,
-    net::lookup,
-    protocol::MemberName,
     wire::{GroupReply, GroupRequest, RepairProgress, RepairRequest},
 };
+use chinwag_proto::{MemberName, ReplicaId};
+use chinwag_runtime::net::lookup;
 use clap::Args;
 use serde_json::json;
 use std::{

@@ -1,12 +1,14 @@
 //! `chinwag serve`: serves as one replica until it is asked to stop.
 
 use crate::{CliError, logs, read_config, reload_flag, services, stop_flag};
-use chinwag::encoding::erased::ErasedService;
-use chinwag::wire::StateError;
-use chinwag::{
-    Config, Server, ServerError, ServerOptions, config::ReplicaConfig, host::HostError,
+use chinwag_node::{
+    config::{Config, ReplicaConfig},
+    host::HostError,
     storage::StorageError,
+    wire::StateError,
 };
+use chinwag_reflect::erased::ErasedService;
+use chinwag_runtime::server::{Server, ServerError, ServerOptions};
 use clap::Args;
 use sd_notify::NotifyState;
 use std::{
@@ -133,12 +135,19 @@ impl ReplicaArgs {
             return Err(CliError::usage("--data-dir: missing; a member needs a data directory"));
         }
         let place = PathBuf::from(format!("{option} {address}"));
-        let stored =
-            self.join.as_ref().and(self.data_dir.as_deref()).map_or(Ok(None), Config::stored_in);
+        let stored = self
+            .join
+            .as_ref()
+            .and(self.data_dir.as_deref())
+            .map_or(Ok(None), chinwag_runtime::settings::stored_config);
         let found = stored.and_then(|stored| match stored {
             Some(config) => Ok(Some(config)),
-            None => Config::fetch_until(slice::from_ref(address), self.keys.as_deref(), stop)
-                .map(|found| found.map(|(_, config)| config)),
+            None => chinwag_runtime::settings::fetch_config_until(
+                slice::from_ref(address),
+                self.keys.as_deref(),
+                stop,
+            )
+            .map(|found| found.map(|(_, config)| config)),
         });
         let config = found.map_err(|error| to_cli_error(&place, error.into()))?;
         Ok(config.map(|config| (place, config)))

@@ -7,11 +7,10 @@ use crate::{
     CliError, Syntax,
     syntax::{JSON_USAGE, parse_json, render_json},
 };
-use chinwag::{
-    Config, Encoding, Service,
-    encoding::erased::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceTable},
-    services::{BankAccount, BulletinBoard, Counter, OrSet, Store},
-};
+use chinwag_node::config::Config;
+use chinwag_proto::{Encoding, Service};
+use chinwag_reflect::erased::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceTable};
+use chinwag_services::{BankAccount, BulletinBoard, Counter, OrSet, Store};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{path::Path, sync::OnceLock};
 

@@ -1,8 +1,11 @@
 //! `chinwag status`: prints the status that each replica reports.
 
 use crate::{CliError, config_with};
-use chinwag::{Client, encoding::erased::ErasedService};
-use chinwag::{Config, ReplicaId, Service, services::Counter, session::KnownReplica, wire::Status};
+use chinwag_node::{config::Config, session::KnownReplica, wire::Status};
+use chinwag_proto::{ReplicaId, Service};
+use chinwag_reflect::erased::ErasedService;
+use chinwag_runtime::client::Client;
+use chinwag_services::Counter;
 use clap::Args;
 use std::{path::PathBuf, time::Duration};
 
@@ -26,20 +29,24 @@ pub struct StatusArgs {
 /// Returns the status of each replica that answers. The first answer gives the round trips, which extend
 /// `wait`. If there is none, all replicas may be far away, so they get twice that time in addition.
 pub fn ask_all<S: Service>(client: &mut Client<S>, wait: Duration) -> Vec<Option<Status>> {
-    let statuses = client.statuses(wait);
-    if statuses.iter().any(Option::is_some) { statuses } else { client.statuses(wait * 2) }
+    let statuses = client.connection().statuses(wait);
+    if statuses.iter().any(Option::is_some) {
+        statuses
+    } else {
+        client.connection().statuses(wait * 2)
+    }
 }
 
 /// Pairs each replica that a client knows with its status in `statuses`.
 pub fn with_replicas(
-    client: &StatusClient,
+    client: &mut StatusClient,
     statuses: &[Option<Status>],
 ) -> Vec<(KnownReplica, Option<Status>)> {
     let paired = |replica: KnownReplica| {
         let status = statuses.get(replica.name.id.index()).cloned().flatten();
         (replica, status)
     };
-    client.known_replicas().into_iter().map(paired).collect()
+    client.connection().known_replicas().into_iter().map(paired).collect()
 }
 
 /// Returns the replica in `--replica`. Asks the cluster first, because it can have other members by now.
@@ -48,8 +55,9 @@ pub fn find_replica(
     number: u16,
     wait: Duration,
 ) -> Result<ReplicaId, CliError> {
-    client.status(ReplicaId(number), wait);
-    let known: Vec<_> = client.known_replicas().iter().map(|replica| replica.name.id.0).collect();
+    client.connection().status(ReplicaId(number), wait);
+    let known: Vec<_> =
+        client.connection().known_replicas().iter().map(|replica| replica.name.id.0).collect();
     let allowed = match known[..] {
         _ if known.contains(&number) => return Ok(ReplicaId(number)),
         [.., last] if usize::from(last) + 1 == known.len() => format!("0 to {last}"),
@@ -65,7 +73,7 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
     let json = args.json;
     let mut client = client(&config, wait)?;
     let statuses = ask_all(&mut client, wait);
-    let members = with_replicas(&client, &statuses);
+    let members = with_replicas(&mut client, &statuses);
     for (KnownReplica { name, address, is_reader }, status) in &members {
         let reader = if *is_reader { " (reader)" } else { "" };
         match status {

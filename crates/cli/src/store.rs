@@ -1,10 +1,10 @@
 //! `chinwag lock`, `export` and `import`: the commands that only the store has.
 
 use crate::{CliError, call::to_cli_error, config_with, progress::Bar, stop_flag};
-use chinwag::{
-    Client, ClientError, Config, ExportError, ImportProblem, Lease, LeaseError, Service,
-    services::Store,
-};
+use chinwag_node::{config::Config, session::ClientError};
+use chinwag_proto::Service;
+use chinwag_runtime::client::{Client, ExportError, ImportProblem, Lease, LeaseError};
+use chinwag_services::Store;
 use clap::Args;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::{

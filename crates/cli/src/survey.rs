@@ -1,11 +1,8 @@
 //! Finds the present members of a cluster, from the address of any one. `members.rs` shows and changes them.
 
 use crate::CliError;
-use chinwag::{
-    Config, ReplicaId,
-    protocol::{Group, MemberName},
-    wire::Description,
-};
+use chinwag_node::{config::Config, wire::Description};
+use chinwag_proto::{Group, MemberName, ReplicaId};
 use std::{
     collections::BTreeSet,
     io::ErrorKind,
@@ -82,7 +79,8 @@ impl Survey {
                 // The lookup of a name can take longer than `wait`.
                 deadline = Instant::now() + wait * 2;
                 thread::spawn(move || {
-                    let answer = Config::describe(&address, keys.as_deref(), wait);
+                    let answer =
+                        chinwag_runtime::settings::describe(&address, keys.as_deref(), wait);
                     let _ = sender.send((address, answer));
                 });
             }

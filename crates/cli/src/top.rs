@@ -5,12 +5,8 @@ use crate::{
     status::{StatusClient, client, describe_durability, with_replicas},
     stop_flag,
 };
-use chinwag::{
-    Config,
-    net::{Clock, SystemClock},
-    session::KnownReplica,
-    wire::Status,
-};
+use chinwag_node::{config::Config, session::KnownReplica, transport::Clock, wire::Status};
+use chinwag_runtime::net::SystemClock;
 use clap::Args;
 use crossterm::{
     cursor::{Hide, MoveTo, Show},
@@ -101,8 +97,8 @@ struct Poller {
 impl Poller {
     fn poll(&mut self) -> Vec<Row> {
         thread_local!(static CLOCK: SystemClock = SystemClock::default());
-        let statuses = self.client.statuses(ANSWER_TIMEOUT);
-        let statuses = with_replicas(&self.client, &statuses);
+        let statuses = self.client.connection().statuses(ANSWER_TIMEOUT);
+        let statuses = with_replicas(&mut self.client, &statuses);
         let now = CLOCK.with(Clock::now);
         let last = self.last.replace((now, statuses.clone()));
         let row = |(replica, status): Answer| {
@@ -269,7 +265,8 @@ fn is_quit_key(event: &Event) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use chinwag::{ReplicaId, Timestamp, protocol::MemberName, wire::DurabilityLevel};
+    use chinwag_node::wire::DurabilityLevel;
+    use chinwag_proto::{MemberName, ReplicaId, Timestamp};
 
     fn config() -> Config {
         let text = "cluster = 'c'\nservice = 'kv'\nreplicas = ['10.0.0.0:4001']";

@@ -1,12 +1,10 @@
 //! Real processes: a member returns after the others have trimmed their logs, and old sessions expire.
 
 use crate::common::processes::{Cluster, TIMEOUT, text, wait_until};
-use chinwag::{
-    Client, ReplicaId, Route,
-    config::ReplicaConfig,
-    net,
-    services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery},
-};
+use chinwag_node::{config::ReplicaConfig, session::Route};
+use chinwag_proto::ReplicaId;
+use chinwag_runtime::{client::Client, net};
+use chinwag_services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery};
 use std::{
     io::{Read, Write},
     net::TcpStream,

@@ -4,12 +4,10 @@
 use crate::common::processes::{
     Cluster, Process, TIMEOUT, chinwag, copy_directory, text, wait_until,
 };
-use chinwag::{
-    Config, net,
-    protocol::Group,
-    services::{OrSet, Store},
-    storage::DurabilityConfig,
-};
+use chinwag_node::storage::DurabilityConfig;
+use chinwag_proto::Group;
+use chinwag_runtime::net;
+use chinwag_services::{OrSet, Store};
 use std::{
     collections::BTreeSet,
     fs,
@@ -72,9 +70,13 @@ fn free_address() -> String {
 
 /// Returns the group of the member at this address, if one answers.
 fn group_at(cluster: &Cluster, address: &str) -> Option<Group> {
-    Config::fetch(address, cluster.config.key_file.as_deref(), Duration::from_millis(500))
-        .ok()?
-        .group
+    chinwag_runtime::settings::fetch_config(
+        address,
+        cluster.config.key_file.as_deref(),
+        Duration::from_millis(500),
+    )
+    .ok()?
+    .group
 }
 
 /// Waits until the member at this address has these members, and no open entry.

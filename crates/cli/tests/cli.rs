@@ -1,12 +1,10 @@
 //! Commands, messages and exit codes of the program, for people and for scripts.
 
 use crate::common::processes::{Cluster, Process, TIMEOUT};
-use chinwag::{
-    Config, ReplicaId, Service, config,
-    net::{ClientOptions, ClientTransport, ReplicaTransport, Transport},
-    services::{BulletinBoard, Counter, OrSet, Store},
-    wire::Packet,
-};
+use chinwag_node::{config::Config, transport::Transport, wire::Packet};
+use chinwag_proto::{ReplicaId, Service};
+use chinwag_runtime::net::{ClientOptions, ClientTransport, ReplicaTransport};
+use chinwag_services::{BulletinBoard, Counter, OrSet, Store};
 use serde_json::{Value, json};
 use std::{
     fs,
@@ -36,7 +34,7 @@ impl One {
     fn behind_loss_of_updates(&self) -> String {
         let config = Config::read(self.0.path(0)).unwrap();
         let replica: SocketAddr = config.replicas[0].parse().unwrap();
-        let options = config::replica_options(&config, ReplicaId(0)).unwrap();
+        let options = chinwag_runtime::settings::replica_options(&config, ReplicaId(0)).unwrap();
         let mut relay = ReplicaTransport::bind(([127, 0, 0, 1], 0).into(), options).unwrap();
         let mut onward = ClientTransport::open_alone(ClientOptions::default()).unwrap();
         let path = self.path("lossy.toml");

@@ -1,10 +1,10 @@
 //! `doctor` compares the values of running replicas of a service that can make the usual mistakes.
 
 use crate::common::processes::{self, chinwag, wait_until};
-use chinwag::{
-    AppliedUpdate, Client, Config, MigrateFrom, ReplicaId, Route, Server, Service, Timestamp, net,
-    protocol::Migrations, services::Store,
-};
+use chinwag_node::{config::Config, session::Route};
+use chinwag_proto::{AppliedUpdate, MigrateFrom, Migrations, ReplicaId, Service, Timestamp};
+use chinwag_runtime::{client::Client, net, server::Server};
+use chinwag_services::Store;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{
@@ -81,7 +81,11 @@ impl<const VERSION: u32> Service for Stock<VERSION> {
     }
 
     fn migrations() -> Migrations<Self> {
-        if VERSION == 1 { Migrations::none() } else { Migrations::from::<Stock<1>>() }
+        if VERSION == 1 {
+            Migrations::none()
+        } else {
+            chinwag_reflect::erased::migrations_from::<Stock<1>, _>()
+        }
     }
 }
 
@@ -142,10 +146,11 @@ impl Site {
 
     /// Sends an update without dependencies, as soon as the replica accepts updates.
     fn update(&self, id: u16, op: Op) {
-        let config = chinwag::Config::read(self.config(id)).unwrap();
+        let config = chinwag_node::config::Config::read(self.config(id)).unwrap();
         let mut client = processes::connect::<Stock<1>>(&config, processes::TIMEOUT);
         wait_until("the replica is ready", || {
             client
+                .connection()
                 .status(ReplicaId(id), Duration::from_secs(1))
                 .is_some_and(|status| !status.recovering)
         });
@@ -183,7 +188,7 @@ impl Site {
         let mut client =
             Client::<Stock<1>>::connect(&Config::read(self.config(0)).unwrap()).unwrap();
         wait_until("all replicas have the same updates", || {
-            let statuses = client.statuses(Duration::from_secs(1));
+            let statuses = client.connection().statuses(Duration::from_secs(1));
             let applied: Vec<_> = statuses.into_iter().flatten().map(|s| s.value_ts).collect();
             applied.len() == 3 && applied.iter().all(|ts| *ts == applied[0])
         });
@@ -282,7 +287,7 @@ fn clock_and_hash_order_are_found() {
 fn skipped_field_is_found_when_it_changes_stored_data() {
     let mut site = Site::new();
     for _ in 0..9 {
-        site.update(1, Op::Deliver("x".repeat(chinwag::host::CHECKPOINT_BYTES_MIN / 8)));
+        site.update(1, Op::Deliver("x".repeat(chinwag_node::host::CHECKPOINT_BYTES_MIN / 8)));
     }
     site.verdict_of_all();
 

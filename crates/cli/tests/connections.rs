@@ -26,7 +26,7 @@ fn idle_connections_leave_descriptors_for_checkpoints() {
 
     let first = put(1);
     let _idle: Vec<_> = (0..110).map(|_| TcpStream::connect(address).unwrap()).collect();
-    let stored = (0..20).take_while(|_| put(chinwag::host::CHECKPOINT_BYTES_MIN / 16)).count();
+    let stored = (0..20).take_while(|_| put(chinwag_node::host::CHECKPOINT_BYTES_MIN / 16)).count();
 
     assert_eq!((first, stored), (true, 20));
 }

@@ -1,7 +1,9 @@
 //! A session that depends on an update of a lost replica, with real processes.
 
 use crate::common::processes::{Cluster, TIMEOUT, chinwag};
-use chinwag::{ClientError, ReplicaId, Route, services::Counter, session::MissingUpdates};
+use chinwag_node::session::{ClientError, MissingUpdates, Route};
+use chinwag_proto::ReplicaId;
+use chinwag_services::Counter;
 use std::{
     process::Output,
     time::{Duration, Instant},

@@ -1,14 +1,17 @@
 //! `chinwag verify` and `chinwag dump` with intact and damaged directories. Also a real disk that is full.
 
 use crate::common::processes;
-use chinwag::{
-    ReplicaId, RequestId,
+use chinwag_node::{
     host::{Host, HostConfig, Input, SPACE_RETRY_INTERVAL},
-    protocol::{ClientId, Membership, Message, Refusal, ReplicaManager, Sender, Serial, Update},
-    services::Counter,
-    storage::{FileStorage, Identity},
+    storage::Identity,
     wire::{ClusterId, Codec, Packet},
 };
+use chinwag_proto::{
+    ClientId, Membership, Message, Refusal, ReplicaId, ReplicaManager, RequestId, Sender, Serial,
+    Update,
+};
+use chinwag_runtime::files::DirectoryStorage;
+use chinwag_services::Counter;
 use std::{
     fs,
     net::SocketAddr,
@@ -20,7 +23,7 @@ use std::{
 const GROUP: Membership = Membership::of(1);
 const HEADER: usize = 36;
 
-type DiskHost = Host<Counter, FileStorage>;
+type DiskHost = Host<Counter, DirectoryStorage>;
 
 fn codec() -> Codec {
     Codec::new(ClusterId::of("test", "counter"), GROUP)
@@ -39,7 +42,7 @@ fn open(directory: &Path, init: bool) -> DiskHost {
         types: Default::default(),
     };
     let config = HostConfig::without_handshake(ReplicaManager::new(ReplicaId(0), GROUP), codec());
-    let storage = FileStorage::open(directory, &identity, init).unwrap();
+    let storage = chinwag_runtime::files::open_storage(directory, &identity, init).unwrap();
     Host::open(config, storage, (), Duration::ZERO).unwrap()
 }
 
@@ -226,7 +229,7 @@ fn directory_can_be_reopened_while_child_processes_start() {
     let starter = std::thread::spawn(move || (0..200).all(|_| start().success()));
 
     while !starter.is_finished() {
-        chinwag::storage::DirectoryDisk::open(directory.path(), true).unwrap();
+        chinwag_runtime::files::DirectoryDisk::open(directory.path(), true).unwrap();
     }
 
     assert!(starter.join().unwrap());

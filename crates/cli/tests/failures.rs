@@ -12,13 +12,14 @@ pub mod seeds;
 mod system;
 
 use crate::common::processes::{chinwag, toml_of, wait_until};
-use chinwag::net::{ClientOptions, ClientTransport, Transport};
-use chinwag::{
-    ClientError, ReplicaId, RequestId, Route,
-    protocol::{ClientId, Message, Refusal, Sender, Serial},
-    services::{OrSet, OrSetOp},
+use chinwag_node::{
+    session::{ClientError, Route},
+    transport::Transport,
     wire::Packet,
 };
+use chinwag_proto::{ClientId, Message, Refusal, ReplicaId, RequestId, Sender, Serial};
+use chinwag_runtime::net::{ClientOptions, ClientTransport};
+use chinwag_services::{OrSet, OrSetOp};
 use cluster::{CLIENTS, Cluster, REPLICAS, in_own_namespaces, may};
 use load::{Event, Progress, Sessions, under_load, verdict};
 use proxy::{End, LinkFaults};
@@ -138,7 +139,7 @@ fn one_way_link_preserves_consistency() {
             // The other clients choose their replicas, so none of them may write at rm1.
             let [passing, blocked] = [deaf, other].map(|id| {
                 let mut client = cluster.client();
-                client.build_on_latest(false);
+                client.connection().build_on_latest(false);
                 client.set_route(Route::Only(ReplicaId(id)));
                 client.update(OrSetOp::Remove("no such element".into())).unwrap().ts
             });

@@ -1,7 +1,7 @@
 //! The live view of real processes, over HTTP. `scripts/browser.sh` tests the page itself.
 
 use crate::common::processes::{Process, TIMEOUT, chinwag, text, wait_until};
-use chinwag::net;
+use chinwag_runtime::net;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::{

@@ -1,7 +1,9 @@
 //! Real processes: the commands `remove` and `members`, and clients that follow the members.
 
 use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, text, toml_of, wait_until};
-use chinwag::{Config, net, services::Counter, wire::Since};
+use chinwag_node::{config::Config, wire::Since};
+use chinwag_runtime::net;
+use chinwag_services::Counter;
 use serde_json::Value;
 use std::{
     fs,

@@ -1,22 +1,28 @@
 //! Metrics count the right events, the pages show them, and idle HTTP connections are closed.
 
 use crate::common::openmetrics;
-use chinwag::{
-    Config, ReplicaId, RequestId, Timestamp, config,
+use chinwag_node::{
+    config::Config,
     host::{Host, HostConfig, Input},
+    storage::{FaultyDisk, FileStorage, Identity, MemoryStorage, Storage},
+    transport::{Clock, Transport},
+    wire::{ClusterId, Codec, Packet},
+};
+use chinwag_proto::{
+    ClientId, Membership, Message, ReplicaId, ReplicaManager, RequestId, Sender, Serial, Timestamp,
+    Update,
+};
+use chinwag_runtime::{
     http::pages::{
         BODY_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, HEADERS_MAX, TRANSFER_TIMEOUT,
         serve_monitoring,
     },
-    net::{Clock, KeyRing, KeyUse, ReplicaTransport, SystemClock, Transport},
-    protocol::{ClientId, Membership, Message, ReplicaManager, Sender, Serial, Update},
-    services::Counter,
-    storage::{FaultyDisk, FileStorage, Identity, MemoryStorage, Storage},
+    net::{KeyRing, KeyUse, ReplicaTransport, SystemClock},
     telemetry::{
         HEALTHY_WITHIN, Health, Metrics, SAMPLE_INTERVAL, Telemetry, TimedStorage, pages::Pages,
     },
-    wire::{ClusterId, Codec, Packet},
 };
+use chinwag_services::Counter;
 use std::{
     cell::Cell,
     collections::BTreeMap,
@@ -48,7 +54,7 @@ struct Bench<D> {
     metrics: Metrics,
     health: Arc<Health>,
     host: Watched<D>,
-    sent: Vec<(chinwag::net::Address, Vec<u8>)>,
+    sent: Vec<(chinwag_node::transport::Address, Vec<u8>)>,
 }
 
 fn codec() -> Codec {
@@ -295,7 +301,7 @@ fn replica_reports_whether_it_is_ready_or_hangs() {
     assert_eq!(bench.health.readiness().word(), "recovering", "it remembers nothing");
     assert_eq!(bench.figures()["chinwag_replica_state{state=\"recovering\"}"], 1.0);
     for peer in 1..3 {
-        let packet = Packet::<Counter>::HeartbeatReply(chinwag::wire::PeerReport {
+        let packet = Packet::<Counter>::HeartbeatReply(chinwag_node::wire::PeerReport {
             replica_ts: GROUP.zero(),
             digests: Vec::new(),
             promises: Default::default(),
@@ -448,7 +454,7 @@ fn dropped_datagrams_are_counted_by_reason() {
     let text = "cluster = 'c'\nservice = 'counter'\nreplicas = ['127.0.0.1:1']\nkey_file = 'x'";
     let mut config = Config::parse(Path::new("f.toml"), text).unwrap();
     config.key_file = Some(path);
-    let options = config::replica_options(&config, ReplicaId(0)).unwrap();
+    let options = chinwag_runtime::settings::replica_options(&config, ReplicaId(0)).unwrap();
     let mut transport = ReplicaTransport::bind(([127, 0, 0, 1], 0).into(), options).unwrap();
     let at = transport.address();
     let metrics = Metrics::default();
@@ -473,7 +479,7 @@ fn dropped_datagrams_are_counted_by_reason() {
 #[cfg(target_os = "linux")]
 #[test]
 fn metrics_report_datagrams_dropped_by_the_kernel() {
-    use chinwag::net::dropped_by_system;
+    use chinwag_runtime::net::dropped_by_system;
     let metrics = Metrics::default();
     let figure =
         || openmetrics::read(&metrics.text()).get("chinwag_dropped_by_system_total").copied();

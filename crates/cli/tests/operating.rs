@@ -1,9 +1,13 @@
 //! Real processes from an operator's point of view: logs, pages, `top`, signals, and pipes without a reader.
 
-use crate::common::openmetrics;
-use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, program, wait_until};
-use chinwag::{config::ReplicaConfig, net, services::Store};
+use crate::common::{
+    openmetrics,
+    processes::{Cluster, Process, TIMEOUT, chinwag, program, wait_until},
+};
 use chinwag_cli::Syntax;
+use chinwag_node::config::ReplicaConfig;
+use chinwag_runtime::net;
+use chinwag_services::Store;
 use rustix::process::Signal;
 use std::{
     fs,
@@ -104,7 +108,7 @@ fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
     site.wait_for_page(0, "/readyz", "200");
     wait_for("STATUS=rm0: ready");
     let mut client = site.cluster.client::<Store>(TIMEOUT);
-    client.set_route(chinwag::Route::Only(chinwag::ReplicaId(0)));
+    client.set_route(chinwag_node::session::Route::Only(chinwag_proto::ReplicaId(0)));
     let secret = site.cluster.call(&["update", "--replica", "0", "put", "plugh", "xyzzy"]);
     assert!(secret.status.success(), "{secret:?}");
     let (_, text) = site.page(0, "/metrics").unwrap();

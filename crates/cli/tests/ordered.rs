@@ -1,11 +1,14 @@
 //! Ordered updates of real replicas, whose leader is killed again and again.
 
 use crate::common::processes::{Cluster, TIMEOUT, text, wait_until};
-use chinwag::{
-    AppliedUpdate, Client, ClientError, Config, Order, ReplicaId, Route, Server, Service, net,
-    services::{BankAccount, BankOp, Store, StoreOp, StoreQuery},
-};
 use chinwag_history::{ConsistencyModel, Outcome, Recorder, check};
+use chinwag_node::{
+    config::Config,
+    session::{ClientError, Route},
+};
+use chinwag_proto::{AppliedUpdate, Order, ReplicaId, Service};
+use chinwag_runtime::{client::Client, net, server::Server};
+use chinwag_services::{BankAccount, BankOp, Store, StoreOp, StoreQuery};
 use serde::{Deserialize, Serialize};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 use std::{sync::Mutex, thread, time::Duration};
@@ -75,7 +78,7 @@ impl<S: Service> Load<S> {
                 history.lock().unwrap().on_invoke(number, op).unwrap();
                 let result = client.update(update);
                 assert!(matches!(result, Ok(_) | Err(ClientError::Declined(_))), "{result:?}");
-                let reply = (result.is_ok(), client.seen().ordered());
+                let reply = (result.is_ok(), client.connection().seen().ordered());
                 history.lock().unwrap().on_return(number, reply).unwrap();
             }
         };
@@ -151,7 +154,7 @@ fn causal_history_is_consistent_while_leaders_are_killed() {
     for round in 0..kills() {
         load.round(round, |number, client| {
             let me = number.to_string();
-            let value = format!("{:?}", client.seen());
+            let value = format!("{:?}", client.connection().seen());
             client.update(StoreOp::Put { key: me.clone(), value: value.clone() }).unwrap();
             history.lock().unwrap().begin(&me, Outcome::Committed, 0).write(&me, &value);
             for key in (0..CLIENTS).map(|other| other.to_string()) {

@@ -3,10 +3,13 @@
 use crate::common::processes::{
     Cluster, Process, TIMEOUT, chinwag, connect, text, toml_of, wait_until,
 };
-use chinwag::{
-    Client, ClientError, Config, ReplicaId, Route, net,
-    services::{Store, StoreOp, StoreQuery},
+use chinwag_node::{
+    config::Config,
+    session::{ClientError, Route},
 };
+use chinwag_proto::ReplicaId;
+use chinwag_runtime::{client::Client, net};
+use chinwag_services::{Store, StoreOp, StoreQuery};
 use std::{
     fs,
     net::SocketAddr,

@@ -1,7 +1,7 @@
 //! SIGHUP changes the key ring of every process that serves the HTTP API.
 
 use crate::common::processes::{Process, TIMEOUT, chinwag, wait_until};
-use chinwag::net::{KeyRing, KeyUse};
+use chinwag_runtime::net::{KeyRing, KeyUse};
 use rustix::process::Signal;
 use std::{
     fs,

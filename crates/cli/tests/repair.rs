@@ -1,15 +1,17 @@
 //! Replica processes find a wrong value by themselves, and `chinwag repair` replaces it under load.
 
 use crate::common::processes::{Cluster, TIMEOUT, wait_until};
-use chinwag::{
-    ClientError, Config, ReplicaId, RequestId, Route, Timestamp,
+use chinwag_node::{
+    config::Config,
     host::{Host, HostConfig, Input},
-    net,
-    protocol::{ClientId, Message, Refusal, Sender, Serial, Update},
-    services::Counter,
-    storage::FileStorage,
+    session::{ClientError, Route},
     wire::{Packet, Readiness},
 };
+use chinwag_proto::{
+    ClientId, Message, Refusal, ReplicaId, RequestId, Sender, Serial, Timestamp, Update,
+};
+use chinwag_runtime::net;
+use chinwag_services::Counter;
 use std::{
     fs,
     io::{Read, Write},
@@ -34,8 +36,12 @@ fn diverged(amounts: [i64; 3]) -> (Cluster, SocketAddr) {
     for (id, op) in (0..).zip(amounts) {
         let config = Config::read(cluster.path(id)).unwrap();
         let identity = config.identity::<Counter>(ReplicaId(id));
-        let storage =
-            FileStorage::open(&cluster.file(&format!("rm{id}")), &identity, false).unwrap();
+        let storage = chinwag_runtime::files::open_storage(
+            &cluster.file(&format!("rm{id}")),
+            &identity,
+            false,
+        )
+        .unwrap();
         let alone = HostConfig { grace: Duration::ZERO, ..HostConfig::new(&config, 1, [0; 24]) };
         let mut host = Host::<Counter, _>::open(alone, storage, (), Duration::ZERO).unwrap();
         let id = RequestId { front_end: ClientId(1), serial: Serial::default() };

@@ -1,13 +1,13 @@
 //! Replica processes with keys: they reject other processes that have wrong keys or none.
 
 use crate::common::processes::{Cluster, TIMEOUT, chinwag, config, connect, wait_until};
-use chinwag::{AsyncClient, Client};
-use chinwag::{
-    Config, ReplicaId,
+use chinwag_node::{config::Config, wire::Status};
+use chinwag_proto::ReplicaId;
+use chinwag_runtime::{
+    client::{AsyncClient, Client},
     net::{self, KeyRing, KeyUse},
-    services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery},
-    wire::Status,
 };
+use chinwag_services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery};
 use rustix::process::Signal;
 use std::{
     fs,
@@ -29,7 +29,7 @@ fn client_with(cluster: &Cluster, key_file: Option<PathBuf>, timeout: Duration) 
 }
 
 fn status(cluster: &Cluster, id: u16) -> Status {
-    cluster.client::<Counter>(TIMEOUT).status(ReplicaId(id), TIMEOUT).unwrap()
+    cluster.client::<Counter>(TIMEOUT).connection().status(ReplicaId(id), TIMEOUT).unwrap()
 }
 
 fn reload(cluster: &Cluster) {

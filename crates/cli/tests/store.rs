@@ -1,10 +1,10 @@
 //! The commands that only the store has, with real processes: locks, expiry, versions, export and import.
 
 use crate::common::processes::{Cluster, Process, TIMEOUT, text, wait_until};
-use chinwag::{
-    AsyncClient, AsyncLease, Client, Lease, LeaseError, ReplicaId, Route,
-    services::{Store, StoreOp, StoreQuery},
-};
+use chinwag_node::session::Route;
+use chinwag_proto::ReplicaId;
+use chinwag_runtime::client::{AsyncClient, AsyncLease, Client, Lease, LeaseError};
+use chinwag_services::{Store, StoreOp, StoreQuery};
 use rustix::process::Signal;
 use serde::Deserialize;
 use std::{
@@ -123,7 +123,7 @@ fn write_everywhere(cluster: &Cluster) -> Client<Store> {
     for id in cluster.ids() {
         let mut writer = cluster.client::<Store>(TIMEOUT);
         writer.set_route(Route::Only(ReplicaId(id)));
-        writer.build_on_latest(false);
+        writer.connection().build_on_latest(false);
         writer.update(StoreOp::Put { key: "page".into(), value: id.to_string() }).unwrap();
         all.merge_token(&writer.token()).unwrap();
     }
@@ -140,7 +140,12 @@ fn release_passes_on_the_session() {
     lease.release(&mut ann).unwrap();
     let _next = Lease::acquire(&cluster.config, &mut bob, "printer", HOUR, None).unwrap();
 
-    assert!(bob.seen().covers(ann.seen()), "{:?} {:?}", bob.seen(), ann.seen());
+    assert!(
+        bob.connection().seen().covers(ann.connection().seen()),
+        "{:?} {:?}",
+        bob.connection().seen(),
+        ann.connection().seen()
+    );
 }
 
 #[test]
@@ -156,7 +161,12 @@ fn async_release_passes_on_the_session() {
         lease.release(&ann).await.unwrap();
         let _next = AsyncLease::acquire(config, &bob, "printer", HOUR, None).await.unwrap();
 
-        assert!(bob.seen().covers(&ann.seen()), "{:?} {:?}", bob.seen(), ann.seen());
+        assert!(
+            bob.connection().seen().covers(&ann.connection().seen()),
+            "{:?} {:?}",
+            bob.connection().seen(),
+            ann.connection().seen()
+        );
     });
 }
 

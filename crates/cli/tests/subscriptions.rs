@@ -5,12 +5,14 @@ mod load;
 mod remote;
 
 use crate::common::processes::{Cluster, TIMEOUT};
-use chinwag::{
-    Client, Config, Server, Service,
+use chinwag_node::{
+    config::Config,
     host::{Subscription, Subscriptions},
-    services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery},
-    subscription::{Notification, NotificationKind, Since},
+    wire::{Notification, NotificationKind, Since},
 };
+use chinwag_proto::Service;
+use chinwag_runtime::{client::Client, server::Server};
+use chinwag_services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery};
 use std::{
     path::PathBuf,
     sync::{
@@ -156,7 +158,7 @@ fn old_position_gets_the_current_state() {
     let position =
         next(&mut handles[0].subscribe(query.clone(), Since::Now).unwrap()).position.clone();
     // A checkpoint contains the value, and not the updates that led to it.
-    let last = chinwag::host::CHECKPOINT_BYTES_MIN / 50_000 + 1;
+    let last = chinwag_node::host::CHECKPOINT_BYTES_MIN / 50_000 + 1;
     for value in 0..=last {
         client.update(put(value)).unwrap();
     }

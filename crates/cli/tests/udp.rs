@@ -1,15 +1,17 @@
 //! Real processes on loopback: kill -9, restarts, sessions that move between processes, and exit codes.
 
 use crate::common::processes::{Cluster, TIMEOUT, chinwag, copy_directory, text, wait_until};
-use chinwag::{
-    Client, ClientError, ReplicaId, Route, Service, SessionError,
-    client::{SessionFile, SessionFileError},
-    net,
-    protocol::Membership,
-    services::{Counter, OrSet, OrSetOp, Store},
+use chinwag_node::{
+    session::{ClientError, Route},
     storage::DurabilityConfig,
-    wire::{ClusterId, Codec, Conflict, DurabilityLevel},
+    wire::{ClusterId, Codec, Conflict, DurabilityLevel, SessionError},
 };
+use chinwag_proto::{Membership, ReplicaId, Service};
+use chinwag_runtime::{
+    client::{Client, SessionFile, SessionFileError},
+    net,
+};
+use chinwag_services::{Counter, OrSet, OrSetOp, Store};
 use std::{
     fs,
     path::Path,

@@ -1,8 +1,10 @@
 //! A list that only grows and is read without locks, and an interner on top of it.
 
 use hashbrown::HashTable;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{
+    Mutex, OnceLock,
+    atomic::{AtomicU32, Ordering::Relaxed},
+};
 
 /// Slots of the first chunk; each further chunk doubles.
 const FIRST_CHUNK: usize = 256;

@@ -4,8 +4,10 @@ use super::{
     options::Options,
     report::{End, resident_bytes},
 };
-use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::{
+    sync::atomic::Ordering::Relaxed,
+    time::{Duration, Instant},
+};
 
 /// How often bounds are checked and progress is reported.
 const TICK: Duration = Duration::from_millis(200);

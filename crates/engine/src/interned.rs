@@ -15,9 +15,11 @@ use super::{
     worker::Evaluator,
 };
 use stateright::{Model, Property};
-use std::fmt;
-use std::hash::{Hash, Hasher};
-use std::sync::{Arc, OnceLock};
+use std::{
+    fmt,
+    hash::{Hash, Hasher},
+    sync::{Arc, OnceLock},
+};
 
 /// A system and its tables as a model.
 pub struct Interned<S: System> {

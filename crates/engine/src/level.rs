@@ -1,8 +1,10 @@
 //! The frontier of a search, and the shared data of its threads.
 
 use super::visited::Visited;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{
+    Mutex,
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+};
 
 /// Encoded states, the unit in which work is shared.
 #[derive(Default)]

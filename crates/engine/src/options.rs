@@ -1,7 +1,6 @@
 //! The network, the reductions and the bounds of a search.
 
-use std::sync::atomic::AtomicBool;
-use std::time::Duration;
+use std::{sync::atomic::AtomicBool, time::Duration};
 
 /// The behaviour of the network.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]

@@ -10,8 +10,7 @@ use super::{
     visited::Visited,
     worker::Evaluator,
 };
-use std::collections::HashSet;
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
 /// Takes the actions one after the other, each with the eager deliveries after it.
 pub fn replay<S: System>(

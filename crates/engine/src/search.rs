@@ -13,9 +13,11 @@ use super::{
     visited::Visited,
     worker::{Counts, Worker},
 };
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::thread;
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    thread,
+    time::Duration,
+};
 
 /// How long the thread that waits for a level sleeps at a time.
 const PARKED_MAX: Duration = Duration::from_millis(50);

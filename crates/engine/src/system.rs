@@ -1,8 +1,6 @@
 //! The interface between the engine and a system of communicating nodes.
 
-use std::fmt::Debug;
-use std::hash::Hash;
-use std::ops::Range;
+use std::{fmt::Debug, hash::Hash, ops::Range};
 
 /// How many nodes a system may have: a set of nodes is a `u32`, and all ordered pairs are checked.
 pub const NODES_MAX: usize = 16;

@@ -11,9 +11,11 @@ use super::{
     },
 };
 use ahash::RandomState;
-use std::collections::HashMap;
-use std::hash::{BuildHasherDefault, Hash, Hasher};
-use std::sync::{Arc, Mutex, OnceLock, RwLock};
+use std::{
+    collections::HashMap,
+    hash::{BuildHasherDefault, Hash, Hasher},
+    sync::{Arc, Mutex, OnceLock, RwLock},
+};
 
 /// Maximum number of kinds of actions with a counter of their own. Further kinds share the last counter.
 const KINDS_MAX: usize = 64;

@@ -12,10 +12,11 @@ use chinwag_engine::{
 };
 use naive::{Counted, explore};
 use stateright::{Checker, Model};
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 use toy::{AGREE, BEHIND, Bug, CRASHED, DONE, IDLE, INVENTED, Toy};
 
 const NETWORKS: [Network; 3] = [Network::Set, Network::Once, Network::Bag];

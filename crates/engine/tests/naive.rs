@@ -1,8 +1,10 @@
 //! A breadth-first search that shares nothing with the engine: real states in a hash set. For tests only.
 
 use chinwag_engine::{Envelope, Evaluation, ModelOptions, Network, Receivers, System};
-use std::collections::{BTreeMap, HashSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::{
+    collections::{BTreeMap, HashSet},
+    hash::{DefaultHasher, Hash, Hasher},
+};
 
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 struct World<L, M> {

@@ -1,6 +1,6 @@
 //! Connects libFuzzer to the checks of the decoders, which the ordinary tests also run.
 
-#[path = "../../../tests/fuzz/mod.rs"]
+#[path = "../../chinwag/tests/fuzz/mod.rs"]
 mod fuzz;
 
 use fuzz::{TARGETS, Target};

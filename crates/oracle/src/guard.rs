@@ -1,10 +1,8 @@
 //! Guarded mode: an observer that compares each step of a running replica with the proved functions.
 
 use crate::{Mismatch, Oracle};
-use chinwag::{
-    host::{Observer, Step, StepInput},
-    protocol::{Hashable, ManagerState, ReplicaManager},
-};
+use chinwag_node::host::{Observer, Step, StepInput};
+use chinwag_proto::{Hashable, ManagerState, ReplicaManager};
 use std::rc::Rc;
 
 /// Compares each step of one host, and panics at the first difference.

@@ -5,14 +5,13 @@
 //! effect, and only the steps after its last commit can be missing from the journal.
 
 use crate::trace::{TraceEvent, TraceEventKind};
-use chinwag::{
-    ReplicaId, RequestId, Timestamp,
+use chinwag_node::{
     host::{Observer, Step, StepInput},
-    protocol::{
-        Change, Destination, Effects, Hashable, Input, Limits, ManagerState, Message, Replica,
-        Sender, Timer,
-    },
     wire::Readiness,
+};
+use chinwag_proto::{
+    Change, Destination, Effects, Hashable, Input, Limits, ManagerState, Message, Replica,
+    ReplicaId, RequestId, Sender, Timer, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 use std::{

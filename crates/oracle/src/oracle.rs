@@ -8,12 +8,9 @@ use crate::{
     translate::{self, APPLY, Names, replay, ts},
     value::{Closure, CoqValue, Tag, TermId, Value},
 };
-use chinwag::{
-    RequestId, Timestamp,
-    protocol::{
-        Effects, Hashable, Input, ManagerState, Membership, Message, Replica, ReplicaManager,
-        Sender, Timer,
-    },
+use chinwag_proto::{
+    Effects, Hashable, Input, ManagerState, Membership, Message, Replica, ReplicaManager,
+    RequestId, Sender, Timer, Timestamp,
 };
 use std::{fmt::Debug, rc::Rc};
 

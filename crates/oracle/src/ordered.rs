@@ -11,12 +11,9 @@ use crate::{
     translate::{self, Names, replay, ts},
     value::{CoqValue, Value},
 };
-use chinwag::{
-    Order,
-    protocol::{
-        Change, Destination, Effects, Hashable, Input, ManagerState, Membership, Message, Phase,
-        Replica, ReplicaManager, Sender, Sequencing, Timer,
-    },
+use chinwag_proto::{
+    Change, Destination, Effects, Hashable, Input, ManagerState, Membership, Message, Order, Phase,
+    Replica, ReplicaManager, Sender, Sequencing, Timer,
 };
 use std::{rc::Rc, sync::Arc};
 
@@ -192,7 +189,7 @@ fn orderer<S: Hashable>(names: &Names<S>, me: u64, state: &ManagerState<S>) -> O
     let mut causal: Manager = names.manager(me, state);
     causal.replica.table.push(Ts::new(Vec::new()));
     causal.owed.push(false);
-    let proposals = |all: &Option<Arc<chinwag::protocol::Proposal<S>>>| {
+    let proposals = |all: &Option<Arc<chinwag_proto::Proposal<S>>>| {
         all.as_ref().map(|one| proposal_of(names, one))
     };
     let role = match &state.sequencer.phase {
@@ -215,18 +212,15 @@ fn orderer<S: Hashable>(names: &Names<S>, me: u64, state: &ManagerState<S>) -> O
     Orderer { causal, seat, wanted, offered: proposals(&state.sequencer.offered) }
 }
 
-fn view_of(view: chinwag::protocol::View) -> View {
+fn view_of(view: chinwag_proto::View) -> View {
     (view.round, view.leader.0.into())
 }
 
-fn ballot_of(ballot: chinwag::protocol::Ballot) -> Ballot {
+fn ballot_of(ballot: chinwag_proto::Ballot) -> Ballot {
     (view_of(ballot.view), ballot.count)
 }
 
-fn proposal_of<S: Hashable>(
-    names: &Names<S>,
-    proposal: &chinwag::protocol::Proposal<S>,
-) -> Proposal {
+fn proposal_of<S: Hashable>(names: &Names<S>, proposal: &chinwag_proto::Proposal<S>) -> Proposal {
     (ballot_of(proposal.ballot), names.records(proposal.records.iter()))
 }
 

@@ -7,9 +7,8 @@ use crate::{
     translate::{Names, replay},
     value::CoqValue,
 };
-use chinwag::{
-    ReplicaId,
-    protocol::{Change, Hashable, Input, Membership, Message, Replica, ReplicaManager, Sender},
+use chinwag_proto::{
+    Change, Hashable, Input, Membership, Message, Replica, ReplicaId, ReplicaManager, Sender,
 };
 
 impl Oracle {
@@ -54,8 +53,8 @@ impl Oracle {
     pub fn check_fragments<S: Hashable>(
         &self,
         membership: Membership,
-        whole: &chinwag::protocol::Gossip<S>,
-        pieces: &[chinwag::protocol::Gossip<S>],
+        whole: &chinwag_proto::Gossip<S>,
+        pieces: &[chinwag_proto::Gossip<S>],
     ) -> Result<(), Mismatch> {
         // The fragments do not depend on the sender and the receiver.
         let from = 0;

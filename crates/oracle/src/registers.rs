@@ -7,11 +7,8 @@ use crate::{
     translate::ts,
     value::{CoqValue, Tag, Value},
 };
-use chinwag::{
-    AppliedUpdate, RequestId, Timestamp,
-    protocol::{ClientId, Serial},
-    services::StoreOp,
-};
+use chinwag_proto::{AppliedUpdate, ClientId, RequestId, Serial, Timestamp};
+use chinwag_services::StoreOp;
 
 /// A value of the proved map. It is empty at first.
 pub struct Registers<'a> {

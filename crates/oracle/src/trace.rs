@@ -12,12 +12,9 @@ use crate::{
     translate::{self, Names, replay, ts},
     value::{CoqValue, Tag, Value},
 };
-use chinwag::{
-    RequestId, Timestamp,
-    protocol::{
-        Effects, Hashable, Input, Membership, Message, Replica, ReplicaManager, Sender, Timer,
-        Update,
-    },
+use chinwag_proto::{
+    Effects, Hashable, Input, Membership, Message, Replica, ReplicaManager, RequestId, Sender,
+    Timer, Timestamp, Update,
 };
 use std::collections::BTreeMap;
 
@@ -152,7 +149,8 @@ impl<'a, S: Hashable> Checker<'a, S> {
         for update in issued.values() {
             let request = checker.names.request(update).encode();
             let input = Value::made(Tag::ISSUED, [request]);
-            let config = translate::config(&ReplicaManager::new(chinwag::ReplicaId(0), membership));
+            let config =
+                translate::config(&ReplicaManager::new(chinwag_proto::ReplicaId(0), membership));
             let nothing = Vec::<u64>::new().encode();
             let none = || nothing.clone();
             let event =

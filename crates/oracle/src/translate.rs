@@ -5,13 +5,10 @@ use crate::{
     error::Error,
     reference::{Change, Config, Gossip, Id, Manager, Out, Reason, Record, Replica, Request, Ts},
 };
-use chinwag::{
-    AppliedUpdate, ReplicaId, RequestId, Timestamp,
-    protocol::{
-        ClientId, Destination, Event, Hashable, Input, LogRecord, ManagerState, Membership,
-        Message, PENDING_UPDATES_MAX, Phase, Proposal, Refusal, ReplicaManager, Sequencing, Serial,
-        Update, WAITING_QUERIES_MAX,
-    },
+use chinwag_proto::{
+    AppliedUpdate, ClientId, Destination, Event, Hashable, Input, LogRecord, ManagerState,
+    Membership, Message, PENDING_UPDATES_MAX, Phase, Proposal, Refusal, ReplicaId, ReplicaManager,
+    RequestId, Sequencing, Serial, Timestamp, Update, WAITING_QUERIES_MAX,
 };
 use std::{
     borrow::Borrow,
@@ -43,7 +40,7 @@ pub(crate) struct Names<S: Hashable> {
 impl<S: Hashable> Names<S> {
     /// Collects the names in a replica, in its waiting queries and in the input.
     pub fn of<'a>(
-        replica: &chinwag::protocol::Replica<S>,
+        replica: &chinwag_proto::Replica<S>,
         waiting: impl Iterator<Item = RequestId>,
         inputs: impl IntoIterator<Item = &'a Input<S>>,
     ) -> Self {
@@ -67,11 +64,11 @@ impl<S: Hashable> Names<S> {
         before: &ManagerState<S>,
         input: Option<&Input<S>>,
         after: &ManagerState<S>,
-        journal: &[chinwag::protocol::Change<S>],
+        journal: &[chinwag_proto::Change<S>],
     ) -> Self {
         let mut proposals = [proposals(before), proposals(after)].concat();
         proposals.extend(journal.iter().filter_map(|change| match change {
-            chinwag::protocol::Change::Accept { proposal } => Some(proposal),
+            chinwag_proto::Change::Accept { proposal } => Some(proposal),
             _ => None,
         }));
         let mut updates: Vec<&Update<S>> = Vec::new();
@@ -103,18 +100,18 @@ impl<S: Hashable> Names<S> {
 
     /// Collects the names in a replica and in the changes of its journal.
     pub fn of_journal(
-        replica: &chinwag::protocol::Replica<S>,
-        journal: &[chinwag::protocol::Change<S>],
+        replica: &chinwag_proto::Replica<S>,
+        journal: &[chinwag_proto::Change<S>],
     ) -> Self {
         let records = journal.iter().flat_map(|change| match change {
-            chinwag::protocol::Change::Log { records, .. } => &records[..],
+            chinwag_proto::Change::Log { records, .. } => &records[..],
             _ => &[],
         });
         Self::among(replica, records.map(|record| &record.update).collect(), Vec::new())
     }
 
     fn among(
-        replica: &chinwag::protocol::Replica<S>,
+        replica: &chinwag_proto::Replica<S>,
         updates: Vec<&Update<S>>,
         mut ids: Vec<RequestId>,
     ) -> Self {
@@ -210,7 +207,7 @@ impl<S: Hashable> Names<S> {
     pub fn replica(
         &self,
         me: u64,
-        from: &chinwag::protocol::Replica<S>,
+        from: &chinwag_proto::Replica<S>,
         table: &[Timestamp],
     ) -> Replica {
         let waits: BTreeSet<_> = from.pending().map(|record| record.key()).collect();
@@ -242,7 +239,7 @@ impl<S: Hashable> Names<S> {
         .sorted()
     }
 
-    pub fn gossip(&self, from: u64, to: u64, gossip: &chinwag::protocol::Gossip<S>) -> Gossip {
+    pub fn gossip(&self, from: u64, to: u64, gossip: &chinwag_proto::Gossip<S>) -> Gossip {
         Gossip {
             from,
             to,
@@ -254,19 +251,19 @@ impl<S: Hashable> Names<S> {
         }
     }
 
-    pub fn change(&self, change: &chinwag::protocol::Change<S>) -> Change {
+    pub fn change(&self, change: &chinwag_proto::Change<S>) -> Change {
         match change {
-            chinwag::protocol::Change::Log { replica_ts, records } => {
+            chinwag_proto::Change::Log { replica_ts, records } => {
                 Change::Log { replica_ts: ts(replica_ts), records: self.records(records.iter()) }
             }
-            chinwag::protocol::Change::Discard { upto } => Change::Discard { upto: ts(upto) },
-            chinwag::protocol::Change::PassGap { .. }
-            | chinwag::protocol::Change::Trim { .. }
-            | chinwag::protocol::Change::Enter { .. }
-            | chinwag::protocol::Change::Leave { .. } => unreachable!("{CHANGES}"),
-            chinwag::protocol::Change::Join { .. }
-            | chinwag::protocol::Change::Accept { .. }
-            | chinwag::protocol::Change::RaiseBarrier { .. } => {
+            chinwag_proto::Change::Discard { upto } => Change::Discard { upto: ts(upto) },
+            chinwag_proto::Change::PassGap { .. }
+            | chinwag_proto::Change::Trim { .. }
+            | chinwag_proto::Change::Enter { .. }
+            | chinwag_proto::Change::Leave { .. } => unreachable!("{CHANGES}"),
+            chinwag_proto::Change::Join { .. }
+            | chinwag_proto::Change::Accept { .. }
+            | chinwag_proto::Change::RaiseBarrier { .. } => {
                 unreachable!("the histories of this comparison have no ordered updates")
             }
         }

@@ -2,11 +2,10 @@
 //! proved one while the Rust handler agrees with the proof. If there is no such case, the reason.
 
 use super::support::{cases, changes};
-use chinwag::{
-    ReplicaId, Timestamp,
-    protocol::{Gossip, Input, Membership, ReplicaManager, Rules, Timer, rules::STANDARD},
-    services::Transcript,
+use chinwag_proto::{
+    Gossip, Input, Membership, ReplicaId, ReplicaManager, Rules, Timer, Timestamp, rules::STANDARD,
 };
+use chinwag_services::Transcript;
 
 use cases::*;
 use changes::{Change, changed};

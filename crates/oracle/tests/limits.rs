@@ -1,14 +1,12 @@
 //! Limits: both sides reject requests when too many are blocked. Also, invalid files of extracted functions.
 
-use chinwag::{
-    ReplicaId, RequestId, Timestamp,
-    protocol::{
-        ClientId, Effects, Input, ManagerState, Membership, Message, PENDING_UPDATES_MAX, Refusal,
-        Replica, ReplicaManager, Sender, Serial, Timer, Update, WAITING_QUERIES_MAX,
-    },
-    services::Counter,
-};
 use chinwag_oracle::{Error, Oracle, Program};
+use chinwag_proto::{
+    ClientId, Effects, Input, ManagerState, Membership, Message, PENDING_UPDATES_MAX, Refusal,
+    Replica, ReplicaId, ReplicaManager, RequestId, Sender, Serial, Timer, Timestamp, Update,
+    WAITING_QUERIES_MAX,
+};
+use chinwag_services::Counter;
 use std::thread;
 
 const EXTRACTED: &str = include_str!("../../../proofs/extracted/core.json");

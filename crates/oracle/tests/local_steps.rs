@@ -2,7 +2,6 @@
 //! must differ.
 
 use super::support;
-use chinwag::protocol::{Limits, rules::STANDARD};
 use chinwag_models::{
     catalogue::{self, CATALOGUE},
     model::{Family, Model, Tier},
@@ -10,6 +9,7 @@ use chinwag_models::{
     node::DriverMutation,
 };
 use chinwag_oracle::{Mismatch, Oracle};
+use chinwag_proto::{Limits, rules::STANDARD};
 use std::{
     collections::BTreeSet,
     sync::{

@@ -4,17 +4,16 @@ use super::support::{
     changes::{self, changed},
     comparison::NETWORK_MAX,
 };
-use chinwag::{
-    AppliedUpdate, Order, ReplicaId, RequestId, Service, Timestamp,
-    protocol::{
-        Ballot, ClientId, Input, LogRecord, ManagerState, Membership, Message, Phase, Proposal,
-        Replica, ReplicaManager, Rules, Sender, Sequencing, Serial, Timer, Update, View,
-        rules::STANDARD,
-    },
+use chinwag_models::{
+    mutants,
+    test_cluster::{Hook, Packet, TestCluster, TestReplica},
 };
-use chinwag_models::mutants;
-use chinwag_models::test_cluster::{Hook, Packet, TestCluster, TestReplica};
 use chinwag_oracle::{Mismatch, Oracle};
+use chinwag_proto::{
+    AppliedUpdate, Ballot, ClientId, Input, LogRecord, ManagerState, Membership, Message, Order,
+    Phase, Proposal, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Sender, Sequencing,
+    Serial, Service, Timer, Timestamp, Update, View, rules::STANDARD,
+};
 use proptest::{
     prelude::*,
     test_runner::{Config, RngAlgorithm, TestError, TestRng, TestRunner},

@@ -3,14 +3,15 @@
 
 use super::support::{changes, comparison};
 use changes::{Change, changed};
-use chinwag::{
-    AppliedUpdate, RequestId, Service, Timestamp,
-    protocol::{Hashable, Rules, rules::STANDARD},
-    services::Store,
+use chinwag_proto::{
+    AppliedUpdate, Hashable, RequestId, Rules, Service, Timestamp, rules::STANDARD,
 };
+use chinwag_services::Store;
 
-use chinwag_models::mutants::rules_of;
-use chinwag_models::test_cluster::{Numbered, Setting, Step};
+use chinwag_models::{
+    mutants::rules_of,
+    test_cluster::{Numbered, Setting, Step},
+};
 use chinwag_oracle::{Mismatch, Oracle};
 use proptest::{
     prelude::*,

@@ -1,12 +1,10 @@
 //! Compares the register map and the observed-remove set in Rust with the proved ones after each step of
 //! random histories.
 
-use chinwag::{
-    AppliedUpdate, RequestId, Service, Timestamp,
-    services::{OrSet, OrSetOp, Store, StoreOp},
-    testing::world::{Move, World},
-};
+use chinwag_models::world::{Move, World};
 use chinwag_oracle::{Oracle, Registers, Sibling};
+use chinwag_proto::{AppliedUpdate, RequestId, Service, Timestamp};
+use chinwag_services::{OrSet, OrSetOp, Store, StoreOp};
 use proptest::{
     prelude::*,
     test_runner::{Config, RngAlgorithm, TestRng, TestRunner},
@@ -198,8 +196,8 @@ fn set_that_ignores_further_records_is_found() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     let [nothing, at_rm0, at_rm1] = [[0, 0], [1, 0], [0, 1]].map(Timestamp::from_iter);
     let id = RequestId {
-        front_end: chinwag::protocol::ClientId(0),
-        serial: chinwag::protocol::Serial { incarnation: 0, number: 1 },
+        front_end: chinwag_proto::ClientId(0),
+        serial: chinwag_proto::Serial { incarnation: 0, number: 1 },
     };
     let add = OrSetOp::Add("x".into());
     let op = OrSet::as_mapped(&add);

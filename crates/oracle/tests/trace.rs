@@ -3,12 +3,10 @@
 
 use super::support::{alterations, comparison};
 use alterations::ALTERATIONS;
-use chinwag::{
-    protocol::{Membership, ReplicaManager, rules::STANDARD},
-    services::Store,
-};
 use chinwag_models::test_cluster::{Setting, Step};
 use chinwag_oracle::{Oracle, Refused, TraceEvent};
+use chinwag_proto::{Membership, ReplicaManager, rules::STANDARD};
+use chinwag_services::Store;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 
 type Trace = Vec<(ReplicaManager, Vec<TraceEvent<Store>>)>;

@@ -3,23 +3,27 @@
 
 use super::support::alterations;
 use alterations::ALTERATIONS;
-use chinwag::{
-    Client, Config, ReplicaId, Route,
-    config::{ClientConfig, ReplicaConfig},
-    net::{self, SystemClock},
-    protocol::{Change, Input, Message, ReplicaManager, Sender},
-    server,
-    services::{Store, StoreAnswer, StoreOp, StoreQuery},
-    storage::FileStorage,
+use chinwag_node::{
+    config::{ClientConfig, Config, ReplicaConfig},
+    session::Route,
 };
 use chinwag_oracle::{Guard, Oracle, Refused, TraceEvent, TraceEventKind, TraceWriter, read_trace};
+use chinwag_proto::{Change, Input, Message, ReplicaId, ReplicaManager, Sender};
+use chinwag_runtime::{
+    client::Client,
+    net::{self, SystemClock},
+    server,
+};
+use chinwag_services::{Store, StoreAnswer, StoreOp, StoreQuery};
 use std::{
     env, fs,
     path::Path,
     process::{Child, Command, Stdio},
     rc::Rc,
-    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
-    sync::mpsc::channel,
+    sync::{
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+        mpsc::channel,
+    },
     thread,
     time::{Duration, Instant},
 };
@@ -97,8 +101,9 @@ fn replica_config(id: u16, directory: &Path) -> ReplicaConfig {
 fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &AtomicBool) {
     let replica = replica_config(id, directory);
     let identity = config.identity::<Store>(ReplicaId(id));
-    let storage = FileStorage::open(&replica.data_dir, &identity, is_first).expect("it opens");
-    let node = chinwag::host::replica_manager(config, &replica);
+    let storage = chinwag_runtime::files::open_storage(&replica.data_dir, &identity, is_first)
+        .expect("it opens");
+    let node = chinwag_node::host::replica_manager(config, &replica);
     let writer = TraceWriter::create(directory, ReplicaId(id)).expect("there is room");
     let clock = SystemClock::default();
     let config = Config { replica: Some(replica), ..config.clone() };
@@ -227,7 +232,7 @@ fn run_with_kills(config: &Config, directory: &Path) {
 
 fn read(config: &Config, directory: &Path) -> Events {
     let of_replica = |id| {
-        let manager = chinwag::host::replica_manager(config, &replica_config(id, directory));
+        let manager = chinwag_node::host::replica_manager(config, &replica_config(id, directory));
         (manager, read_trace(directory, ReplicaId(id)).expect("it can be read"))
     };
     (0..REPLICAS).map(of_replica).collect()
@@ -244,7 +249,7 @@ fn trimmed(trace: &Events) -> usize {
         _ => None,
     });
     let sent: Vec<_> = all().flat_map(|event| &event.effects.sends).collect();
-    let is_sent = |gossip: &chinwag::protocol::Gossip<_>| {
+    let is_sent = |gossip: &chinwag_proto::Gossip<_>| {
         sent.iter().any(|(_, message)| matches!(message, Message::Gossip(g) if g == gossip))
     };
     arrived.filter(|gossip| !is_sent(gossip)).count()

@@ -20,7 +20,7 @@ use crate::{
     plan::Settings,
     random::Random,
 };
-use chinwag::protocol::Rules;
+use chinwag_proto::Rules;
 use std::panic;
 
 /// The mean time between two changes, in milliseconds.

@@ -9,11 +9,8 @@ use crate::{
     node::{ClusterConfig, Messages},
     plan::{Action, Plan},
 };
-use chinwag::{
-    ReplicaId, Service,
-    protocol::{Change, ClientId, ManagerState},
-    session::ClientSetup,
-};
+use chinwag_node::session::ClientSetup;
+use chinwag_proto::{Change, ClientId, ManagerState, ReplicaId, Service};
 use std::{marker::PhantomData, time::Duration};
 
 /// A client of a run: a deployed session, and notes about its requests and observations.

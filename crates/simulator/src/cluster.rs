@@ -14,14 +14,13 @@ use crate::{
     random::Random,
     version,
 };
-use chinwag::{
-    ReplicaId,
+use chinwag_node::{
     config::MissingDependencies,
     host::{BATCH_INPUTS_MAX, HostError, Input},
-    protocol::{ClientId, Membership, Message, Sender},
     storage::{Durability, StorageError},
     wire::{Codec, DurabilityLevel, Packet, StateError, Status},
 };
+use chinwag_proto::{ClientId, Membership, Message, ReplicaId, Sender};
 use std::{
     collections::{BTreeMap, VecDeque},
     net::{IpAddr, SocketAddr},
@@ -450,9 +449,7 @@ impl<C: Checker> Cluster<C> {
     fn must_not_record(&mut self, id: ReplicaId) {
         let written = self.nodes[id.index()].written.take();
         let own = written.iter().flatten().any(|change| match change {
-            chinwag::protocol::Change::Log { records, .. } => {
-                records.iter().any(|r| r.origin == id)
-            }
+            chinwag_proto::Change::Log { records, .. } => records.iter().any(|r| r.origin == id),
             _ => false,
         });
         if own {
@@ -467,7 +464,7 @@ pub fn node_address(id: ReplicaId) -> SocketAddr {
 }
 
 /// Returns whether a seeded bug makes the host ignore this message.
-fn is_ignored<S: chinwag::Service>(
+fn is_ignored<S: chinwag_proto::Service>(
     mutation: Option<Mutation>,
     codec: &Codec,
     bytes: &[u8],

@@ -4,15 +4,11 @@ use crate::{
     mutations::{DiskMutation, StorageMutation},
     random::Random,
 };
-use chinwag::{
-    ReplicaId, Service,
-    protocol::{Change, Membership},
-    storage::{
-        Checkpoint, Disk, FaultyDisk, FileStorage, Saved, Storage, StorageError, decode_changes,
-        encode_changes, journal_name, journal_number,
-    },
-    types::Rows,
+use chinwag_node::storage::{
+    Checkpoint, Disk, FaultyDisk, FileStorage, Saved, Storage, StorageError, decode_changes,
+    encode_changes, journal_name, journal_number,
 };
+use chinwag_proto::{Change, Membership, ReplicaId, Rows, Service};
 use std::{cell::RefCell, io, marker::PhantomData, path::PathBuf, rc::Rc, sync::Arc};
 
 /// A disk that can report a sync that it did not perform.

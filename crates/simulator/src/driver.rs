@@ -7,13 +7,14 @@
 //! session guarantees, whatever fails in between.
 
 use crate::{mutations::Mutation, node::ClusterConfig, random::Random};
-use chinwag::{
-    ClientError, Route, Service, Timestamp,
-    net::Link,
-    protocol::{ClientId, Event, FrontEndState, Limits, Message, Request},
-    session::{ClientSetup, Completion, Operation, OperationId, Output, Session},
+use chinwag_node::{
+    session::{
+        ClientError, ClientSetup, Completion, Operation, OperationId, Output, Route, Session,
+    },
+    transport::Link,
     wire::{Codec, Packet},
 };
+use chinwag_proto::{ClientId, Event, FrontEndState, Limits, Message, Request, Service, Timestamp};
 use std::{
     collections::{BTreeMap, VecDeque},
     net::SocketAddr,

@@ -10,8 +10,8 @@ use crate::{
     plan::{Action, CLIENTS_MAX, Operation, Plan, REPLICAS_MAX, Settings},
     random::Random,
 };
-use chinwag::wire::DurabilityLevel;
 use chinwag_models::model::ServiceKind;
+use chinwag_node::wire::DurabilityLevel;
 
 /// Duration of faults and requests in a run of few updates.
 const SMALL_MS: u64 = 12_000;

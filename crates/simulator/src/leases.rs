@@ -17,7 +17,7 @@ use crate::{
     plan::Settings,
     random::Random,
 };
-use chinwag::protocol::Rules;
+use chinwag_proto::Rules;
 use std::panic;
 
 /// Returns the settings of a seed.

@@ -3,15 +3,15 @@
 //! It has two versions. Operations and values carry theirs, so that a missing migration is noticed.
 
 use crate::version;
-use chinwag::{
-    AppliedUpdate, Encoding, MigrateFrom, Order, RequestId, Service, Timestamp,
-    protocol::{ClientId, Migrations},
-    services::{OrSetOp, Post, StoreOp},
-};
 use chinwag_models::{
     application::{Application, Op, Operations, Payload, name},
     model::ServiceKind,
 };
+use chinwag_proto::{
+    AppliedUpdate, ClientId, Encoding, MigrateFrom, Migrations, Order, RequestId, Service,
+    Timestamp,
+};
+use chinwag_services::{OrSetOp, Post, StoreOp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -165,7 +165,7 @@ impl Service for Ledger {
         if version::current() == 1 {
             Migrations::none()
         } else {
-            Migrations::from::<FirstVersion>()
+            chinwag_reflect::erased::migrations_from::<FirstVersion, _>()
         }
     }
 

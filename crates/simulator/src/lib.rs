@@ -15,6 +15,7 @@ pub mod fault;
 pub mod generate;
 pub mod leases;
 pub mod ledger;
+mod lockstep;
 pub mod mutations;
 pub mod network;
 pub mod node;

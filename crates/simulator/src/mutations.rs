@@ -5,16 +5,13 @@ pub use chinwag_models::mutants::runtime::{
     ClientMutation, DiskMutation, HostMutation, Mutation, StorageMutation, WireMutation,
 };
 
-use chinwag::{
-    RequestId, Service, Timestamp,
-    protocol::{Message, Sender, Serial},
-    wire::{Codec, Packet},
-};
 use chinwag_models::{
     mutants::{Expected, MUTANTS, Mutant, simulated},
     node::DriverMutation,
     properties::is_step_property,
 };
+use chinwag_node::wire::{Codec, Packet};
+use chinwag_proto::{Message, RequestId, Sender, Serial, Service, Timestamp};
 
 /// Returns all seeded bugs by name. The last field states why a bug has no observable effect, if it has none.
 pub fn all() -> Vec<(&'static str, Mutation, Option<&'static str>)> {

@@ -9,12 +9,11 @@ mod connection;
 pub use connection::Parcel;
 
 use crate::{plan::Settings, random::Random};
-use chinwag::{
-    Service,
-    net::Link,
-    protocol::Message,
+use chinwag_node::{
+    transport::Link,
     wire::{Codec, Packet},
 };
+use chinwag_proto::{Message, Service};
 use connection::{Connection, Path};
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -8,15 +8,14 @@ use crate::{
     random::Random,
     version,
 };
-use chinwag::{
-    ReplicaId, Service,
+use chinwag_node::host::conversion;
+use chinwag_node::{
     config::{Config, MissingDependencies, ReplicaConfig},
     host::{DropReason, Host, HostConfig, HostError, Observer},
-    protocol::{Destination, Event, Membership, Message, Sender},
-    server::migration,
     storage::{Durability, DurabilityConfig, FileStorage, Identity},
     wire::{ClusterId, Codec, LostPeer, Schema},
 };
+use chinwag_proto::{Destination, Event, Membership, Message, ReplicaId, Sender, Service};
 use std::{
     cell::RefCell, collections::VecDeque, marker::PhantomData, net::SocketAddr, num::NonZeroU64,
     path::PathBuf, rc::Rc, time::Duration,
@@ -347,7 +346,7 @@ impl<S: Service> Node<S> {
         let node = cluster.host_config(self.id, 0).node;
         self.messages.borrow_mut().features.push(Feature::Migration);
         let storage = FileStorage::on(disk, &earlier, None)?.with_extent(EXTENT);
-        migration::migrate_in::<S, _>(storage, &node, &next)
+        conversion::migrate_in::<S, _>(storage, &node, &next)
     }
 
     /// Returns the reading of its clock.

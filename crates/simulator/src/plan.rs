@@ -4,8 +4,8 @@
 mod text;
 
 use crate::fault::{Fault, Kind};
-use chinwag::wire::DurabilityLevel;
 use chinwag_models::model::ServiceKind;
+use chinwag_node::wire::DurabilityLevel;
 
 /// The largest number of lines in the text of a plan.
 pub const LINES_MAX: usize = 100_000;

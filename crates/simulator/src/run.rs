@@ -3,16 +3,16 @@
 pub use crate::outcome::{Counts, End, RunResult};
 use crate::{
     changes,
-    checker::full::FullChecker,
-    checker::incremental::IncrementalChecker,
-    checker::{Checker, Phase},
+    checker::{Checker, Phase, full::FullChecker, incremental::IncrementalChecker},
     cluster::Cluster,
     end_to_end::EndToEnd,
     leases,
     mutations::Mutation,
     plan::Plan,
 };
-use chinwag::protocol::rules::STANDARD;
+use chinwag_models::mutants::runtime::RuntimeMutation;
+use chinwag_node::seeded::SeededBug;
+use chinwag_proto::rules::STANDARD;
 use std::panic;
 
 /// The time limit for convergence after the faults, and also for one more request, in milliseconds of virtual
@@ -70,7 +70,7 @@ impl<C: Checker> Simulation for Cluster<C> {
 /// text.
 pub fn run(plan: &Plan, mutation: Option<Mutation>, logs_events: bool) -> RunResult {
     let _bug = match mutation {
-        Some(Mutation::Runtime(bug)) => Some(bug.activate()),
+        Some(Mutation::Runtime(bug)) => Some(switch_of(bug).activate()),
         _ => None,
     };
     let rules = match mutation {
@@ -163,5 +163,14 @@ fn heal(simulation: &mut impl Simulation) -> Option<u64> {
                 .fail(format!("{what} (within {CONVERGE_WITHIN_MS} ms after the faults)"));
         }
         elapsed_ms += CHECK_INTERVAL_MS;
+    }
+}
+
+fn switch_of(bug: RuntimeMutation) -> SeededBug {
+    match bug {
+        RuntimeMutation::CountsLoans => SeededBug::CountsLoans,
+        RuntimeMutation::KeyOmitsDependencies => SeededBug::KeyOmitsDependencies,
+        RuntimeMutation::TrustsTokens => SeededBug::TrustsTokens,
+        RuntimeMutation::ComparesOnlyCounts => SeededBug::ComparesOnlyCounts,
     }
 }

@@ -6,25 +6,18 @@
 
 use crate::{
     disk::{SimDisk, SimStorage},
+    lockstep::{self, GOSSIP_INTERVAL, GRACE, HostCluster, STEP, context},
     mutations::StorageMutation,
     node::{ClusterConfig, EXTENT},
     random::Random,
 };
-use chinwag::{
-    ReplicaId,
+use chinwag_models::{application::Application, node::Outgoing, scenario::SystemUnderTest};
+use chinwag_node::{
     host::{Host, HostConfig},
-    protocol::{Input, ManagerState, ReplicaManager},
     storage::{Durability, FileStorage},
     wire::Codec,
 };
-use chinwag_models::{
-    application::Application,
-    node::Outgoing,
-    scenario::{
-        SystemUnderTest,
-        lockstep::{self, GOSSIP_INTERVAL, GRACE, HostCluster, STEP, context},
-    },
-};
+use chinwag_proto::{Input, ManagerState, ReplicaId, ReplicaManager};
 use std::{marker::PhantomData, net::SocketAddr, rc::Rc, time::Duration};
 
 /// The first port of the replicas. The ports of clients follow.

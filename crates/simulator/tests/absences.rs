@@ -2,7 +2,7 @@
 //! random run: no update is applied twice or lost, and the values are equal.
 
 use crate::changes::{finish, wait};
-use chinwag::protocol::{Replica, rules::STANDARD};
+use chinwag_proto::{Replica, rules::STANDARD};
 use chinwag_simulator::{
     changes::{Action, Tally, World},
     plan::Settings,

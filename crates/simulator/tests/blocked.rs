@@ -1,11 +1,11 @@
 //! Records that stay blocked although every replica has them.
 
 use crate::support::blocking::Shared;
-use chinwag::{
-    ClientError, ReplicaId, RequestId, Route, Timestamp,
-    protocol::{ClientId, Membership, Refusal, ReplicaManager, Serial, Update},
-    services::Counter,
+use chinwag_node::session::{ClientError, Route};
+use chinwag_proto::{
+    ClientId, Membership, Refusal, ReplicaId, ReplicaManager, RequestId, Serial, Timestamp, Update,
 };
+use chinwag_services::Counter;
 use std::time::Duration;
 
 const MS: Duration = Duration::from_millis(1);

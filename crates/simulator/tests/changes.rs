@@ -1,10 +1,8 @@
 //! Replicas join, leave and are removed as lost, while clients keep sending requests. Each test ends with all
 //! checks of a random run.
 
-use chinwag::{
-    host::HostError,
-    protocol::{Rules, rules::STANDARD},
-};
+use chinwag_node::host::HostError;
+use chinwag_proto::{Rules, rules::STANDARD};
 use chinwag_simulator::{
     End, Plan,
     changes::{self, Action, ProcessState, World},

@@ -1,15 +1,15 @@
 //! The replicas that the deployed client contacts, how often it does so, and its errors.
 
 use crate::support::blocking::Shared;
-use chinwag::{
-    ClientError, ReplicaId, Route, Service, SessionError, SessionToken,
+use chinwag_node::{
     config::{Hedge, MissingDependencies, RequestPolicy},
     host::SILENT_AFTER,
-    net::Clock,
-    protocol::Refusal,
-    services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery},
-    session::{HEDGE_ONE_IN, HEDGES_AT_ONCE, MissingUpdates, PROBE_INTERVAL},
+    session::{ClientError, HEDGE_ONE_IN, HEDGES_AT_ONCE, MissingUpdates, PROBE_INTERVAL, Route},
+    transport::Clock,
+    wire::{SessionError, SessionToken},
 };
+use chinwag_proto::{Refusal, ReplicaId, Service};
+use chinwag_services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery};
 use chinwag_simulator::cluster::clients::RETRY_AFTER;
 use std::time::Duration;
 
@@ -387,9 +387,9 @@ fn token_is_valid_only_in_its_cluster() {
     assert_eq!(reader.query(()).unwrap(), 5, "it waits for gossip if it must");
 
     let (mut setup, _) = cluster.socket(0);
-    setup.codec.cluster = chinwag::wire::ClusterId::of("other", "any");
+    setup.codec.cluster = chinwag_node::wire::ClusterId::of("other", "any");
     let zero = setup.codec.membership.zero();
-    let mut other = chinwag::session::Session::<Counter>::new(setup, zero);
+    let mut other = chinwag_node::session::Session::<Counter>::new(setup, zero);
     assert!(other.merge_token(&token).is_err());
     assert!(matches!("nonsense".parse::<SessionToken>(), Err(SessionError::NotAToken)));
     assert!(serde_json::from_str::<SessionToken>("\"cw0\"").is_err());

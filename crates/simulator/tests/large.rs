@@ -1,10 +1,12 @@
 //! Operations, queries and answers that are long.
 
 use crate::support::blocking::{Shared, TestClient};
-use chinwag::{
-    AppliedUpdate, ClientError, Order, ReplicaId, Route, Service, config::RequestPolicy,
+use chinwag_node::{
+    config::RequestPolicy,
+    session::{ClientError, Route},
     wire::VALUE_BYTES_DEFAULT,
 };
+use chinwag_proto::{AppliedUpdate, Order, ReplicaId, Service};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, time::Duration};
 

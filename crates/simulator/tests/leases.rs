@@ -1,8 +1,9 @@
 //! Leases and ticks in virtual time: scenarios from public reports, and random runs. Each test ends with all
 //! checks of a random run.
 
-use chinwag::{protocol::rules::STANDARD, services::StoreOp};
 use chinwag_models::mutants::rules_of;
+use chinwag_proto::rules::STANDARD;
+use chinwag_services::StoreOp;
 use chinwag_simulator::{
     End, generate,
     leases::{self, Outage, World, acquire, renew},

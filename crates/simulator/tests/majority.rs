@@ -1,12 +1,11 @@
 //! Forced updates succeed whenever a majority runs, whatever other clients have sent.
 
 use crate::support::blocking::Shared;
-use chinwag::{
-    AppliedUpdate, Order, RequestId, Service, Timestamp,
-    host::QUERY_TIMEOUT,
-    protocol::{ClientId, Serial, Update},
-    services::{BankAccount, BankOp},
+use chinwag_node::host::QUERY_TIMEOUT;
+use chinwag_proto::{
+    AppliedUpdate, ClientId, Order, RequestId, Serial, Service, Timestamp, Update,
 };
+use chinwag_services::{BankAccount, BankOp};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

@@ -1,7 +1,9 @@
 //! Replicas that restart with their own disk, with an old copy of it, or with an empty one.
 
 use crate::support::blocking::Shared;
-use chinwag::{ReplicaId, Timestamp, protocol::Limits, services::Counter, wire::Conflict};
+use chinwag_node::wire::Conflict;
+use chinwag_proto::{Limits, ReplicaId, Timestamp};
+use chinwag_services::Counter;
 use chinwag_simulator::{disk::SimDisk, random::Random};
 use std::time::Duration;
 
@@ -132,7 +134,7 @@ fn write(cluster: &Cluster, replica: u16, updates: u64) {
     }
 }
 
-fn stopped<S: chinwag::Service>(cluster: &Shared<S>) -> [bool; 3] {
+fn stopped<S: chinwag_proto::Service>(cluster: &Shared<S>) -> [bool; 3] {
     [0, 1, 2].map(|id| cluster.has_stopped(id))
 }
 
@@ -278,7 +280,7 @@ fn busy_old_copy_hears_an_objection_through_a_hub() {
 
 #[test]
 fn old_copy_without_its_vote_stops() {
-    use chinwag::services::{BankAccount, BankOp};
+    use chinwag_services::{BankAccount, BankOp};
     let cluster = Shared::<BankAccount>::new(3);
     let mut client = cluster.client_of(1, 50 * ROUND);
     client.update(BankOp::Deposit(2)).unwrap();

@@ -1,13 +1,13 @@
 //! Session tokens and positions that were edited, or that have outlived their cluster.
 
 use crate::support::blocking::{Shared, TestClient};
-use chinwag::{
-    ClientError, SessionToken,
+use chinwag_node::{
     config::RequestPolicy,
-    protocol::Refusal,
-    services::Counter,
-    subscription::{Position, Since},
+    session::ClientError,
+    wire::{Position, SessionToken, Since},
 };
+use chinwag_proto::Refusal;
+use chinwag_services::Counter;
 use std::{str::FromStr, time::Duration};
 
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,15 +1,14 @@
 //! Ordered updates: random schedules in which replicas crash, and messages are lost, repeated and delayed.
 
-use chinwag::{
-    AppliedUpdate, Order, ReplicaId, RequestId, Service, Timestamp,
-    protocol::{
-        Ballot, ClientId, Destination, Effects, Event, FrontEndState, Input, LogRecord, Membership,
-        Message, Proposal, Replica, ReplicaManager, Routing, Rules, Sender, Sequencing, Timer,
-        Update, View, rules::STANDARD,
-    },
+use chinwag_models::{
+    mutants,
+    test_cluster::{Hook, TestCluster, TestReplica},
 };
-use chinwag_models::mutants;
-use chinwag_models::test_cluster::{Hook, TestCluster, TestReplica};
+use chinwag_proto::{
+    AppliedUpdate, Ballot, ClientId, Destination, Effects, Event, FrontEndState, Input, LogRecord,
+    Membership, Message, Order, Proposal, Replica, ReplicaId, ReplicaManager, RequestId, Routing,
+    Rules, Sender, Sequencing, Service, Timer, Timestamp, Update, View, rules::STANDARD,
+};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use serde::{Deserialize, Serialize};
 use std::{

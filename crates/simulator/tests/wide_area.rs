@@ -1,15 +1,14 @@
 //! Replicas and clients on connections that are slow, long or broken.
 
 use crate::{large::Texts, support::blocking::Shared};
-use chinwag::{
-    ReplicaId, RequestId, Service, Timestamp,
+use chinwag_node::{
     config::RequestPolicy,
-    net::{Clock, Transport},
-    protocol::{ClientId, Serial, Update},
-    services::{BankAccount, BankOp, Counter},
     session::{Operation, Session},
+    transport::{Clock, Transport},
     wire::LinkError,
 };
+use chinwag_proto::{ClientId, ReplicaId, RequestId, Serial, Service, Timestamp, Update};
+use chinwag_services::{BankAccount, BankOp, Counter};
 use std::time::Duration;
 
 const MS: Duration = Duration::from_millis(1);

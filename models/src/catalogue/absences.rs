@@ -3,7 +3,7 @@
 use crate::{
     changes::{
         Changes,
-        GroupChange::{EndPeriod, Renew},
+        GroupChange::{EndPeriod, Leave, Renew},
     },
     model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},
 };
@@ -67,6 +67,17 @@ pub const REPAIR_IMMEDIATE: Model = Model {
     service: ServiceKind::Bank("id"),
     changes: Changes::of(&[Renew.at(0)]).with_repairs(&[(1, 0)]).with_gossip(&[]),
     expected_size: (5_075, 26),
+    ..DEFAULTS
+};
+
+/// The receiver of a copy must keep its own leave, and must not take over that of the source.
+pub const REPAIR_LEAVE: Model = Model {
+    name: "repair-leave",
+    purpose: "a member that leaves, and installs a late copy or gives one",
+    scripts: &["u"],
+    replica_choice: ReplicaChoice::Home(&[0]),
+    changes: Changes::of(&[Leave(0).at(0)]).with_repairs(&[(1, 0), (0, 1)]).with_gossip(&[]),
+    expected_size: (1_105, 16),
     ..DEFAULTS
 };
 

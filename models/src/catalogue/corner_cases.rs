@@ -1,7 +1,7 @@
 //! Small models of rare situations: full queues, long timestamps, a cluster with one replica.
 
 use crate::model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice};
-use chinwag::protocol::Limits;
+use chinwag_proto::Limits;
 
 /// Limits of one, and three requests in progress.
 const LOW_LIMITS: Limits = Limits {

@@ -1,9 +1,9 @@
 //! The models with ordered updates.
 
 use crate::model::{
-    DEFAULTS, ExpectedVerdict, Links, Model, NetworkModel, ReplicaChoice, ServiceKind,
+    DEFAULTS, ExpectedVerdict, Links, Model, NetworkModel, ReplicaChoice, ServiceKind, Tier,
 };
-use chinwag::protocol::Limits;
+use chinwag_proto::Limits;
 
 /// A deposit and two withdrawals.
 pub const BANK: Model = Model {
@@ -57,6 +57,8 @@ pub const LEADER_CHANGE: Model = Model {
     replica_choice: ReplicaChoice::Route(&[&[0, 1], &[1]]),
     views: 2,
     eager: true,
+    // The model is large, but takes only a few seconds.
+    fixed_tier: Some(Tier::Default),
     expected_size: (1_060_328, 37),
     ..DEFAULTS
 };

@@ -4,7 +4,7 @@ use crate::{
     model::{DEFAULTS, Model, NetworkModel, ReplicaChoice, ServiceKind},
     node::UNLIMITED,
 };
-use chinwag::protocol::Limits;
+use chinwag_proto::Limits;
 
 /// The members discard records that the reader lacks, so it needs their recent records or a copy.
 pub const ANY_MEMBER: Model = Model {

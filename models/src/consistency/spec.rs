@@ -1,6 +1,6 @@
 //! A service as a sequential specification, so that testers can check histories of the shipped ones.
 
-use chinwag::{AppliedUpdate, RequestId, Service, Timestamp};
+use chinwag_proto::{AppliedUpdate, RequestId, Service, Timestamp};
 use serde::Serialize;
 use stateright::semantics::SequentialSpec;
 

@@ -8,10 +8,7 @@ use crate::{
     node::{ClientNodeState, MemberState, NodeState, ReplicaNodeState, UNLIMITED, violation},
     view::Record,
 };
-use chinwag::{
-    Timestamp,
-    protocol::{Gossip, Message, RecordKey, Request},
-};
+use chinwag_proto::{Gossip, Message, RecordKey, Request, Timestamp};
 use serde_json::{Map, Value, json};
 
 /// The state of a node as people read it.
@@ -104,7 +101,7 @@ fn log_line(record: &Record, value_ts: &Timestamp, local: &ReplicaNodeState) -> 
 
 /// Returns the first dependency that the value lacks.
 pub(super) fn awaited(prev: &Timestamp, value_ts: &Timestamp) -> Option<RecordKey> {
-    chinwag::protocol::rules::first_beyond(prev, value_ts)
+    chinwag_proto::rules::first_beyond(prev, value_ts)
 }
 
 fn describe_client(local: &ClientNodeState) -> Value {

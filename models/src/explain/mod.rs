@@ -28,7 +28,7 @@ use crate::{
     system::{NodeEvent, System},
     view::View,
 };
-use chinwag::protocol::{Limits, Message};
+use chinwag_proto::{Limits, Message};
 
 /// An action of a model.
 pub type Action = engine::Action<Message<crate::application::Application>, NodeEvent>;

@@ -5,7 +5,6 @@ use crate::{
     application::name,
     node::{ClientNodeState, NodeState, ReplicaNodeState},
 };
-use chinwag::telemetry::live;
 use serde_json::{Value, json};
 
 /// Describes the state of a node, field by field. Rows of its lists have permanent identifiers.
@@ -21,7 +20,9 @@ pub fn state_view(local: &NodeState) -> Value {
 fn replica_view(local: &ReplicaNodeState) -> Value {
     let state = &local.state;
     let value = local.state.replica.value();
-    let mut shown = live::state_view(state, usize::MAX, |record| json!(name(record.update.op.tag)));
+    let mut shown = chinwag_reflect::view::state_view(state, usize::MAX, |record| {
+        json!(name(record.update.op.tag))
+    });
     shown["value"] = json!(value.order.iter().map(|tag| name(*tag)).collect::<Vec<_>>());
     shown["shows"] = json!(value.value.show());
     shown

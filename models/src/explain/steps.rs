@@ -14,10 +14,7 @@ use crate::{
     render::{RunStep, StepKind},
     system::{NodeEvent, System},
 };
-use chinwag::{
-    ReplicaId,
-    protocol::{Message, Sequencing, Timer},
-};
+use chinwag_proto::{Message, ReplicaId, Sequencing, Timer};
 use serde_json::Value;
 
 type MessageEnvelope = Envelope<Message<Application>>;

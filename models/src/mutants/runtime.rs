@@ -83,6 +83,19 @@ pub enum WireMutation {
     SwapsEntries,
 }
 
+/// A repaired bug that has a switch in `chinwag_node::seeded`, under the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RuntimeMutation {
+    /// A pooled session advances its request number by one for each loan.
+    CountsLoans,
+    /// The identifier of a keyed update omits the dependencies.
+    KeyOmitsDependencies,
+    /// A session believes every token.
+    TrustsTokens,
+    /// Replicas compare no digests.
+    ComparesOnlyCounts,
+}
+
 /// A seeded bug.
 #[derive(Clone, Copy, Debug)]
 pub enum Mutation {
@@ -99,5 +112,5 @@ pub enum Mutation {
     /// A bug of a client.
     Client(ClientMutation),
     /// A repaired bug of the runtime, which has a switch in its code.
-    Runtime(chinwag::wire::seeded::SeededBug),
+    Runtime(RuntimeMutation),
 }

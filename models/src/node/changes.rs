@@ -1,6 +1,6 @@
 //! A replica in a model with changes of the members. The handlers of the protocol make all decisions.
 //!
-//! This module stands for the runtime (`src/host/changes.rs`, `src/host/readers/joining.rs`): it submits
+//! This module stands for the runtime (`crates/node/src/host/changes.rs`, `crates/node/src/host/readers/joining.rs`): it submits
 //! commands, finds the node that has an entry, ends a removed replica, and restarts a reader as a member. The
 //! directory of a new replica is the number of its node. Unlike a host, a model also submits unwise commands.
 
@@ -9,13 +9,10 @@ use crate::{
     application::Application,
     changes::{Changes, GroupChange},
 };
-use chinwag::{
-    ReplicaId, Timestamp,
-    protocol::{
-        Change, Destination, Effects, Event, Gossip, Group, GroupAction, GroupCommand, Input,
-        MemberName, Message, PeerEvidence, Promises, Relation, Sender, Sequencing, Standing,
-        rules::STANDARD,
-    },
+use chinwag_proto::{
+    Change, Destination, Effects, Event, Gossip, Group, GroupAction, GroupCommand, Input,
+    MemberName, Message, PeerEvidence, Promises, Relation, ReplicaId, Sender, Sequencing, Standing,
+    Timestamp, rules::STANDARD,
 };
 use serde::{Deserialize, Serialize};
 use std::{borrow::Cow, collections::BTreeSet, sync::Arc};

@@ -6,12 +6,9 @@ use crate::{
     dead_messages::is_answered,
     system::UNANSWERED_RETRIES_MAX,
 };
-use chinwag::{
-    RequestId, Timestamp,
-    protocol::{
-        Cancel, Destination, Effects, Event, FrontEnd, FrontEndState, Input, Message, Refusal,
-        Request, Sender,
-    },
+use chinwag_proto::{
+    Cancel, Destination, Effects, Event, FrontEnd, FrontEndState, Input, Message, Refusal, Request,
+    RequestId, Sender, Timestamp,
 };
 
 /// The next action of a client.
@@ -322,7 +319,7 @@ impl ClientNode {
     fn routed(&self, sends: Vec<Outgoing>) -> Vec<Outgoing> {
         let Some(route) = self.route else { return sends };
         let to = |id: RequestId| {
-            Destination::Replica(chinwag::ReplicaId(route[id.serial.number as usize]))
+            Destination::Replica(chinwag_proto::ReplicaId(route[id.serial.number as usize]))
         };
         let along = |(destination, message)| match &message {
             Message::Update(update) => (to(update.id), message),
@@ -433,7 +430,7 @@ impl ClientNode {
                 let knows = local.own.union(local.read).union(local.told);
                 self.record(local, ClientEvent::Told(to));
                 let body = knows.0.to_le_bytes().to_vec();
-                Some(Request::Tell { to: chinwag::protocol::ClientId(to), body })
+                Some(Request::Tell { to: chinwag_proto::ClientId(to), body })
             }
             ClientAction::Wait => None,
         }

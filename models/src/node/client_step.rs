@@ -5,12 +5,9 @@
 
 use super::violation;
 use crate::application::Application;
-use chinwag::{
-    ReplicaId, RequestId, Timestamp,
-    protocol::{
-        Cancel, Destination, Effects, Event, FrontEnd, FrontEndState, InFlight, Input, Membership,
-        Message, Refusal, Request, Routing, Sender, Serial, Timer,
-    },
+use chinwag_proto::{
+    Cancel, Destination, Effects, Event, FrontEnd, FrontEndState, InFlight, Input, Membership,
+    Message, Refusal, ReplicaId, Request, RequestId, Routing, Sender, Serial, Timer, Timestamp,
 };
 
 type State = FrontEndState<Application>;

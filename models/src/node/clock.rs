@@ -11,10 +11,7 @@ use crate::{
     store::TTL_MS,
     view::Record,
 };
-use chinwag::{
-    Service,
-    protocol::{Input, Message, Phase, Sequencing},
-};
+use chinwag_proto::{Input, Message, Phase, Sequencing, Service};
 use std::collections::{BTreeMap, btree_map::Entry};
 
 /// The time of a step of the clock after the last fault, in milliseconds.

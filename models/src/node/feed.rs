@@ -4,10 +4,7 @@
 //! feed from every position: see `properties/subscriptions.rs`.
 
 use crate::application::{Application, Tags};
-use chinwag::{
-    Timestamp,
-    protocol::{Feed, ProcessedRecord, Replica, Rules},
-};
+use chinwag_proto::{Feed, ProcessedRecord, Replica, Rules, Timestamp};
 use std::hash::{Hash, Hasher};
 
 /// The feed of a replica, and ghost state about its subscribers.

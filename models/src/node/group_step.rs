@@ -6,12 +6,10 @@
 
 use super::{ReplicaNodeState, violation, vote_step::open};
 use crate::application::Application;
-use chinwag::{
-    ReplicaId, Timestamp,
-    protocol::{
-        Change, Effects, GAP_NUMBERS, Group, GroupAction, GroupCommand, Input, MEMBERS_MAX,
-        ManagerState, MemberState, Message, Phase, ReplicaManager, Sender, Sequencing,
-    },
+use chinwag_proto::{
+    Change, Effects, GAP_NUMBERS, Group, GroupAction, GroupCommand, Input, MEMBERS_MAX,
+    ManagerState, MemberState, Message, Phase, ReplicaId, ReplicaManager, Sender, Sequencing,
+    Timestamp,
 };
 
 /// An entry that no model uses.

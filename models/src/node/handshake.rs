@@ -1,4 +1,4 @@
-//! The questions of a replica after its start, with the handlers of `src/protocol/handshake.rs`.
+//! The questions of a replica after its start, with the handlers of `src/handshake.rs`.
 //! `life_cycle.rs` has the events that put back an old copy of a disk.
 //!
 //! Two messages stand for the runtime's heartbeat and its reply. An old copy that begins to serve can break
@@ -9,12 +9,9 @@ use super::{
     MemberState, MembershipEvent, Outgoing, ReplicaNode, ReplicaNodeState, Role, violation,
 };
 use crate::{application::Application, view::Record};
-use chinwag::{
-    ReplicaId, Timestamp,
-    protocol::{
-        Change, Finding, Handshake, Message, PeerEvidence, Promises, RecordKey, Sender, Sequencing,
-    },
-    storage::Digests,
+use chinwag_proto::{
+    Change, Digests, Finding, Handshake, Message, PeerEvidence, Promises, RecordKey, ReplicaId,
+    Sender, Sequencing, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 use std::{

@@ -9,10 +9,7 @@ use super::{
     reader::{self, READER},
 };
 use crate::application::Application;
-use chinwag::{
-    ReplicaId, RequestId,
-    protocol::{Destination, LogRecord, Message, RecordKey, Replica},
-};
+use chinwag_proto::{Destination, LogRecord, Message, RecordKey, Replica, ReplicaId, RequestId};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -32,7 +32,7 @@ pub use reader::ReaderState;
 pub use replica::{ReplicaNode, ReplicaNodeState, UNLIMITED};
 
 use crate::{application::Application, store::StoreBug};
-use chinwag::protocol::{Destination, Effects, Input, Message, Rules, Timer};
+use chinwag_proto::{Destination, Effects, Input, Message, Rules, Timer};
 
 /// A node of a model.
 #[derive(Clone, Debug)]

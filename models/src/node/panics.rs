@@ -1,6 +1,6 @@
 //! Turns the panic of a handler into a violated property, so that it has a counterexample.
 
-use chinwag::protocol::Interruption;
+use chinwag_proto::Interruption;
 use std::{
     cell::Cell,
     panic::{AssertUnwindSafe, catch_unwind},

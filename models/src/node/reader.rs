@@ -1,6 +1,6 @@
-//! A reader and the members that it polls, with the handlers of `src/protocol/readers.rs`.
+//! A reader and the members that it polls, with the handlers of `src/readers.rs`.
 //!
-//! Four messages stand for the runtime's own (`src/host/readers/`): the poll, the reply that the reader is
+//! Four messages stand for the runtime's own (`crates/node/src/host/readers/`): the poll, the reply that the reader is
 //! too old, its request for a copy, and the whole copy. The reply with records is gossip. The tests of the
 //! runtime cover the choice of a member and the transfer in pieces.
 
@@ -9,12 +9,9 @@ use super::{
     life_cycle::StateTransfer, violation,
 };
 use crate::application::Application;
-use chinwag::{
-    ReplicaId, Timestamp,
-    protocol::{
-        Change, Destination, Input, Message, ReaderProgress, ReaderReply, RecentRecords, RecordKey,
-        Replica, Sender,
-    },
+use chinwag_proto::{
+    Change, Destination, Input, Message, ReaderProgress, ReaderReply, RecentRecords, RecordKey,
+    Replica, ReplicaId, Sender, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

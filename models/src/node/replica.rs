@@ -11,12 +11,10 @@ use super::{
     violation,
 };
 use crate::application::Application;
-use chinwag::{
-    Order, ReplicaId, RequestId, Service, Timestamp,
-    protocol::{
-        Change, Destination, Effects, Event, Gossip, HeldReplies, Input, LogRecord, ManagerState,
-        Message, RecordKey, Replica, ReplicaManager, Sender, Sequencing, Timer,
-    },
+use chinwag_proto::{
+    Change, Destination, Effects, Event, Gossip, HeldReplies, Input, LogRecord, ManagerState,
+    Message, Order, RecordKey, Replica, ReplicaId, ReplicaManager, RequestId, Sender, Sequencing,
+    Service, Timer, Timestamp,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -8,12 +8,10 @@ use super::{
     vote_step::{VoteStep, barrier},
 };
 use crate::application::{Application, Value};
-use chinwag::{
-    AppliedUpdate, Order, ReplicaId, RequestId, Service, Timestamp,
-    protocol::{
-        Change, Destination, Effects, Event, Gossip, Input, LogRecord, ManagerState, Message,
-        Refusal, ReplicaManager, Sender, Serial, Timer, Update,
-    },
+use chinwag_proto::{
+    AppliedUpdate, Change, Destination, Effects, Event, Gossip, Input, LogRecord, ManagerState,
+    Message, Order, Refusal, ReplicaId, ReplicaManager, RequestId, Sender, Serial, Service, Timer,
+    Timestamp, Update,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -367,7 +365,7 @@ impl ReplicaStep<'_> {
             let max = if limits.gossip_bytes == 1 { 1 } else { max };
             let keys: BTreeSet<_> = gossip.log.iter().map(|r| r.key()).collect();
             let leaves_no_gap = keys.iter().all(|key| {
-                let previous = chinwag::protocol::RecordKey { seq: key.seq - 1, ..*key };
+                let previous = chinwag_proto::RecordKey { seq: key.seq - 1, ..*key };
                 key.seq > known.get(key.origin)
                     && (previous.seq <= known.get(key.origin) || keys.contains(&previous))
             });

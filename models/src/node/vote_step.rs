@@ -6,12 +6,10 @@
 
 use super::{replica_step::ReplicaStep, violation};
 use crate::{application::Application, properties::store::is_tick};
-use chinwag::{
-    Order, ReplicaId, RequestId, Service, Timestamp,
-    protocol::{
-        Ballot, Barrier, Change, ClientId, Destination, Input, Limits, LogRecord, ManagerState,
-        Message, Phase, Refusal, Sender, Sequencing, Timer, Update, View, Votes,
-    },
+use chinwag_proto::{
+    Ballot, Barrier, Change, ClientId, Destination, Input, Limits, LogRecord, ManagerState,
+    Message, Order, Phase, Refusal, ReplicaId, RequestId, Sender, Sequencing, Service, Timer,
+    Timestamp, Update, View, Votes,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +17,7 @@ use std::{
 };
 
 type State = ManagerState<Application>;
-type Proposal = Arc<chinwag::protocol::Proposal<Application>>;
+type Proposal = Arc<chinwag_proto::Proposal<Application>>;
 type Vote = Sequencing<Application>;
 
 /// One step of a replica, as a step of the vote.

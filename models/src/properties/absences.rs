@@ -4,7 +4,7 @@ use crate::{
     node::{ReplicaNodeState, violation},
     view::View,
 };
-use chinwag::{RequestId, protocol::Period};
+use chinwag_proto::{Period, RequestId};
 use std::collections::BTreeSet;
 
 /// One of two members holds all records that have left the log of the other, so that its copy fits. A member

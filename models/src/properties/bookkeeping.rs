@@ -5,7 +5,7 @@ use crate::{
     node::{Goal, ReplicaNodeState, violation},
     view::View,
 };
-use chinwag::{ReplicaId, Timestamp, protocol::RecordKey};
+use chinwag_proto::{RecordKey, ReplicaId, Timestamp};
 
 /// Timestamps have one entry for each founding member until the members change. Tables have one row
 /// for each entry, and the value agrees with the deduplication table.

@@ -5,7 +5,7 @@ use crate::{
     node::Dependencies,
     view::{Record, View},
 };
-use chinwag::{ReplicaId, Timestamp};
+use chinwag_proto::{ReplicaId, Timestamp};
 
 /// An executed record is covered, a covered record is executed, and nothing else is in the timestamp.
 /// See `docs/properties.md#the-value-contains-exactly-the-updates-that-its-timestamp-covers`.

@@ -4,7 +4,7 @@ use crate::{
     node::{Goal, ReplicaNodeState},
     view::{Record, View},
 };
-use chinwag::protocol::{Group, MemberState};
+use chinwag_proto::{Group, MemberState};
 
 /// All replicas that enter an epoch have the same group record for it, and this record has a member.
 /// See `docs/properties.md#each-epoch-has-one-group`.

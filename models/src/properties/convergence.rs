@@ -7,10 +7,7 @@ use crate::{
     node::{ClientNodeState, ReplicaNodeState},
     view::View,
 };
-use chinwag::{
-    RequestId, Service,
-    protocol::{LogRecord, Replica},
-};
+use chinwag_proto::{LogRecord, Replica, RequestId, Service};
 
 /// After a step, no update or query with met dependencies is still blocked.
 /// See `docs/properties.md#nothing-stays-blocked-once-its-dependencies-are-met`.

@@ -9,10 +9,7 @@ use crate::{
     },
     view::{Record, View},
 };
-use chinwag::{
-    Order, ReplicaId, Service,
-    protocol::{InFlight, Phase, Proposal, Request},
-};
+use chinwag_proto::{InFlight, Order, Phase, Proposal, ReplicaId, Request, Service};
 
 /// Each update has one position and one decision, and every reply to its client reports them. An update can
 /// get a second position only if a recovery has lost its first one.

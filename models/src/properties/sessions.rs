@@ -7,7 +7,7 @@ use crate::{
     node::violation,
     view::{Record, View},
 };
-use chinwag::protocol::GAP_NUMBERS;
+use chinwag_proto::GAP_NUMBERS;
 
 /// Every answer contains the client's earlier updates.
 /// See `docs/properties.md#read-your-writes`.

@@ -7,7 +7,7 @@ use crate::{
     store::{FIRST_TICK, LOCK, PAIR, PRESENCE, SETTING, TTL_MS, texts},
     view::{Record, View},
 };
-use chinwag::services::{Blob, Condition, Store, StoreOp, Version};
+use chinwag_services::{Blob, Condition, Store, StoreOp, Version};
 
 /// The longest time that one tick may report, in milliseconds.
 const TICK_MS_MAX: u64 = 2_000;

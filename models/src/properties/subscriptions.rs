@@ -5,7 +5,7 @@ use crate::{
     node::{FeedState, ReplicaNodeState, panics},
     view::{Record, View},
 };
-use chinwag::{Timestamp, protocol::Unseen};
+use chinwag_proto::{Timestamp, Unseen};
 
 /// A subscriber that comes from any position of any replica gets exactly the updates that it has not seen,
 /// in the order of this replica, however many old updates the feed has forgotten.

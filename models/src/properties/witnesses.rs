@@ -9,7 +9,7 @@ use crate::{
     node::{Dependencies, ReplicaNodeState},
     view::{Record, View},
 };
-use chinwag::protocol::HeldReplies;
+use chinwag_proto::HeldReplies;
 
 /// A replica has applied an update.
 pub fn an_update_is_applied(view: &View<'_>) -> bool {

@@ -13,11 +13,10 @@ use crate::{
     system::NodeEvent,
     view::{Constants, View},
 };
-use chinwag::{
-    ReplicaId, Timestamp,
-    protocol::{ClientId, FrontEnd, Input, Message, Routing, Sender, Timer},
-    services::StoreOp,
+use chinwag_proto::{
+    ClientId, FrontEnd, Input, Message, ReplicaId, Routing, Sender, Timer, Timestamp,
 };
+use chinwag_services::StoreOp;
 use std::ops::Range;
 
 /// The violated property if messages never end. The engine checks it, so it has no predicate.
@@ -337,7 +336,7 @@ impl<F: SystemUnderTest> Cluster<F> {
     }
 
     /// `c1#0`.
-    pub fn request_name(&self, id: chinwag::RequestId) -> String {
+    pub fn request_name(&self, id: chinwag_proto::RequestId) -> String {
         // No client has sent the empty updates of a leader.
         let client = self.clients.get(id.front_end.0 as usize).map_or("leader", String::as_str);
         format!("{client}{:?}", id.serial)

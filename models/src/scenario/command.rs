@@ -1,7 +1,7 @@
 //! Parses the lines of a scenario into commands.
 
 use crate::{application::Tag, model::ServiceKind};
-use chinwag::Timestamp;
+use chinwag_proto::Timestamp;
 
 /// Maximum number of replicas in a scenario, and of copies of an update.
 pub const REPLICAS_MAX: u16 = 8;

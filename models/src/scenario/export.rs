@@ -16,10 +16,7 @@ use crate::{
     node::{ClientAction, ClientNodeState, MembershipEvent, NodeState, ReplicaNodeState},
     system::{NodeEvent, System},
 };
-use chinwag::{
-    ReplicaId, Timestamp,
-    protocol::{Limits, Message, Timer},
-};
+use chinwag_proto::{Limits, Message, ReplicaId, Timer, Timestamp};
 
 type MessageEnvelope = Envelope<Message<Application>>;
 

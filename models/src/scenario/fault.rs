@@ -5,7 +5,7 @@ use crate::{
     node::{MemberState, MembershipEvent, Node, NodeState, ReplicaNodeState},
     system::NodeEvent,
 };
-use chinwag::ReplicaId;
+use chinwag_proto::ReplicaId;
 
 impl<F: SystemUnderTest> Cluster<F> {
     /// Restarts a replica from its disk.

@@ -10,7 +10,6 @@ mod diff;
 mod examples;
 mod export;
 mod fault;
-pub mod lockstep;
 mod network;
 mod record;
 mod result;
@@ -35,10 +34,7 @@ use crate::{
     },
     node::{DriverMutation, Outgoing},
 };
-use chinwag::{
-    ReplicaId,
-    protocol::{Input, ManagerState, ReplicaManager, Rules, rules::STANDARD},
-};
+use chinwag_proto::{Input, ManagerState, ReplicaId, ReplicaManager, Rules, rules::STANDARD};
 
 /// Another implementation that takes the same steps as the replicas of a scenario.
 ///

@@ -9,7 +9,7 @@ use crate::{
     application::Application,
     node::{NodeState, Outgoing},
 };
-use chinwag::protocol::{Destination, Input, Message};
+use chinwag_proto::{Destination, Input, Message};
 
 impl<F: SystemUnderTest> Cluster<F> {
     /// Turns a sent message into a packet in flight.

@@ -11,10 +11,7 @@ use crate::{
     node::{ClientAction, ClientNode, NodeState, Outgoing},
     recording::{Recording, RunBuilder},
 };
-use chinwag::{
-    ReplicaId, RequestId, Timestamp,
-    protocol::{Input, Message, Sequencing, Timer},
-};
+use chinwag_proto::{Input, Message, ReplicaId, RequestId, Sequencing, Timer, Timestamp};
 
 /// The output of a command for a missing message.
 pub(super) const NOTHING: &str = "no such message in flight";

@@ -9,7 +9,7 @@ use crate::{
     properties::Scope,
     system::UNANSWERED_RETRIES_MAX,
 };
-use chinwag::protocol::{Input, Timer};
+use chinwag_proto::{Input, Timer};
 
 /// Maximum number of rounds in which every node sends its messages. The longest scenario needs a few.
 const ROUNDS_MAX: usize = 50;

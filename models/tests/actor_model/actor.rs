@@ -1,13 +1,11 @@
 //! A node as an actor.
 
-use chinwag::{
-    ReplicaId,
-    protocol::{ClientId, Destination, Input, Membership, Message, Sender, Timer},
-    testing::actor::Sortable,
-};
 use chinwag_models::{
     application::Application,
     node::{Node, NodeState, Outgoing},
+};
+use chinwag_proto::{
+    ClientId, Destination, Input, Membership, Message, ReplicaId, Sender, Timer, actor::Sortable,
 };
 use stateright::actor::{Actor, Id, Out, model_timeout};
 use std::borrow::Cow;

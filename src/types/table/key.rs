@@ -1,6 +1,6 @@
 //! The keys of a table, and their encoding on disk.
 
-use crate::types::{ClientId, RecordKey, ReplicaId, RequestId, Serial};
+use crate::{ClientId, RecordKey, ReplicaId, RequestId, Serial};
 
 /// Maximum size of the encoded key of a [`Table`](super::Table), in bytes. A text takes its length and one
 /// more byte, an integer its size, and a `Vec` one more byte for each element and for its end.
@@ -12,6 +12,9 @@ pub const KEY_BYTES_MAX: usize = 60_000;
 /// For a type of your own, encode the fields in the order in which `Ord` compares them:
 ///
 /// ```
+/// # mod chinwag {
+/// #     pub use chinwag_proto::*;
+/// # }
 /// use chinwag::Key;
 ///
 /// #[derive(PartialEq, Eq, PartialOrd, Ord)]

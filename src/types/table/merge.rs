@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 /// The rows of two sequences in ascending order. Of two rows with one key, it has only the newer one.
-pub(crate) struct Merge<N: Iterator, O: Iterator> {
+pub struct Merge<N: Iterator, O: Iterator> {
     newer: Ends<N>,
     older: Ends<O>,
 }

@@ -9,9 +9,9 @@ mod merge;
 mod stored;
 
 pub use key::{KEY_BYTES_MAX, Key};
-pub(crate) use merge::Merge;
+pub use merge::Merge;
 pub use stored::{EncodedKeys, EncodedRows, ReadFailure, Rows};
-pub(crate) use stored::{Stored, keys_with};
+pub use stored::{Stored, keys_with};
 
 use super::Encoding;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -40,6 +40,9 @@ const SAMPLED_ROWS: usize = 16;
 /// are in memory. Answers, equality and encoding are the same in both cases.
 ///
 /// ```
+/// # mod chinwag {
+/// #     pub use chinwag_proto::*;
+/// # }
 /// use chinwag::{AppliedUpdate, Service, Table, Tables};
 /// use serde::{Deserialize, Serialize};
 ///
@@ -84,9 +87,16 @@ pub struct Table<K, V> {
 
 /// Receives the tables of a service: see [`Service::tables`](super::Service::tables).
 pub struct Tables<'a> {
-    pub(crate) encoding: Encoding,
+    /// The encoding of the rows.
+    #[doc(hidden)]
+    pub encoding: Encoding,
+    /// The service with which stored rows are decoded later. The log of an earlier version is read while the
+    /// present one is written.
+    #[doc(hidden)]
+    pub scope: Option<&'static dyn crate::encoding::Scope>,
     /// Gets the name of each table, and the table.
-    pub(crate) visit: &'a mut dyn FnMut(&str, &mut dyn AnyTable),
+    #[doc(hidden)]
+    pub visit: &'a mut dyn FnMut(&str, &mut dyn AnyTable),
 }
 
 #[derive(Clone)]
@@ -278,7 +288,7 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
     ///
     /// A caller that searches from the same start again and again names a `horizon` behind all these ranges.
     /// No search then passes the rows that an earlier one has removed.
-    pub(crate) fn extract_if(
+    pub fn extract_if(
         &mut self,
         keys: RangeInclusive<K>,
         horizon: Option<K>,
@@ -461,7 +471,7 @@ fn is_empty<K: Ord>(keys: (Bound<&K>, Bound<&K>)) -> bool {
 // ---- checkpoints ----
 
 /// A table of any type, for checkpoints and backups.
-pub(crate) trait AnyTable {
+pub trait AnyTable {
     /// Returns the number of changed rows in memory, and the bytes that were read from disk for them.
     fn changes(&self) -> (usize, usize);
 
@@ -492,14 +502,14 @@ pub(crate) trait AnyTable {
 }
 
 /// The changes that a checkpoint writes. Dropping the last reference frees their memory.
-pub(crate) type FrozenLayer = Arc<dyn Any + Send + Sync>;
+pub type FrozenLayer = Arc<dyn Any + Send + Sync>;
 
 /// Encoded keys in ascending order, each with its new row, or with `None` if the row is removed.
-pub(crate) type EncodedChanges<'a> =
+pub type EncodedChanges<'a> =
     Box<dyn Iterator<Item = (Vec<u8>, Option<Result<Vec<u8>, String>>)> + 'a>;
 
 /// The rows of a table of any type, to be written under a prefix.
-pub(crate) trait DetachedTable: Any + Send + Sync {
+pub trait DetachedTable: Any + Send + Sync {
     fn len(&self) -> usize;
 
     /// Returns the snapshot whose rows under this prefix need only [`DetachedTable::changes`].
@@ -573,7 +583,7 @@ impl<K: Key + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> T
     }
 
     /// Returns the lowest layer, if it is on disk.
-    pub(crate) fn bottom(&self) -> Option<&Stored<V>> {
+    pub fn bottom(&self) -> Option<&Stored<V>> {
         match &*self.base.as_ref()?.layer {
             Layer::Frozen(table) => table.bottom(),
             Layer::Stored(stored) => Some(stored),
@@ -709,9 +719,11 @@ impl<'de, K: Key + Clone + Deserialize<'de>, V: Clone + Deserialize<'de>> Deseri
     }
 }
 
-#[cfg(test)]
+/// For the exhaustive test of checkpoints.
+#[doc(hidden)]
 impl<V: Clone> Table<u8, V> {
-    pub(crate) fn frozen_layers(&self) -> usize {
+    /// Returns the number of layers that wait for a checkpoint.
+    pub fn frozen_layers(&self) -> usize {
         match self.base.as_ref().map(|base| &*base.layer) {
             Some(Layer::Frozen(table)) => 1 + table.frozen_layers(),
             Some(Layer::Stored(_)) | None => 0,
@@ -719,7 +731,7 @@ impl<V: Clone> Table<u8, V> {
     }
 
     /// Describes all layers without their values.
-    pub(crate) fn write_shape(&self, out: &mut Vec<u8>) {
+    pub fn write_shape(&self, out: &mut Vec<u8>) {
         let slots = self.recent.iter();
         out.extend(
             slots.flat_map(|(key, slot)| [*key, slot.row.is_some().into(), slot.hides.into()]),

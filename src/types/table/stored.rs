@@ -1,7 +1,7 @@
 //! The rows of a table that are not in memory. The layer `storage` supplies their bytes.
 
 use super::key::{KEY_BYTES_MAX, Key};
-use crate::types::Encoding;
+use crate::Encoding;
 use std::{
     any::Any,
     fmt,
@@ -62,7 +62,7 @@ impl ReadFailure {
 pub(crate) type Decode<V> = Arc<dyn Fn(&[u8]) -> V + Send + Sync>;
 
 /// The part of a snapshot that belongs to one table.
-pub(crate) struct Stored<V> {
+pub struct Stored<V> {
     pub rows: Arc<dyn Rows>,
     /// The beginning of all keys of the table. Its last byte is zero.
     pub prefix: Vec<u8>,
@@ -132,6 +132,6 @@ impl<V> Stored<V> {
 }
 
 /// Returns the range of all keys with a prefix whose last byte is zero.
-pub(crate) fn keys_with(prefix: &[u8]) -> Range<Vec<u8>> {
+pub fn keys_with(prefix: &[u8]) -> Range<Vec<u8>> {
     prefix.to_vec()..[&prefix[..prefix.len() - 1], &[1]].concat()
 }

@@ -13,7 +13,6 @@ use crate::{
     CliError,
     runner::{self, Panicked},
 };
-use chinwag::telemetry::live;
 use chinwag_models::model::Model;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
@@ -41,9 +40,9 @@ pub fn serve(listener: TcpListener, setting: PageSettings, explorer: Explorer) -
 fn reply(request: &Request<'_>, setting: &PageSettings, explorer: &Explorer) -> Response {
     match (request.method, request.path) {
         ("GET", "/") => Response::ok("text/html; charset=utf-8", include_str!("assets/page.html")),
-        ("GET", "/page.css") => Response::ok("text/css", live::STYLE),
+        ("GET", "/page.css") => Response::ok("text/css", chinwag_reflect::view::STYLE),
         ("GET", "/page.js") => Response::ok("text/javascript", include_str!("assets/page.js")),
-        ("GET", "/cards.js") => Response::ok("text/javascript", live::CARDS),
+        ("GET", "/cards.js") => Response::ok("text/javascript", chinwag_reflect::view::CARDS),
         ("GET", "/api/catalogue") => {
             let mut all = explorer.catalogue();
             all["stateright"] = json!(format!("http://127.0.0.1:{}/", setting.stateright_port));

@@ -123,12 +123,12 @@ fn node_view(name: &str, before: &NodeState, after: &NodeState) -> Value {
     })
 }
 
-type Envelopes = [Envelope<chinwag::protocol::Message<chinwag_models::application::Application>>];
+type Envelopes = [Envelope<chinwag_proto::Message<chinwag_models::application::Application>>];
 
 /// Lists the messages in flight and those that have just left the network. New ones are marked.
 fn messages(before: &Envelopes, after: &Envelopes, names: &[String]) -> Value {
     let row = |envelope: &Envelope<_>, mark: &str| {
-        let kind = chinwag::protocol::Message::kind(&envelope.message);
+        let kind = chinwag_proto::Message::kind(&envelope.message);
         json!({ "text": explain::describe_envelope(envelope, names), "kind": kind, "mark": mark })
     };
     let mut old: Vec<_> = before.iter().collect();

@@ -3,14 +3,11 @@
 //!
 //! There is no clock. Time is counted in updates and in gossip intervals; messages take none.
 
-use chinwag::{
-    ReplicaId, Service as _,
-    protocol::{
-        ClientId, Destination, Effects, FrontEnd, FrontEndState, Input, ManagerState, Membership,
-        Message, Replica, ReplicaManager, Request, Routing, Sender, Timer,
-    },
-    services::Counter,
+use chinwag_proto::{
+    ClientId, Destination, Effects, FrontEnd, FrontEndState, Input, ManagerState, Membership,
+    Message, Replica, ReplicaId, ReplicaManager, Request, Routing, Sender, Service as _, Timer,
 };
+use chinwag_services::Counter;
 use std::collections::VecDeque;
 
 /// Updates within one gossip interval, where latency is measured.

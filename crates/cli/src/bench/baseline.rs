@@ -1,7 +1,8 @@
 //! The limits of this machine: servers without a protocol, under the same load.
 
 use super::load::{Load, Measurement, Target, drive};
-use chinwag::net::{Address, STOP_POLL, Transport};
+use chinwag_node::transport::{Address, Transport};
+use chinwag_runtime::net::STOP_POLL;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::{
     fs::{self, File},

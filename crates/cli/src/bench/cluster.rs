@@ -1,20 +1,20 @@
 //! A cluster in this process, whose messages between replicas are counted.
 
-use chinwag::{
-    ReplicaId,
-    client::{self, QuicConnection},
+use chinwag_node::{
     config::RequestPolicy,
-    encoding::erased::ErasedService,
     host::{Counters, Host, HostConfig},
-    net::{
-        Address, ClientOptions, ClientTransport, Link, ReplicaOptions, ReplicaTransport,
-        SystemClock, Transport,
-    },
-    protocol::{Membership, ReplicaManager},
-    server,
     session::ClientSetup,
-    storage::{FileStorage, Identity},
+    storage::Identity,
+    transport::{Address, Link, Transport},
     wire::{ClusterId, Codec, Schema},
+};
+use chinwag_proto::{Membership, ReplicaId, ReplicaManager};
+use chinwag_reflect::erased::ErasedService;
+use chinwag_runtime::{
+    client::{self, QuicConnection},
+    files::DirectoryStorage,
+    net::{ClientOptions, ClientTransport, ReplicaOptions, ReplicaTransport, SystemClock},
+    server,
 };
 use std::{
     error::Error,
@@ -119,7 +119,7 @@ impl Cluster {
             types: Schema::of::<ErasedService>(),
         };
         let data = directory.join(format!("rm{}", replica.0));
-        let storage = FileStorage::open(&data, &identity, true)?;
+        let storage = chinwag_runtime::files::open_storage(&data, &identity, true)?;
         let (tell, told) = channel();
         self.tell.push(tell);
         let stop = Arc::clone(&self.stop);
@@ -192,7 +192,7 @@ impl Drop for Cluster {
 
 fn serve(
     config: HostConfig,
-    storage: FileStorage,
+    storage: DirectoryStorage,
     mut transport: CountingTransport,
     told: &Receiver<(ReplicaId, SocketAddr)>,
     stop: &AtomicBool,

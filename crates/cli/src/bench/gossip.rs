@@ -5,13 +5,14 @@ use super::{
     load::Target,
     sessions::Sessions,
 };
-use chinwag::encoding::erased::{ErasedOp, ErasedQuery, ErasedService};
-use chinwag::{
-    ReplicaId, Route, client,
-    net::{ClientOptions, ClientTransport, Transport},
-    protocol::Request,
-    services::{Store, StoreOp, StoreQuery},
+use chinwag_node::{session::Route, transport::Transport};
+use chinwag_proto::{ReplicaId, Request};
+use chinwag_reflect::erased::{ErasedOp, ErasedQuery, ErasedService};
+use chinwag_runtime::{
+    client,
+    net::{ClientOptions, ClientTransport},
 };
+use chinwag_services::{Store, StoreOp, StoreQuery};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use std::{

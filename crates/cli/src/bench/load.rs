@@ -1,6 +1,7 @@
 //! Load over one connection to each replica: many clients, each with one request in flight.
 
-use chinwag::net::{Clock, SystemClock, Transport};
+use chinwag_node::transport::{Clock, Transport};
+use chinwag_runtime::net::SystemClock;
 use hdrhistogram::Histogram;
 use std::{collections::VecDeque, io, net::SocketAddr, time::Duration};
 

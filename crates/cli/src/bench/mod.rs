@@ -8,13 +8,14 @@ mod report;
 mod sessions;
 
 use crate::{CliError, config_with, services, survey::Survey};
-use chinwag::encoding::erased::ErasedService;
-use chinwag::{
-    Config, client, config,
+use chinwag_node::config::Config;
+use chinwag_proto::{MemberName, Request, Service};
+use chinwag_reflect::erased::ErasedService;
+use chinwag_runtime::{
+    client,
     net::{self, ClientOptions, ClientTransport},
-    protocol::{MemberName, Request},
 };
-use chinwag::{Service, services::Store};
+use chinwag_services::Store;
 use clap::{Args, Subcommand};
 use cluster::GossipSettings;
 use load::{Load, Measurement};
@@ -245,7 +246,10 @@ fn cluster(args: &ClusterLoad, updates: bool) -> Result<(), CliError> {
     let name = if updates { "update" } else { "query" };
     cases(&args.load, name, |load| {
         let is_ipv6 = addresses.iter().any(SocketAddr::is_ipv6);
-        let options = ClientOptions { is_ipv6, ..config::client_options(&config).map_err(io)? };
+        let options = ClientOptions {
+            is_ipv6,
+            ..chinwag_runtime::settings::client_options(&config).map_err(io)?
+        };
         let mut transport = ClientTransport::open(options).map_err(io)?;
         let first = client::random_client_id().map_err(io)?;
         if transport.begin_session(first) != first {

@@ -1,13 +1,10 @@
 //! Sessions under load: front ends of the protocol, as many as there are clients.
 
 use super::load::Target;
-use chinwag::{
-    Service,
-    protocol::{
-        ClientId, Effects, Event, FrontEnd, FrontEndState, Input, Message, Refusal, Request,
-        Routing, Sender,
-    },
-    wire::{Codec, Packet},
+use chinwag_node::wire::{Codec, Packet};
+use chinwag_proto::{
+    ClientId, Effects, Event, FrontEnd, FrontEndState, Input, Message, Refusal, Request, Routing,
+    Sender, Service,
 };
 use std::{collections::HashMap, net::SocketAddr};
 

@@ -3,7 +3,8 @@
 mod ready_made;
 pub(crate) mod store;
 
-use chinwag::{Datum, Service, encoding::check_json_fields};
+use chinwag_proto::{Datum, Service};
+use chinwag_reflect::check_json_fields;
 use serde::de::IgnoredAny;
 
 /// The help for a service without a syntax of its own.

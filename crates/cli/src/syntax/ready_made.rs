@@ -1,7 +1,7 @@
 //! The command-line syntax of the ready-made services. `store.rs` has that of the store.
 
 use super::{Syntax, no_number, usage};
-use chinwag::services::{BankAccount, BankOp, BulletinBoard, Counter, OrSet, OrSetOp, Post, Shown};
+use chinwag_services::{BankAccount, BankOp, BulletinBoard, Counter, OrSet, OrSetOp, Post, Shown};
 
 impl Syntax for Counter {
     const USAGE: &str = "update add NUMBER\nquery value";

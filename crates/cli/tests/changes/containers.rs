@@ -3,7 +3,8 @@
 
 use super::{free_address, run, spawn, wait_for_members};
 use crate::common::processes::{Cluster, Process, program, text, toml_of};
-use chinwag::{Config, services::Store};
+use chinwag_node::config::Config;
+use chinwag_services::Store;
 use std::{env, fs, path::Path, process::Command};
 
 /// Starts the pod with this number. Its volume is a directory.

@@ -6,11 +6,10 @@ use crate::{
     common::processes::{Cluster, Process, TIMEOUT, program, text, wait_until},
     failures::cluster::{in_own_namespaces, may},
 };
-use chinwag::{
-    Client, ClientError, ReplicaId, Route,
-    protocol::Refusal,
-    services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
-};
+use chinwag_node::session::{ClientError, Route};
+use chinwag_proto::{Refusal, ReplicaId};
+use chinwag_runtime::client::Client;
+use chinwag_services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use std::{
     fs,

@@ -1,8 +1,16 @@
 //! Child processes, a cluster of them on loopback, and functions that run the program's commands.
 
-use chinwag::{
-    Client, Config, ReplicaId, Route, Server, ServerError, Service, config::ReplicaConfig, net,
-    storage::DurabilityConfig, wire::Status,
+use chinwag_node::{
+    config::{Config, ReplicaConfig},
+    session::Route,
+    storage::DurabilityConfig,
+    wire::Status,
+};
+use chinwag_proto::{ReplicaId, Service};
+use chinwag_runtime::{
+    client::Client,
+    net,
+    server::{Server, ServerError},
 };
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::Value;
@@ -252,7 +260,7 @@ impl Cluster {
     }
 
     pub fn status<S: Service>(&self, id: u16) -> Option<Status> {
-        self.client::<S>(TIMEOUT).status(ReplicaId(id), Duration::from_millis(300))
+        self.client::<S>(TIMEOUT).connection().status(ReplicaId(id), Duration::from_millis(300))
     }
 
     pub fn wait_until_all_agree<S: Service>(&self) {

@@ -9,7 +9,7 @@ use crate::{
     common::processes::{Process, wait_until},
     failures::{cluster::REPLICAS, seeds::TestRng},
 };
-use chinwag::protocol::MemberName;
+use chinwag_proto::MemberName;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,8 +6,8 @@ use super::{
     leases,
     workload::{BASE, Event},
 };
-use chinwag::services::{StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use chinwag_history::{ConsistencyModel, Outcome, Recorder, Verdict, check};
+use chinwag_services::{StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A kind of violation.

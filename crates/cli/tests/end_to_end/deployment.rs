@@ -12,13 +12,14 @@ use crate::{
         proxy::{End, LinkFaults, Network},
     },
 };
-use chinwag::{
-    Client, Config, ReplicaId, Route, Timestamp,
-    config::ReplicaConfig,
-    protocol::MemberName,
-    services::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
+use chinwag_node::{
+    config::{Config, ReplicaConfig},
+    session::Route,
     wire::Status,
 };
+use chinwag_proto::{MemberName, ReplicaId, Timestamp};
+use chinwag_runtime::client::Client;
+use chinwag_services::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::{
@@ -230,7 +231,9 @@ impl Deployment {
             return false;
         }
         let address = self.public[usize::from(machine)].to_string();
-        let own = Config::describe(&address, self.config.key_file.as_deref(), TIMEOUT).unwrap();
+        let own =
+            chinwag_runtime::settings::describe(&address, self.config.key_file.as_deref(), TIMEOUT)
+                .unwrap();
         let name = own.group.name_of(own.replica).expect("only a member has the API");
         self.servers.get_mut(&machine).expect("it has begun to join").role = Role::Member(name);
         self.update_urls();
@@ -358,7 +361,7 @@ impl Deployment {
 
     /// Returns the status of each member, if all answer.
     fn statuses(&self, client: &mut Client<Store>) -> Option<BTreeMap<MemberName, Status>> {
-        let all = client.statuses(STATUS_TIMEOUT);
+        let all = client.connection().statuses(STATUS_TIMEOUT);
         self.members().map(|(_, name)| Some((name, all.get(name.id.index())?.clone()?))).collect()
     }
 

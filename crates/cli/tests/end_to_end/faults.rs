@@ -6,11 +6,13 @@ use super::{
     report::Report,
     workload::Round,
 };
-use crate::common::processes::wait_until;
-use crate::failures::{
-    cluster::CLIENTS,
-    proxy::{Counts, End, LinkFaults},
-    seeds::TestRng,
+use crate::{
+    common::processes::wait_until,
+    failures::{
+        cluster::CLIENTS,
+        proxy::{Counts, End, LinkFaults},
+        seeds::TestRng,
+    },
 };
 use rand::{
     RngExt,

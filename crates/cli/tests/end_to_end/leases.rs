@@ -17,7 +17,7 @@ use super::{
     deployment::Data,
     workload::Event,
 };
-use chinwag::services::{Blob, Condition, StoreAnswer, StoreOp, StoreQuery, StoreValue, Version};
+use chinwag_services::{Blob, Condition, StoreAnswer, StoreOp, StoreQuery, StoreValue, Version};
 use std::time::Duration;
 
 /// The duration of every lease and of every text that expires. It is longer than two ticks, so that a tick
@@ -192,7 +192,7 @@ fn entries(event: &Event) -> Option<Data> {
 fn wrong_leases_and_batches_are_detected() {
     use super::clients::Kind;
     use Problem::*;
-    use chinwag::services::Page;
+    use chinwag_services::Page;
     const LOCK: &str = "public/0/batch/timed/lock";
     const TWIN: &str = "public/0/batch/twin/a";
     const SETTING: &str = "public/0/batch/setting";

@@ -8,7 +8,7 @@ use super::{
     leases,
     workload::Event,
 };
-use chinwag::services::StoreOp;
+use chinwag_services::StoreOp;
 use std::{
     collections::BTreeMap,
     fmt,

@@ -17,9 +17,11 @@ use super::{
     deployment::{Deployment, PUBLIC, SECRET},
     leases,
 };
-use crate::common::processes::TIMEOUT;
-use crate::failures::seeds::{TestRng, rng_of};
-use chinwag::services::{Page, StoreAnswer, StoreOp, StoreQuery};
+use crate::{
+    common::processes::TIMEOUT,
+    failures::seeds::{TestRng, rng_of},
+};
+use chinwag_services::{Page, StoreAnswer, StoreOp, StoreQuery};
 use rand::{RngExt, seq::IndexedRandom};
 use std::{
     panic::{self, AssertUnwindSafe},

@@ -4,10 +4,14 @@ use super::proxy::{End, Network};
 use crate::common::processes::{
     Process, TIMEOUT, chinwag, config, connect, program, text, toml_of, wait_until,
 };
-use chinwag::{
-    Client, Config, ReplicaId, Route, Timestamp, config::ReplicaConfig, services::OrSet,
+use chinwag_node::{
+    config::{Config, ReplicaConfig},
+    session::Route,
     wire::Status,
 };
+use chinwag_proto::{ReplicaId, Timestamp};
+use chinwag_runtime::client::Client;
+use chinwag_services::OrSet;
 use rustix::process::Signal;
 use std::{
     collections::BTreeSet,
@@ -178,7 +182,7 @@ impl Cluster {
     }
 
     pub fn status(&self, id: u16) -> Option<Status> {
-        self.client().status(ReplicaId(id), Duration::from_secs(5))
+        self.client().connection().status(ReplicaId(id), Duration::from_secs(5))
     }
 
     /// Waits until all replicas have applied the same updates and their logs are empty. Returns their
@@ -188,7 +192,8 @@ impl Cluster {
         let mut last = String::new();
         let end = Instant::now() + TIMEOUT;
         loop {
-            let all: Vec<_> = client.statuses(Duration::from_millis(500)).into_iter().collect();
+            let all: Vec<_> =
+                client.connection().statuses(Duration::from_millis(500)).into_iter().collect();
             let is_quiet =
                 |s: &Status| s.log + s.pending + s.waiting == 0 && !s.full && !s.recovering;
             let first = all[0].as_ref().map(|first| first.replica_ts.clone());

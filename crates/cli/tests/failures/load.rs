@@ -10,11 +10,13 @@ use super::{
     seeds::rng_of,
 };
 use crate::common::processes::{TIMEOUT, connect, wait_until};
-use chinwag::{
-    ClientError, Config, ReplicaId, Route,
-    services::{OrSet, OrSetOp},
-};
 use chinwag_history::{ConsistencyModel, Outcome, Recorder, check};
+use chinwag_node::{
+    config::Config,
+    session::{ClientError, Route},
+};
+use chinwag_proto::ReplicaId;
+use chinwag_services::{OrSet, OrSetOp};
 use rand::RngExt;
 use std::{
     collections::BTreeSet,

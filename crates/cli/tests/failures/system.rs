@@ -6,7 +6,9 @@ use super::{
     cluster::{Cluster, in_own_namespaces, may},
     seed, survives,
 };
-use chinwag::{ClientError, ReplicaId, Route, services::OrSetOp};
+use chinwag_node::session::{ClientError, Route};
+use chinwag_proto::ReplicaId;
+use chinwag_services::OrSetOp;
 use std::{fs, os::unix::fs::symlink, process::Command, time::Duration};
 
 /// Sets a limit of a running process, by the name that `prlimit` uses.

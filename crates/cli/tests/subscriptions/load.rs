@@ -4,7 +4,8 @@
 //! `cargo test --release --features program,tokio --test deployed -- --ignored --nocapture ten_thousand`
 
 use super::Site;
-use chinwag::{AppliedUpdate, RequestId, Service, subscription::Since};
+use chinwag_node::wire::Since;
+use chinwag_proto::{AppliedUpdate, RequestId, Service};
 use serde::{Deserialize, Serialize};
 use std::{
     cell::RefCell,

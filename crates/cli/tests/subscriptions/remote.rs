@@ -2,11 +2,13 @@
 
 use super::Site;
 use crate::common::processes::{Cluster, Process, TIMEOUT, wait_until};
-use chinwag::{
-    Client, ClientError, ReplicaId, Route, Service,
-    services::{Counter, Store, StoreOp, StoreQuery},
-    subscription::{Notification, NotificationKind, Since},
+use chinwag_node::{
+    session::{ClientError, Route},
+    wire::{Notification, NotificationKind, Since},
 };
+use chinwag_proto::{ReplicaId, Service};
+use chinwag_runtime::client::Client;
+use chinwag_services::{Counter, Store, StoreOp, StoreQuery};
 use serde_json::json;
 use std::{
     collections::BTreeSet,
@@ -143,7 +145,8 @@ fn watch_command_resumes_after_a_position() {
 
 #[test]
 fn named_key_carries_long_updates_and_notifications() {
-    use chinwag::{AsyncClient, Config, net::KeyRing};
+    use chinwag_node::config::Config;
+    use chinwag_runtime::{client::AsyncClient, net::KeyRing};
     let mut cluster = Cluster::start_with_keys::<Store>(1);
     let [all, own] = ["ring", "own"].map(|name| cluster.directory.path().join(name));
     let mut ring = KeyRing::read(&all).unwrap();
@@ -160,14 +163,14 @@ fn named_key_carries_long_updates_and_notifications() {
             AsyncClient::<Store>::builder(&config).timeout(TIMEOUT).connect().await.unwrap();
         client.subscribe(&StoreQuery::Get("key".into()), Since::Now).unwrap();
         let position = client.next_notification().await.unwrap().unwrap().position;
-        client.restart();
-        let key = chinwag::session::IdempotencyKey {
+        client.connection().restart();
+        let key = chinwag_node::session::IdempotencyKey {
             name: "a".into(),
             number: 2,
             operation: [3; 32],
             time_ms: None,
         };
-        client.update_with_key(&key, put.clone()).await.unwrap();
+        client.connection().update_with_key(&key, put.clone()).await.unwrap();
         client.subscribe(&StoreQuery::Get("key".into()), Since::Position(position)).unwrap();
         client.next_notification().await.unwrap().unwrap()
     });

@@ -1,11 +1,8 @@
 //! Alterations of an event in a trace.
 
-use chinwag::{
-    ReplicaId, Service,
-    protocol::{Input, Message},
-    services::{Store, StoreQuery},
-};
 use chinwag_oracle::{TraceEvent, TraceEventKind};
+use chinwag_proto::{Input, Message, ReplicaId, Service};
+use chinwag_services::{Store, StoreQuery};
 
 /// Alters an event. Returns whether this is possible for the event.
 pub type Alteration = fn(&mut TraceEvent<Store>) -> bool;

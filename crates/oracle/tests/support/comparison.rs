@@ -1,11 +1,10 @@
 //! A cluster in memory that compares every step of its replicas.
 
-use chinwag::{
-    ReplicaId, Timestamp,
-    protocol::{Effects, Hashable, Input, ManagerState, Replica, ReplicaManager, Rules},
-};
 use chinwag_models::test_cluster::{Hook, Setting, TestCluster, TestReplica};
 use chinwag_oracle::{Mismatch, Oracle, TraceEvent, TraceEventKind};
+use chinwag_proto::{
+    Effects, Hashable, Input, ManagerState, Replica, ReplicaId, ReplicaManager, Rules, Timestamp,
+};
 
 /// Messages in flight. Above this limit, the network loses the oldest ones.
 pub const NETWORK_MAX: usize = 60;

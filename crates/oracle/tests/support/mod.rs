@@ -5,7 +5,6 @@ pub mod cases;
 pub mod changes;
 pub mod comparison;
 
-use chinwag::protocol::{Effects, Input, ManagerState, Message, Replica, ReplicaManager, Rules};
 use chinwag_models::{
     application::Application,
     engine::{LocalTransition, Options, Report, Tables, Trigger, search},
@@ -14,6 +13,7 @@ use chinwag_models::{
     system::{NodeEvent, System},
 };
 use chinwag_oracle::{Mismatch, Oracle};
+use chinwag_proto::{Effects, Input, ManagerState, Message, Replica, ReplicaManager, Rules};
 use std::{collections::HashSet, sync::Arc};
 
 /// The numbers of comparisons.

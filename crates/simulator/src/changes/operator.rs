@@ -4,11 +4,12 @@ use super::{
     ProcessState, Tally, World,
     world::{COMMANDS, Scheduled, address_of},
 };
-use chinwag::{
-    ReplicaId, Timestamp,
+use chinwag_node::{
     host::Applicant,
-    protocol::{GroupAction, GroupCommand, MemberName, Objection, Sender},
     wire::{GroupReply, GroupRequest, Packet},
+};
+use chinwag_proto::{
+    GroupAction, GroupCommand, MemberName, Objection, ReplicaId, Sender, Timestamp,
 };
 use std::net::SocketAddr;
 

@@ -4,10 +4,7 @@ use super::{
     ProcessState, Tally, World,
     tally::{Mark, has},
 };
-use chinwag::{
-    RequestId, Timestamp,
-    protocol::{Change, Group, MemberName, MemberState, RecordKey},
-};
+use chinwag_proto::{Change, Group, MemberName, MemberState, RecordKey, RequestId, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The time limit for convergence after the faults, in milliseconds of virtual time.

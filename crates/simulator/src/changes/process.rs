@@ -6,14 +6,15 @@ use crate::{
     disk::{SimDisk, SimStorage, Written},
     random::Random,
 };
-use chinwag::{
-    ReplicaId,
+use chinwag_node::{
     config::{Config, ReplicaConfig},
-    host::{Applicant, BATCH_INPUTS_MAX, Host, HostConfig, HostError, Input, Output},
-    protocol::{Group, Member, MemberName, Replica, ReplicaManager, Rules},
-    server::joining::promote_in,
+    host::{
+        Applicant, BATCH_INPUTS_MAX, Host, HostConfig, HostError, Input, Output,
+        conversion::promote_in,
+    },
     storage::{FileStorage, StorageError},
 };
+use chinwag_proto::{Group, Member, MemberName, Replica, ReplicaId, ReplicaManager, Rules};
 use std::{collections::VecDeque, marker::PhantomData, net::SocketAddr, rc::Rc, time::Duration};
 
 /// The journal grows by this many bytes at a time.

@@ -1,6 +1,6 @@
 //! The service of runs with changes. Its value shows how often each update was applied, and in which order.
 
-use chinwag::{AppliedUpdate, Encoding, Order, Service};
+use chinwag_proto::{AppliedUpdate, Encoding, Order, Service};
 use serde::{Deserialize, Serialize};
 
 /// An update with its number among all updates of the run.

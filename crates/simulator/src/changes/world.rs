@@ -13,13 +13,12 @@ use crate::{
     plan::Settings,
     random::Random,
 };
-use chinwag::{
-    ReplicaId,
+use chinwag_node::{
     config::{Config, MissingDependencies, ReplicaConfig},
     host::{HostError, PROBE_TIMEOUT},
-    protocol::{Group, MemberName, Message, Rules},
     wire::{Codec, Packet},
 };
+use chinwag_proto::{Group, MemberName, Message, ReplicaId, Rules};
 use std::{collections::BTreeMap, net::SocketAddr, num::NonZeroU64, path::PathBuf, rc::Rc};
 
 /// More events in one run mean a loop in which the time hardly advances.

@@ -8,11 +8,6 @@ use crate::{
     node::ClusterConfig,
     plan::Plan,
 };
-use chinwag::{
-    Order, ReplicaId, Service, Timestamp,
-    protocol::{Effects, ManagerState, Message, Replica, ReplicaManager, Rules, rules::STANDARD},
-    storage::Durability,
-};
 use chinwag_models::{
     application::{Application, Op, Tags},
     consistency::sessions,
@@ -21,6 +16,11 @@ use chinwag_models::{
     node::{ClientNodeState, MemberState, ReplicaNodeState, violation},
     properties::{Kind, PROPERTIES, Scope},
     view::{Constants, View},
+};
+use chinwag_node::storage::Durability;
+use chinwag_proto::{
+    Effects, ManagerState, Message, Order, Replica, ReplicaId, ReplicaManager, Rules, Service,
+    Timestamp, rules::STANDARD,
 };
 use std::collections::BTreeSet;
 

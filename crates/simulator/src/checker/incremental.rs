@@ -8,13 +8,10 @@ use crate::{
     plan::{Action, Plan},
     random::Random,
 };
-use chinwag::{
-    Order, ReplicaId, Service, Timestamp,
-    protocol::{ManagerState, Message, Sender},
-    storage::Durability,
-};
 use chinwag_history::{ConsistencyModel, Outcome, Recorder, Verdict, check};
 use chinwag_models::properties::acknowledged_identifiers;
+use chinwag_node::storage::Durability;
+use chinwag_proto::{ManagerState, Message, Order, ReplicaId, Sender, Service, Timestamp};
 use std::{collections::VecDeque, rc::Rc};
 
 mod client;

@@ -1,7 +1,7 @@
 //! The points in a run at which the checker checks it.
 
 use super::*;
-use chinwag::encoding::ValueDigest;
+use chinwag_reflect::ValueDigest;
 
 impl<C: Checker> Cluster<C> {
     /// Shows the steps of a host to the checker. Returns how many messages could not be read.

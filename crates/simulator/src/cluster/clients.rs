@@ -2,10 +2,9 @@
 
 use super::*;
 use crate::mutations::ClientMutation;
-use chinwag::{
-    Route,
+use chinwag_node::{
     config::{Hedge, RequestPolicy},
-    session::ClientSetup,
+    session::{ClientSetup, Route},
 };
 
 /// How long a client waits for an answer before it asks another replica.

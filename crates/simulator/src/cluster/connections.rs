@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::network::Parcel;
-use chinwag::net::Link;
+use chinwag_node::transport::Link;
 
 impl<C: Checker> Cluster<C> {
     /// Returns the measurements of the connection from a replica or client to a replica, if there ever was

@@ -2,10 +2,7 @@
 
 use super::*;
 use crate::mutations::ClientMutation;
-use chinwag::{
-    RequestId,
-    protocol::{Serial, Update},
-};
+use chinwag_proto::{RequestId, Serial, Update};
 
 impl<C: Checker> Cluster<C> {
     pub(super) fn fault(&mut self, fault: Fault) {
@@ -109,7 +106,7 @@ impl<C: Checker> Cluster<C> {
     fn leader(&self) -> Option<ReplicaId> {
         let states = self.nodes.iter().filter_map(|node| Some(node.host.as_ref()?.state()));
         let leading =
-            states.filter(|state| state.sequencer.phase != chinwag::protocol::Phase::Follower);
+            states.filter(|state| state.sequencer.phase != chinwag_proto::Phase::Follower);
         Some(leading.map(|state| state.replica.votes().view).max()?.leader)
     }
 

@@ -1,7 +1,7 @@
 //! Hosts that stop, lose power, restart, or refuse to serve because they have lost state.
 
 use super::*;
-use chinwag::storage::FaultyDisk;
+use chinwag_node::storage::FaultyDisk;
 use std::rc::Rc;
 
 impl<C: Checker> Cluster<C> {

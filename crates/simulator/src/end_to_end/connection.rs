@@ -2,12 +2,11 @@
 
 use super::Replicas;
 use crate::{cluster::clients::ClientProcess, ledger::Ledger, mutations::Mutation};
-use chinwag::{
-    ClientError,
-    http::{ANSWER_TIMEOUT, Reusable},
-    protocol::ClientId,
-    session::{ClientSetup, Operation, OperationId, Output, Session},
+use chinwag_node::{
+    pool::{ANSWER_TIMEOUT, Reusable},
+    session::{ClientError, ClientSetup, Operation, OperationId, Output, Session},
 };
+use chinwag_proto::ClientId;
 use std::{net::SocketAddr, time::Duration};
 
 /// The result of an operation of a session.

@@ -9,14 +9,15 @@ use crate::{
     ledger::{Entry, Ledger},
     outcome::Feature,
 };
-use chinwag::{
-    Order, ReplicaId, SessionError, SessionToken,
-    http::{
+use chinwag_node::{
+    pool::{
         ApiRequest, Pool, Preparation, SharedCatchUp, TokenSource, parse_idempotency_key,
         reveals_data,
     },
     session::{Operation, Output},
+    wire::{SessionError, SessionToken},
 };
+use chinwag_proto::{Order, ReplicaId};
 use std::time::Duration;
 
 /// An HTTP request.

@@ -15,12 +15,11 @@ use crate::{
     random::Random,
     version,
 };
-use chinwag::{
-    ReplicaId, RequestId,
-    protocol::{ClientId, Message, Sender, Serial, Update},
+use chinwag_node::{
     storage::{Backup, BackupWriter},
     wire::{Conflict, IncomingSnapshot, Packet},
 };
+use chinwag_proto::{ClientId, Message, ReplicaId, RequestId, Sender, Serial, Update};
 use std::{net::SocketAddr, path::Path, time::Duration};
 
 /// How long the operator waits for a backup, in microseconds.

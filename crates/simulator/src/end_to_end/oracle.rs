@@ -7,13 +7,10 @@ use crate::{
     ledger::{Entry, FENCE, Ledger, Reading, Tags, entry},
     plan::Plan,
 };
-use chinwag::{
-    Order, Service,
-    encoding::ValueDigest,
-    protocol::Replica,
-    subscription::{Notification, NotificationKind},
-};
 use chinwag_models::model::ServiceKind;
+use chinwag_node::wire::{Notification, NotificationKind};
+use chinwag_proto::{Order, Replica, Service};
+use chinwag_reflect::ValueDigest;
 
 pub(super) const OWN_RESULT: &str = "a client gets the result of its own request";
 

@@ -2,10 +2,9 @@
 
 use super::{Replicas, connection::Connection, oracle::Oracle};
 use crate::{ledger::Tags, outcome::Feature, plan::GATEWAYS_MAX};
-use chinwag::{
-    ClientError,
-    session::Operation,
-    subscription::{NotificationKind, Position, Since},
+use chinwag_node::{
+    session::{ClientError, Operation},
+    wire::{NotificationKind, Position, Since},
 };
 
 /// The pause after an error, in microseconds.

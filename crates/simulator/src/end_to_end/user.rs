@@ -11,7 +11,10 @@ use crate::{
     plan::{Action, Plan},
     random::Random,
 };
-use chinwag::{ClientError, SessionError, SessionToken, session::Output};
+use chinwag_node::{
+    session::{ClientError, Output},
+    wire::{SessionError, SessionToken},
+};
 use std::collections::VecDeque;
 
 /// How often a user sends an update with an idempotency key before it gives up.

@@ -6,8 +6,8 @@ use crate::{
     plan::{Action, GATEWAYS_MAX, Operation, Plan, Settings},
     random::Random,
 };
-use chinwag::wire::DurabilityLevel;
 use chinwag_models::model::ServiceKind;
+use chinwag_node::wire::DurabilityLevel;
 
 pub(super) fn plan(seed: u64) -> Plan {
     let random = &mut Random::of(&[seed, 0xe2e]);

@@ -7,12 +7,9 @@ use super::{
     world::Scheduled,
 };
 use crate::network::Endpoint;
-use chinwag::{
-    RequestId, Timestamp,
-    protocol::{ClientId, Message, Sender, Serial, Update},
-    services::{Blob, Condition, Store, StoreAnswer, StoreOp, StoreQuery, Version},
-    wire::Packet,
-};
+use chinwag_node::wire::Packet;
+use chinwag_proto::{ClientId, Message, RequestId, Sender, Serial, Timestamp, Update};
+use chinwag_services::{Blob, Condition, Store, StoreAnswer, StoreOp, StoreQuery, Version};
 
 /// The longest pause between two random requests of a client, in milliseconds.
 const PAUSE_MS_MAX: u64 = 800;

@@ -1,11 +1,8 @@
 //! The checks of a run with leases. They use the replies to clients, the answers of replicas and the true
 //! time, and read no tick.
 
-use chinwag::{
-    Service, Timestamp,
-    protocol::Replica,
-    services::{Blob, Condition, Store, StoreOp, StoreQuery, Version},
-};
+use chinwag_proto::{Replica, Service, Timestamp};
+use chinwag_services::{Blob, Condition, Store, StoreOp, StoreQuery, Version};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,

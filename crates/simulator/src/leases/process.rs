@@ -1,14 +1,13 @@
 //! A replica of the store with its disk. It starts and steps as `server` does.
 
 use crate::{disk::SimDisk, network::Endpoint, random::Random};
-use chinwag::{
-    ReplicaId,
+use chinwag_node::{
     config::{Config, ReplicaConfig},
     host::{BATCH_INPUTS_MAX, Host, HostConfig, HostError, Input, Output},
-    protocol::Rules,
-    services::Store,
     storage::{FileStorage, StorageError},
 };
+use chinwag_proto::{ReplicaId, Rules};
+use chinwag_services::Store;
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 
 /// The journal grows by this many bytes at a time.

@@ -12,13 +12,12 @@ use crate::{
     random::Random,
     run::CONVERGE_WITHIN_MS,
 };
-use chinwag::{
-    ReplicaId,
+use chinwag_node::{
     config::{Config, ReplicaConfig},
-    protocol::{ClientId, Phase, Replica, Rules},
-    services::Store,
     wire::Codec,
 };
+use chinwag_proto::{ClientId, Phase, Replica, ReplicaId, Rules};
+use chinwag_services::Store;
 use std::{collections::BTreeMap, path::PathBuf};
 
 /// More events in one run mean a loop in which the time hardly advances.

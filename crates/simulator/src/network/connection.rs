@@ -5,7 +5,7 @@
 //! the rest of the rate with gossip. Unlike there, a connection has its full rate from the start.
 
 use crate::random::Random;
-use chinwag::net::{Link, SILENCE_MAX};
+use chinwag_node::transport::{Link, SILENCE_MAX};
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 
 /// A message with more bytes than this is long.

@@ -7,8 +7,8 @@ use crate::{
         Plan, Settings,
     },
 };
-use chinwag::wire::DurabilityLevel;
 use chinwag_models::model::ServiceKind;
+use chinwag_node::wire::DurabilityLevel;
 use std::fmt;
 
 const SERVICES: &[(ServiceKind, &str)] = &[

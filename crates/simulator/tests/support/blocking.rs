@@ -1,15 +1,14 @@
 //! Deployed blocking clients in the simulated cluster: time passes there while they wait.
 
-use chinwag::{
-    ReplicaId, Route, Service,
-    client::Connection,
+use chinwag_models::model::ServiceKind;
+use chinwag_node::{
     config::{MissingDependencies, RequestPolicy},
-    net::{Address, Clock, Link, Transport},
-    protocol::{Message, Sender, Update},
-    session::ClientSetup,
+    session::{ClientSetup, Route},
+    transport::{Address, Clock, Link, Transport},
     wire::{DurabilityLevel, Packet},
 };
-use chinwag_models::model::ServiceKind;
+use chinwag_proto::{Message, ReplicaId, Sender, Service, Update};
+use chinwag_runtime::client::Connection;
 use chinwag_simulator::{
     Plan,
     checker::Unchecked,

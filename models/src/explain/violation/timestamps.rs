@@ -7,7 +7,7 @@ use crate::{
     node::{ReplicaNodeState, violation},
     view::{Record, View},
 };
-use chinwag::ReplicaId;
+use chinwag_proto::ReplicaId;
 
 pub fn value_and_ts(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();

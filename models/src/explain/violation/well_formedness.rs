@@ -7,7 +7,7 @@ use crate::{
     node::{ReplicaNodeState, violation},
     view::{Record, View},
 };
-use chinwag::{ReplicaId, Timestamp, protocol::RecordKey};
+use chinwag_proto::{RecordKey, ReplicaId, Timestamp};
 use std::collections::BTreeMap;
 
 pub fn malformed_state(view: &View<'_>) -> Vec<String> {

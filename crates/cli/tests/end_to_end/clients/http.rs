@@ -5,7 +5,7 @@
 
 use super::{Client, Reply, Request};
 use crate::{end_to_end::deployment::PresentUrls, failures::seeds::TestRng};
-use chinwag::services::StoreOp;
+use chinwag_services::StoreOp;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::{Value, json};
 use std::{

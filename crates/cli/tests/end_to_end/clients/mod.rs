@@ -10,10 +10,8 @@ use super::{
     report::announce,
 };
 use crate::failures::seeds::TestRng;
-use chinwag::{
-    Service,
-    services::{Store, StoreAnswer, StoreOp, StoreQuery},
-};
+use chinwag_proto::Service;
+use chinwag_services::{Store, StoreAnswer, StoreOp, StoreQuery};
 use command_line::CommandLine;
 use http::Http;
 use script::{JAVASCRIPT, PYTHON, Script};

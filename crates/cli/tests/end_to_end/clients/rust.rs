@@ -1,22 +1,28 @@
 //! The blocking and the asynchronous client of the library.
 
 use super::{Client, Reply, Request};
-use crate::common::processes::TIMEOUT;
-use crate::failures::seeds::TestRng;
-use chinwag::{AsyncClient, ClientError, Config, protocol::Refusal, services::Store};
+use crate::{common::processes::TIMEOUT, failures::seeds::TestRng};
+use chinwag_node::{config::Config, session::ClientError};
+use chinwag_proto::Refusal;
+use chinwag_runtime::client::AsyncClient;
+use chinwag_services::Store;
 use rand::RngExt;
 use std::{path::Path, time::Duration};
 use tokio::runtime::{Builder, Runtime};
 
 /// A blocking client, which sends some updates with `post` and `flush`.
 pub struct Blocking {
-    client: chinwag::Client<Store>,
+    client: chinwag_runtime::client::Client<Store>,
     rng: TestRng,
 }
 
 impl Blocking {
     pub fn new(config: &Path, rng: TestRng) -> Self {
-        Self { client: chinwag::Client::connect(&Config::read(config).unwrap()).unwrap(), rng }
+        Self {
+            client: chinwag_runtime::client::Client::connect(&Config::read(config).unwrap())
+                .unwrap(),
+            rng,
+        }
     }
 
     fn call(&mut self, request: Request) -> Result<Reply, ClientError> {

@@ -1,8 +1,11 @@
 //! The clients for Python and JavaScript, each in a process that exchanges lines of JSON with the test.
 
 use super::{Client, FULL_TOKEN, Reply, Request};
-use crate::common::processes::{Process, TIMEOUT};
-use crate::{end_to_end::deployment::PresentUrls, failures::seeds::TestRng};
+use crate::{
+    common::processes::{Process, TIMEOUT},
+    end_to_end::deployment::PresentUrls,
+    failures::seeds::TestRng,
+};
 use rand::seq::{IndexedRandom, SliceRandom};
 use serde::Serialize;
 use serde_json::json;

@@ -6,16 +6,14 @@ use crate::{
     node::ClusterConfig,
     plan::{Action, Plan},
 };
-use chinwag::{
-    protocol::{ClientId, FrontEnd, Request, Routing},
-    services::{OrSetOp, Post, StoreOp},
-    session::ClientSetup,
-};
 use chinwag_models::{
     application::{Application, Op, Operations, Payload, REGISTER, TAGS_MAX, Tag, Tags, name},
     model::ServiceKind,
     node::{ClientAction, ClientEvent, ClientNode, ClientNodeState, DriverMutation},
 };
+use chinwag_node::session::ClientSetup;
+use chinwag_proto::{ClientId, FrontEnd, Request, Routing};
+use chinwag_services::{OrSetOp, Post, StoreOp};
 use std::{cell::Cell, collections::VecDeque, time::Duration};
 
 /// A client with few requests. It contains the client of the models.
@@ -194,7 +192,8 @@ pub(super) fn operation(serves: ServiceKind) -> Operations {
             Op { tag, payload: Payload::Register(op) }
         },
         ServiceKind::Board => |tag| {
-            let first = chinwag::RequestId { front_end: ClientId(0), serial: Default::default() };
+            let first =
+                chinwag_proto::RequestId { front_end: ClientId(0), serial: Default::default() };
             let post = Post::new(name(tag));
             let reply = Post::reply(first, name(tag));
             Op { tag, payload: Payload::Post(if tag % 2 == 0 { post } else { reply }) }

@@ -7,11 +7,9 @@ use crate::{
     node::ClusterConfig,
     plan::Action,
 };
-use chinwag::{
-    protocol::{ClientId, Event, FrontEndState, Request},
-    session::ClientSetup,
-};
 use chinwag_models::model::ServiceKind;
+use chinwag_node::session::ClientSetup;
+use chinwag_proto::{ClientId, Event, FrontEndState, Request};
 use std::{
     cell::RefCell,
     collections::{BTreeMap, VecDeque},

@@ -1,0 +1,19 @@
+//! Tests for a service.
+//!
+//! | Task | Start at | Feature |
+//! |---|---|---|
+//! | list operations, queries and properties | [`Samples`], in `Service::samples` | |
+//! | find the mistakes of a service in `cargo test` | `Check` | `testing` |
+//! | test an application with partitions and crashes | `Cluster` | `testing` |
+//! | run the protocol as stateright actors | `actor` | `checker` |
+
+#[cfg(feature = "testing")]
+mod cluster;
+
+#[cfg(feature = "checker")]
+pub use chinwag_proto::actor;
+pub use chinwag_proto::{Completed, Model, Request, Samples, model};
+#[cfg(feature = "testing")]
+pub use chinwag_search::{Check, Coverage, Searched};
+#[cfg(feature = "testing")]
+pub use cluster::{Cluster, ClusterClient};

@@ -1,0 +1,5 @@
+//! The parts that several tests share.
+#![allow(dead_code, reason = "each test file uses its part")]
+
+#[path = "../../../node/tests/common/hosts.rs"]
+pub mod hosts;

@@ -1,0 +1,118 @@
+//! Runs the checks of the fuzzer on their seeds, and on damaged copies of them.
+
+use crate::fuzz::{
+    TARGETS,
+    messages::{codec, named},
+};
+use chinwag::{Service, services::Store};
+use chinwag_node::wire::DecodeError;
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus, seq::IndexedRandom};
+use std::{collections::BTreeMap, fs, panic::catch_unwind, path::Path};
+
+fn corpus() -> BTreeMap<String, Vec<u8>> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus/message");
+    let files = fs::read_dir(directory).unwrap().map(Result::unwrap);
+    let read = |file: fs::DirEntry| {
+        (file.file_name().into_string().unwrap(), fs::read(file.path()).unwrap())
+    };
+    files.map(read).collect()
+}
+
+fn outcome<S: Service>(bytes: &[u8]) -> &'static str {
+    codec().decode::<S>(bytes).map_or_else(DecodeError::reason, |_| "read")
+}
+
+/// The name of each file is the outcome of decoding it for one of the services.
+#[test]
+fn corpus_inputs_decode_as_recorded() {
+    use chinwag::services::{BulletinBoard, Counter, OrSet};
+    let corpus = corpus();
+    assert!(corpus.len() >= 14, "{:?}", corpus.keys());
+    for (name, bytes) in &corpus {
+        let outcomes = [
+            outcome::<Store>(bytes),
+            outcome::<Counter>(bytes),
+            outcome::<OrSet>(bytes),
+            outcome::<BulletinBoard>(bytes),
+        ];
+        assert!(outcomes.contains(&name.replace('-', " ").as_str()), "{name}: {outcomes:?}");
+    }
+}
+
+#[test]
+fn each_decoder_accepts_a_seed_and_withstands_damage() {
+    for target in TARGETS {
+        let check = |bytes: &Vec<u8>| {
+            catch_unwind(|| (target.check)(bytes))
+                .unwrap_or_else(|_| panic!("{} fails for {}", target.name, bytes.escape_ascii()))
+        };
+        let seeds = (target.seeds)();
+        assert!(
+            seeds.iter().filter(|seed| check(seed)).count() > 0,
+            "{} accepts no seed",
+            target.name
+        );
+
+        let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
+        for _ in 0..if target.name == "message" { 20_000 } else { 100 } {
+            check(&damaged(&seeds, &mut rng));
+        }
+    }
+}
+
+#[test]
+fn each_decoder_has_a_fuzz_target() {
+    let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz");
+    let manifest: toml::Table =
+        fs::read_to_string(package.join("Cargo.toml")).unwrap().parse().unwrap();
+    let programs = manifest["bin"].as_array().unwrap();
+
+    let names: Vec<_> = programs.iter().map(|program| program["name"].as_str().unwrap()).collect();
+
+    assert_eq!(names, TARGETS.iter().map(|target| target.name).collect::<Vec<_>>());
+    for program in programs {
+        assert!(package.join(program["path"].as_str().unwrap()).exists(), "{program}");
+    }
+}
+
+#[test]
+fn reading_a_message_allocates_in_proportion_to_it() {
+    let bytes = many_strings();
+
+    let allocated = allocation_counter::measure(|| drop(codec().decode::<Store>(&bytes))).bytes_max;
+
+    assert!(allocated > 10_000, "nothing was counted: {allocated}");
+    let message = TARGETS.iter().find(|target| target.name == "message").unwrap();
+    assert!((message.check)(&bytes));
+}
+
+/// Returns one of the seeds with damage in one to four places.
+fn damaged(seeds: &[Vec<u8>], rng: &mut impl RngExt) -> Vec<u8> {
+    let mut bytes = seeds.choose(rng).unwrap().clone();
+    for _ in 0..rng.random_range(1..=4) {
+        let at = rng.random_range(0..=bytes.len());
+        let end = bytes.len().min(at + rng.random_range(0..2));
+        let new = match rng.random_range(0..6) {
+            0 => Vec::new(),
+            1 | 2 => vec![rng.random()],
+            3 => vec![*[0, 1, 0x7f, 0x80, 0xff].choose(rng).unwrap()],
+            // Long numbers, including one that is longer than any valid one.
+            4 => vec![0xff; rng.random_range(1..=11)],
+            _ => {
+                let other = seeds.choose(rng).unwrap();
+                bytes.truncate(end);
+                other[rng.random_range(0..=other.len())..].to_vec()
+            }
+        };
+        bytes.splice(at..end, new);
+    }
+    bytes
+}
+
+/// An answer of empty texts, which take many times as much in memory as on the wire.
+fn many_strings() -> Vec<u8> {
+    let answer = named("answer");
+    let strings = [&answer[..answer.len() - 13], &[0xfa, 0x03], &[0; 1_012][..]].concat();
+    assert_eq!(outcome::<Store>(&strings), "read", "{answer:02x?}");
+    strings
+}

@@ -1,0 +1,313 @@
+//! Power loss at every step of the storage, after which any part of the unsynced data can remain; failing and
+//! full disks.
+
+use crate::journal::identity;
+use chinwag_node::storage::{Disk, FaultyDisk, FileStorage, Saved, Storage, StorageError};
+use proptest::prelude::*;
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
+
+/// An operation of the storage.
+#[derive(Clone, Copy, Debug)]
+enum Call {
+    Append,
+    Sync,
+    /// Begins a checkpoint. The one before ends first.
+    Begin,
+    /// Ends the running checkpoint, if there is one.
+    Finish,
+}
+
+use Call::*;
+
+/// Batches with and without a sync of their own, checkpoints after either kind, and batches during a
+/// checkpoint.
+const SCRIPT: [Call; 16] = [
+    Append, Sync, Append, Append, Append, Sync, Begin, Append, Sync, Finish, Append, Append, Begin,
+    Finish, Append, Sync,
+];
+
+/// The size of a journal extent. It is so small that the script needs several.
+const EXTENT: usize = 96;
+
+/// The unit of data that power loss keeps or loses. A frame consists of several units.
+const PIECE: usize = 8;
+
+/// The test tries all combinations of up to this many choices, and a random sample of more.
+const CHOICES_MAX: u32 = 13;
+
+/// The batch of this number, of a length of its own. The first batch is as long as the part of a frame's
+/// header that has a checksum, because both checksums of a journal's first frame have the same seed.
+fn batch(number: usize) -> Vec<u8> {
+    let length = [5, 16, 8, 11][number % 4];
+    (0..length).map(|i| (number * 16 + i) as u8 | 1).collect()
+}
+
+fn snapshot(batches: usize) -> Vec<u8> {
+    (1..=batches).flat_map(batch).collect()
+}
+
+/// The progress of a run, by the results that it received.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Progress {
+    initialised: bool,
+    tried: usize,
+    synced: usize,
+}
+
+fn failing(mut disk: FaultyDisk, at: u64) -> FaultyDisk {
+    disk.fails_at = Some(at);
+    disk
+}
+
+/// Runs calls on a new directory until the end or the first error.
+fn run(disk: &mut FaultyDisk, calls: &[Call]) -> Progress {
+    let mut progress = Progress::default();
+    let _ = try_run(disk, calls, &mut progress);
+    progress
+}
+
+fn try_run(
+    disk: &mut FaultyDisk,
+    calls: &[Call],
+    progress: &mut Progress,
+) -> Result<(), StorageError> {
+    let mut storage = FileStorage::on(disk, &identity(), Some(9))?.with_extent(EXTENT);
+    progress.initialised = true;
+    storage.load()?;
+    for call in calls {
+        match call {
+            Append => {
+                progress.tried += 1;
+                storage.append(&batch(progress.tried))?;
+            }
+            Sync => storage.sync()?,
+            Begin => {
+                storage.finish_checkpoint(true)?;
+                storage.begin_checkpoint(snapshot(progress.tried).into())?;
+            }
+            Finish => drop(storage.finish_checkpoint(true)?),
+        }
+        if matches!(call, Sync | Begin) {
+            progress.synced = progress.tried;
+        }
+    }
+    Ok(())
+}
+
+fn reopen(disk: &mut FaultyDisk) -> Result<Saved, StorageError> {
+    FileStorage::on(disk, &identity(), None)?.with_extent(EXTENT).load()
+}
+
+/// Returns the number of recovered batches. Panics if they are not the first ones, in order.
+fn recovered(saved: &Saved) -> usize {
+    let is_snapshot =
+        |n: &usize| saved.snapshot.as_ref().is_none_or(|found| *found == snapshot(*n));
+    let covered = (0..=SCRIPT.len()).find(is_snapshot).expect("the image is one that was taken");
+    for (i, found) in saved.batches.iter().enumerate() {
+        assert_eq!(*found, batch(covered + i + 1), "after an image of {covered}");
+    }
+    covered + saved.batches.len()
+}
+
+/// The guarantees after power loss, for any remaining part of the data.
+fn judge(disk: &mut FaultyDisk, progress: Progress, what: &str) {
+    match reopen(disk) {
+        Ok(saved) => {
+            let count = recovered(&saved);
+            let allowed = progress.synced..=progress.tried;
+            assert!(allowed.contains(&count), "{what}: {count} recovered, {progress:?}");
+            goes_on(disk, count, what);
+        }
+        Err(StorageError::Uninitialised { .. }) if !progress.initialised => {}
+        Err(error) => panic!("{what}, {progress:?}: {error}"),
+    }
+}
+
+/// Checks that recovered data is durable, and that the next batch follows it.
+fn goes_on(disk: &mut FaultyDisk, count: usize, what: &str) {
+    let mut disk = disk.lose_power(PIECE, || false);
+    let mut storage = FileStorage::on(&mut disk, &identity(), None).unwrap().with_extent(EXTENT);
+    assert_eq!(recovered(&storage.load().unwrap()), count, "{what}: not durable once read");
+    storage.append(&batch(count + 1)).unwrap();
+    storage.sync().unwrap();
+    let mut left = storage.disk().lose_power(PIECE, || false);
+    assert_eq!(recovered(&reopen(&mut left).unwrap()), count + 1, "{what}: cannot continue");
+    storage.checkpoint(snapshot(count + 1)).unwrap();
+    let mut left = disk.lose_power(PIECE, || false);
+    assert_eq!(recovered(&reopen(&mut left).unwrap()), count + 1, "{what}: makes no checkpoint");
+}
+
+/// Returns all disks that power loss may leave or, if there are too many, a sample of them. The flag tells
+/// whether the list is complete.
+fn leftovers(disk: &FaultyDisk) -> (Vec<FaultyDisk>, bool) {
+    let choices = disk.choices(PIECE);
+    let all = choices <= CHOICES_MAX;
+    let left = (0..1u64 << choices.min(CHOICES_MAX)).map(|mask| {
+        let mut at = 0;
+        let mut rng = Xoshiro256PlusPlus::seed_from_u64(mask);
+        disk.lose_power(PIECE, || {
+            at += 1;
+            if all { mask >> (at - 1) & 1 == 1 } else { rng.random() }
+        })
+    });
+    (left.collect(), all)
+}
+
+/// The expected numbers are the steps of the script, the judged disks, and the steps with only a sample of
+/// disks.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn power_loss_keeps_synced_data_and_invents_nothing() {
+    let mut whole = FaultyDisk::default();
+    assert_eq!(run(&mut whole, &SCRIPT).synced, 8);
+    let mut judged = 0;
+    let mut sampled = 0;
+    for fails_at in 1..=whole.steps() {
+        let mut disk = failing(FaultyDisk::default(), fails_at);
+        let progress = run(&mut disk, &SCRIPT);
+        let (left, all) = leftovers(&disk);
+        sampled += u32::from(!all);
+        for mut disk in left {
+            judge(&mut disk, progress, &format!("step {fails_at}"));
+            judged += 1;
+        }
+    }
+    assert_eq!((whole.steps(), judged, sampled), (68, 46_544, 5));
+}
+
+#[test]
+fn power_loss_while_recovering_from_power_loss_changes_nothing() {
+    let mut whole = FaultyDisk::default();
+    run(&mut whole, &SCRIPT);
+    let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
+    let mut judged = 0;
+    for first in 1..=whole.steps() {
+        let mut disk = failing(FaultyDisk::default(), first);
+        let progress = run(&mut disk, &SCRIPT);
+        let left = disk.lose_power(PIECE, || rng.random());
+        let mut sound = left.clone();
+        let _ = reopen(&mut sound);
+        for second in 1..=sound.steps() {
+            let mut disk = failing(left.clone(), second);
+            assert!(reopen(&mut disk).is_err(), "the disk works without power");
+            for _ in 0..8 {
+                let mut left = disk.lose_power(PIECE, || rng.random());
+                judge(&mut left, progress, &format!("steps {first}, {second}"));
+                judged += 1;
+            }
+        }
+    }
+    assert_eq!(judged, 2320);
+}
+
+fn call() -> impl Strategy<Value = Call> {
+    prop_oneof![2 => Just(Append), 1 => Just(Sync), 1 => Just(Begin), 1 => Just(Finish)]
+}
+
+proptest! {
+    /// Power loss at any byte, with random scripts.
+    #[test]
+    fn power_loss_at_any_byte_of_any_script(
+        calls in proptest::collection::vec(call(), 0..12),
+        fails_at in 1..70u64,
+        seed in any::<u64>(),
+    ) {
+        let mut disk = failing(FaultyDisk::default(), fails_at);
+        let progress = run(&mut disk, &calls);
+        let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
+        let mut left = disk.lose_power(1, || rng.random());
+        judge(&mut left, progress, "any script");
+    }
+}
+
+/// After a failed write, the system discards the data, and a second sync would report success.
+#[test]
+fn a_sync_that_failed_is_not_tried_again() {
+    let mut disk = FaultyDisk::default();
+    let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
+    storage.load().unwrap();
+    storage.append(&batch(1)).unwrap();
+    storage.sync().unwrap();
+    storage.append(&batch(2)).unwrap();
+    storage.disk().sync_fails = true;
+    assert!(matches!(storage.sync(), Err(StorageError::Io { .. })));
+    assert!(matches!(storage.sync(), Err(StorageError::FailedBefore { .. })));
+    assert!(matches!(storage.append(&batch(3)), Err(StorageError::FailedBefore { .. })));
+    assert!(matches!(storage.checkpoint(snapshot(2)), Err(StorageError::FailedBefore { .. })));
+
+    // The next process has read the batch. From then on, power loss must not remove it.
+    assert_eq!(recovered(&reopen(&mut disk).unwrap()), 2);
+    let mut disk = disk.lose_power(PIECE, || false);
+    assert_eq!(recovered(&reopen(&mut disk).unwrap()), 2);
+}
+
+#[test]
+fn full_disk_is_detected_before_a_batch_is_written() {
+    let mut disk = FaultyDisk::default();
+    let storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
+    let mut storage = storage.with_extent(EXTENT);
+    storage.load().unwrap();
+    storage.disk().space = Some(1_000);
+    let mut count = 0;
+    while storage.reserve(20).is_ok() {
+        count += 1;
+        storage.append(&batch(count)).unwrap();
+        storage.sync().unwrap();
+    }
+    assert!(matches!(storage.reserve(20), Err(StorageError::NoSpace { .. })));
+    assert!(matches!(storage.checkpoint(snapshot(count)), Err(StorageError::NoSpace { .. })));
+    let names = storage.disk().names().unwrap();
+    assert!(
+        !names.iter().any(|name| name.ends_with(".new")),
+        "they would fill the disk: {names:?}"
+    );
+    storage.disk().space = Some(2_000);
+    count += 1;
+    storage.append(&batch(count)).unwrap();
+    storage.checkpoint(snapshot(count)).unwrap();
+    let mut disk = disk.lose_power(PIECE, || false);
+    let saved = reopen(&mut disk).unwrap();
+    assert_eq!((saved.snapshot, saved.batches.len()), (Some(snapshot(count)), 0));
+}
+
+#[test]
+fn files_of_two_times_or_directories_are_not_mixed() {
+    let run = |first, calls: &[Call]| {
+        let mut disk = FaultyDisk::default();
+        let mut storage = FileStorage::on(&mut disk, &identity(), Some(first)).unwrap();
+        storage.load().unwrap();
+        for (i, call) in calls.iter().enumerate() {
+            match call {
+                Append => storage.append(&batch(i)).unwrap(),
+                Sync => storage.sync().unwrap(),
+                Begin => storage.begin_checkpoint(b"image".into()).unwrap(),
+                Finish => drop(storage.finish_checkpoint(true).unwrap()),
+            }
+        }
+        disk
+    };
+    let take = |disk: &mut FaultyDisk, name: &str, from: &mut FaultyDisk| {
+        let bytes = from.read(name).unwrap().unwrap();
+        disk.create(name).unwrap();
+        disk.write_at(name, 0, &bytes).unwrap();
+        reopen(disk)
+    };
+    let calls = [Append, Sync, Begin, Append, Sync, Finish];
+
+    for name in ["journal.2", "tables"] {
+        let refused = take(&mut run(1, &calls), name, &mut run(2, &calls));
+        assert!(
+            matches!(refused, Err(StorageError::Corrupt { offset: 0, .. })),
+            "{name}: {refused:?}"
+        );
+    }
+    let refused = take(
+        &mut run(1, &[Append, Begin, Append, Finish, Begin, Finish]),
+        "tables",
+        &mut run(1, &calls),
+    );
+    assert!(
+        matches!(refused, Err(StorageError::Corrupt { .. })),
+        "an earlier checkpoint: {refused:?}"
+    );
+}

@@ -1,0 +1,194 @@
+//! The meaning of an acknowledgement at each durability level, and full and failing disks.
+
+mod socket;
+mod space;
+
+use crate::common::hosts::{self, MS, address, open, request};
+use chinwag::{ReplicaId, Timestamp, services::Counter};
+use chinwag_node::{
+    host::{Counters, Host, HostConfig, HostError, Input, Output},
+    storage::{
+        Durability, FaultyDisk, FileStorage, Identity, MemoryStorage, Storage, StorageError,
+    },
+    wire::{ClusterId, Codec, DurabilityLevel, Packet},
+};
+use chinwag_proto::{Membership, Message, Sender};
+use std::{net::SocketAddr, time::Duration};
+
+const GROUP: Membership = Membership::of(3);
+
+type OnDisk = FileStorage<FaultyDisk>;
+type DiskHost = Host<Counter, OnDisk, Counters>;
+
+fn codec() -> Codec {
+    hosts::codec(GROUP)
+}
+
+fn config(id: u16) -> HostConfig {
+    hosts::config(id, GROUP)
+}
+
+fn identity() -> Identity {
+    let cluster = "test".into();
+    let service = "counter".into();
+    let cluster_id = ClusterId(7);
+    let replica = ReplicaId(0);
+    Identity { cluster, service, cluster_id, membership: GROUP, replica, types: Default::default() }
+}
+
+fn on_disk(durability: Durability) -> DiskHost {
+    let storage = FileStorage::on(FaultyDisk::default(), &identity(), Some(1)).unwrap();
+    let config = HostConfig { durability, ..config(0) };
+    let mut host = open(config, storage.with_extent(4_096), Duration::ZERO);
+    // The first messages of the host to its peers.
+    host.handle(Duration::ZERO, Input::Tick).unwrap();
+    host
+}
+
+/// The state of rm0 after power loss at this moment.
+fn durable(host: &mut DiskHost) -> Timestamp {
+    let disk = host.storage_mut().disk().lose_power(8, || false);
+    let storage = FileStorage::on(disk, &identity(), None).unwrap();
+    open::<Counter, _>(config(0), storage, Duration::ZERO).state().replica.replica_ts().clone()
+}
+
+fn update(number: u64) -> Vec<u8> {
+    hosts::update(GROUP, request(number), GROUP.zero(), 1)
+}
+
+fn query(number: u64) -> Vec<u8> {
+    let id = request(number);
+    let packet = Packet::<Counter>::Message(Message::Query { id, prev: GROUP.zero(), query: () });
+    codec().encode(Sender::FrontEnd(id.front_end), &packet).unwrap()
+}
+
+fn send<D: Storage>(
+    host: &mut Host<Counter, D, Counters>,
+    now: Duration,
+    bytes: &[u8],
+) -> Result<Vec<(SocketAddr, Packet<Counter>)>, HostError> {
+    let output = host.handle(now, Input::Message { from: address(9).into(), bytes })?;
+    Ok(read(&output))
+}
+
+fn tick(host: &mut DiskHost, now: Duration) -> Vec<(SocketAddr, Packet<Counter>)> {
+    read(&host.handle(now, Input::Tick).unwrap())
+}
+
+fn read(output: &Output) -> Vec<(SocketAddr, Packet<Counter>)> {
+    let read = |(to, bytes): &(chinwag_node::transport::Address, Vec<u8>)| {
+        (to.socket, codec().decode(bytes).unwrap().1)
+    };
+    output.messages.iter().map(read).collect()
+}
+
+fn is_reply(packet: &Packet<Counter>) -> bool {
+    matches!(packet, Packet::Message(Message::UpdateReply { .. }))
+}
+
+/// The timestamp of a message, if it is gossip.
+fn claimed(packet: &Packet<Counter>) -> Option<&Timestamp> {
+    match packet {
+        Packet::Message(Message::Gossip(gossip)) => Some(&gossip.ts),
+        _ => None,
+    }
+}
+
+#[test]
+fn acknowledged_updates_have_the_configured_durability() {
+    let interval = 10 * MS;
+    let cases = [
+        (Durability::Fsync, DurabilityLevel::Fsync, [1, 1]),
+        (Durability::Interval(interval), DurabilityLevel::Interval, [0, 1]),
+        (Durability::Os, DurabilityLevel::Os, [0, 0]),
+    ];
+    for (durability, level, expected) in cases {
+        let mut host = on_disk(durability);
+        let replies = send(&mut host, MS, &update(1)).unwrap();
+        assert!(is_reply(&replies[0].1), "{level}: no acknowledgement");
+        let at_once = durable(&mut host).get(ReplicaId(0));
+        let output = host.handle(MS, Input::Tick).unwrap();
+        assert!(durability != Durability::Interval(interval) || output.wake_at <= MS + interval);
+        tick(&mut host, MS + interval);
+        let later = durable(&mut host).get(ReplicaId(0));
+        assert_eq!([at_once, later], expected, "{level}");
+        assert_eq!(host.status().durability, level);
+        host.sync().unwrap();
+        assert_eq!(durable(&mut host).get(ReplicaId(0)), 1, "{level}: a clean stop forgets");
+    }
+}
+
+/// Otherwise, peers would know an update that its sender can lose, and the sender would give its number to
+/// another update.
+#[test]
+fn peers_learn_only_of_synced_updates() {
+    for durability in [Durability::Fsync, Durability::Interval(9_000 * MS), Durability::Os] {
+        let mut host = on_disk(durability);
+        let mut heard = 0;
+        for number in 1..20u32 {
+            let now = number * 30 * MS;
+            let mut sent = send(&mut host, now, &update(number.into())).unwrap();
+            sent.extend(tick(&mut host, now));
+            for ts in sent.iter().filter_map(|(_, packet)| claimed(packet)) {
+                assert!(durable(&mut host).covers(ts), "{durability:?}");
+                heard += 1;
+            }
+        }
+        assert!(heard >= 6, "{durability:?}: {heard} times is not often enough to tell");
+    }
+}
+
+#[test]
+fn reply_waits_until_enough_replicas_hold_the_update() {
+    let config = HostConfig { ack_replicas: 2, ..config(0) };
+    let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
+    let sent = send(&mut host, MS, &update(1)).unwrap();
+    assert!(!sent.iter().any(|(_, packet)| is_reply(packet)), "no peer has the update");
+
+    let held = Timestamp::from_iter([1, 0]);
+    let log = Vec::new();
+    let table = Vec::new();
+    let gossip = chinwag_proto::Gossip {
+        log,
+        ts: held,
+        complete: true,
+        asks: false,
+        table,
+        group: Default::default(),
+    };
+    let packet = Packet::<Counter>::Message(Message::Gossip(gossip));
+    let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
+    let sent = send(&mut host, MS, &bytes).unwrap();
+    assert_eq!(sent.iter().filter(|(_, packet)| is_reply(packet)).count(), 1);
+
+    let again = send(&mut host, MS, &update(1)).unwrap();
+    assert_eq!(again.iter().filter(|(_, packet)| is_reply(packet)).count(), 1, "at once by now");
+}
+
+#[test]
+fn after_a_failed_sync_nothing_is_acknowledged_any_more() {
+    let mut host = on_disk(Durability::Fsync);
+    assert!(is_reply(&send(&mut host, MS, &update(1)).unwrap()[0].1));
+    host.storage_mut().disk().sync_fails = true;
+    let failed = send(&mut host, MS, &update(2));
+    assert!(matches!(failed, Err(HostError::Storage(StorageError::Io { .. }))));
+    for number in 3..6 {
+        let failed = send(&mut host, MS, &update(number));
+        assert!(matches!(failed, Err(HostError::Storage(StorageError::FailedBefore { .. }))));
+    }
+}
+
+#[test]
+fn digest_of_a_value_covers_only_durable_updates() {
+    let mut host = on_disk(Durability::Os);
+    let from = address(9);
+    host.handle(Duration::ZERO, Input::Message { from: from.into(), bytes: &update(1) }).unwrap();
+    let applied = host.status().value_ts;
+    assert_ne!(durable(&mut host), applied);
+
+    let packet = Packet::<Counter>::ValueRequest { round: 0, at: Some(applied.clone()) };
+    let bytes = &codec().encode(Sender::FrontEnd(request(1).front_end), &packet).unwrap();
+    host.handle(Duration::ZERO, Input::Message { from: from.into(), bytes }).unwrap();
+
+    assert_eq!(durable(&mut host), applied);
+}

@@ -1,0 +1,593 @@
+//! Ordinary serde types in a service, changes of these types, and data that cannot be stored.
+
+use crate::common::hosts::{self, address};
+use chinwag::{
+    AppliedUpdate, ClientError, Datum, Encoding, ReplicaId, RequestId, Service, Timestamp,
+    services::data::{List, Map, Register, Set, Sum},
+    subscription::Since,
+};
+use chinwag_cli::Syntax;
+use chinwag_node::{
+    host::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, Counters, Host, HostError, Input},
+    session::ClientSetup,
+    storage::{MemoryStorage, Storage},
+    transport::{Address, Clock, Transport},
+    wire::Schema,
+};
+use chinwag_proto::{
+    ClientId, Effects, Membership, Message, Refusal, Replica, ReplicaManager, Serial, Update,
+    WaitingQuery,
+    encoding::{self, DEPTH_MAX, REQUEST_DEPTH_MAX},
+};
+use chinwag_runtime::client::Connection;
+use chrono::{DateTime, Utc};
+use rust_decimal::Decimal;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, HashMap, HashSet, VecDeque},
+    io,
+    marker::PhantomData,
+    net::IpAddr,
+    time::Duration,
+};
+use uuid::Uuid;
+
+macro_rules! data {
+    ($($item:item)*) => { $(#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)] $item)* };
+}
+
+data! {
+    struct Details {
+        id: Uuid,
+        prices: Vec<Decimal>,
+        at: DateTime<Utc>,
+        from: IpAddr,
+        request: RequestId,
+        ts: Timestamp,
+        patches: Vec<Option<Option<()>>>,
+        json: Vec<Option<Value>>,
+        cells: HashMap<(u8, i64), char>,
+        tags: HashSet<u32>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        note: Option<String>,
+    }
+
+    #[serde(tag = "kind")]
+    enum Internal { Order { details: Details } }
+
+    #[serde(tag = "kind", content = "content")]
+    enum Adjacent { Order(Details) }
+
+    #[serde(untagged)]
+    enum Untagged { Small(u8), Large(u64), Order(Box<Details>) }
+
+    enum Item {
+        Plain(Details),
+        Flat { #[serde(flatten)] details: Details },
+        Internal(Internal),
+        Adjacent(Adjacent),
+        Untagged(Untagged),
+        Numbers(u128, i128, f32, f64),
+        Json(Value),
+        Price(Decimal),
+        /// Adds an item that looks like another one when it is decoded.
+        Ambiguous,
+        /// Adds an item with this nesting.
+        Deep(usize),
+        Clear,
+    }
+
+    #[derive(Default)]
+    struct Shelf(Vec<Item>);
+}
+
+impl Syntax for Shelf {}
+
+impl Service for Shelf {
+    type Op = Item;
+    type Query = Option<Item>;
+    type Answer = Vec<Item>;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, Item>) {
+        match update.op {
+            Item::Ambiguous => self.0.push(Item::Untagged(Untagged::Large(1))),
+            Item::Deep(levels) => self.0.push(nested(*levels)),
+            Item::Clear => self.0.clear(),
+            item => self.0.push(item.clone()),
+        }
+    }
+
+    fn answer(&self, wanted: &Option<Item>) -> Vec<Item> {
+        self.0
+            .iter()
+            .filter(|item| wanted.as_ref().is_none_or(|wanted| wanted == *item))
+            .cloned()
+            .collect()
+    }
+}
+
+fn nested(levels: usize) -> Item {
+    Item::Json((1..levels).fold(Value::Null, |inner, _| Value::Array(vec![inner])))
+}
+
+fn details() -> Details {
+    Details {
+        id: Uuid::from_u128(7),
+        prices: vec![Decimal::new(1990, 2), Decimal::MIN],
+        at: DateTime::from_timestamp_nanos(1_700_000_000_000_000_001),
+        from: [10, 0, 0, 1].into(),
+        request: hosts::request(3),
+        ts: Timestamp::from_iter([1, 2]),
+        patches: vec![None, Some(None), Some(Some(()))],
+        json: vec![None, Some(Value::Null), Some(json!({ "a": [1, -1, 1.0, "1"] }))],
+        cells: (0..9).map(|row| ((row, -1), 'é')).collect(),
+        tags: (0..9).collect(),
+        note: None,
+    }
+}
+
+fn with_note() -> Item {
+    Item::Flat { details: Details { note: Some("text".into()), ..details() } }
+}
+
+const GROUP: Membership = Membership::of(2);
+const CLIENT: u16 = 9;
+
+/// Two hosts, and the network and the clock of one client, which talks to the first host.
+struct Pair(RefCell<Network>);
+
+struct Network {
+    hosts: Vec<Host<Shelf, MemoryStorage, Counters>>,
+    now: Duration,
+    inbox: VecDeque<Vec<u8>>,
+    /// The party for which the field `note` is renamed, as if the sender had other types.
+    renames_for: Option<u16>,
+}
+
+impl Network {
+    fn handle(&mut self, id: u16, input: Input<'_>) {
+        let output = self.hosts[usize::from(id)].handle(self.now, input).unwrap();
+        for (to, bytes) in output.messages {
+            self.deliver(id, to.socket.port() - address(0).port(), bytes);
+        }
+    }
+
+    fn deliver(&mut self, from: u16, to: u16, mut bytes: Vec<u8>) {
+        if self.renames_for == Some(to)
+            && let Some(at) = bytes.windows(4).position(|name| name == b"note")
+        {
+            bytes[at] = b'v';
+        }
+        match to {
+            CLIENT => self.inbox.push_back(bytes),
+            _ => self.handle(to, Input::Message { from: address(from).into(), bytes: &bytes }),
+        }
+    }
+}
+
+impl Pair {
+    fn new() -> Self {
+        let open =
+            |id| hosts::open(hosts::config(id, GROUP), MemoryStorage::default(), Duration::ZERO);
+        let hosts = vec![open(0), open(1)];
+        let pair = Self(RefCell::new(Network {
+            hosts,
+            now: Duration::ZERO,
+            inbox: VecDeque::new(),
+            renames_for: None,
+        }));
+        pair.pass(hosts::GOSSIP_INTERVAL);
+        pair
+    }
+
+    fn client(&self) -> Connection<Shelf, &Self, &Self> {
+        let setup = ClientSetup {
+            front_end: ClientId(2),
+            incarnation: 0,
+            codec: hosts::codec(GROUP),
+            replicas: vec![Some(address(0)), None],
+            retry_after: Duration::from_secs(1),
+            give_up_after: Duration::from_secs(10),
+            sending: Default::default(),
+        };
+        Connection::new(setup, self, self)
+    }
+
+    fn pass(&self, time: Duration) {
+        let mut network = self.0.borrow_mut();
+        network.now += time;
+        network.handle(0, Input::Tick);
+        network.handle(1, Input::Tick);
+    }
+
+    /// Returns the items that a host would have after a restart.
+    fn stored(&self, id: u16) -> Vec<Item> {
+        let storage = self.0.borrow().hosts[usize::from(id)].storage().clone();
+        let host = hosts::open::<Shelf, _>(hosts::config(id, GROUP), storage, Duration::ZERO);
+        host.state().replica.value().0.clone()
+    }
+
+    fn problem(&self, id: usize) -> String {
+        self.0.borrow().hosts[id].status().data_problem.unwrap_or_default()
+    }
+}
+
+impl Clock for &Pair {
+    fn now(&self) -> Duration {
+        self.0.borrow().now
+    }
+}
+
+impl Transport for &Pair {
+    fn send(&mut self, _: Address, bytes: Vec<u8>) -> io::Result<()> {
+        self.0.borrow_mut().deliver(CLIENT, 0, bytes);
+        Ok(())
+    }
+
+    fn receive(&mut self, wait: Duration) -> io::Result<Option<(Address, Vec<u8>)>> {
+        let Some(bytes) = self.0.borrow_mut().inbox.pop_front() else {
+            self.pass(wait);
+            return Ok(None);
+        };
+        Ok(Some((address(0).into(), bytes)))
+    }
+}
+
+#[test]
+fn ordinary_types_survive_requests_gossip_and_storage() {
+    let items = [
+        Item::Plain(details()),
+        with_note(),
+        Item::Internal(Internal::Order { details: details() }),
+        Item::Adjacent(Adjacent::Order(details())),
+        Item::Untagged(Untagged::Order(details().into())),
+        Item::Numbers(u128::MAX, i128::MIN, 0.1, f64::INFINITY),
+        Item::Numbers(1, i128::from(i64::MIN) - 1, 0.0, 0.1),
+        nested(REQUEST_DEPTH_MAX - 1),
+    ];
+    let pair = Pair::new();
+    let mut client = pair.client();
+    client.subscribe(&None, Since::Now).unwrap();
+    client.notifications().next().unwrap().unwrap();
+
+    for item in &items {
+        client.update(item.clone()).unwrap();
+        assert_eq!(client.query(Some(item.clone())).unwrap(), std::slice::from_ref(item));
+    }
+    let news = client.notifications().next().unwrap().unwrap();
+    pair.0.borrow_mut().hosts[0].checkpoint().unwrap();
+    pair.pass(hosts::GOSSIP_INTERVAL);
+
+    assert!(news.updates.iter().map(|update| &*update.op).eq(&items));
+    assert_eq!(pair.stored(0), items);
+    assert_eq!(pair.stored(1), items);
+}
+
+/// `Decimal` writes this number as `-0.00`, and reads that as `0.00`.
+#[test]
+fn negative_zero_is_an_ordinary_decimal() {
+    let refund = -Decimal::new(0, 2);
+    let pair = Pair::new();
+
+    pair.client().update(Item::Price(refund)).unwrap();
+
+    encoding::encode_checked::<Shelf, _>(&refund).unwrap();
+    assert_eq!(pair.stored(0), [Item::Price(refund)]);
+}
+
+#[test]
+fn results_of_decimal_arithmetic_can_be_stored() {
+    let ends = [Decimal::MAX, Decimal::MIN, Decimal::new(1, 28), -Decimal::ZERO];
+    let numbers: Vec<_> = (-9..9).map(|cents| Decimal::new(cents, 2)).chain(ends).collect();
+    let results = numbers.iter().flat_map(|a| {
+        numbers.iter().flat_map(|b| [a.checked_div(*b), a.checked_mul(*b), a.checked_sub(*b)])
+    });
+
+    encoding::encode_checked::<Shelf, Vec<_>>(&results.flatten().collect()).unwrap();
+}
+
+data! {
+    #[derive(Default)]
+    #[serde(bound = "T: Datum")]
+    struct ReadyMade<T> {
+        map: Map<Uuid, Register<T>>,
+        list: List<T>,
+        set: Set<Decimal>,
+        sum: Sum,
+    }
+}
+
+fn ready_made<T: Datum>(value: T) -> ReadyMade<T> {
+    let prev = Timestamp::from_iter([1, 0]);
+    let ts = Timestamp::from_iter([2, 0]);
+    let update = AppliedUpdate { op: &(), id: hosts::request(1), prev: &prev, ts: &ts, time_ms: 0 };
+    let (map, list, set, sum) = Default::default();
+    let mut all = ReadyMade { map, list, set, sum };
+    all.map.entry(update, Uuid::nil()).set(update, value.clone());
+    all.list.push(update, value);
+    all.set.entry(update, Decimal::TEN);
+    all.sum.add(update, -1);
+    all
+}
+
+#[test]
+fn ready_made_types_hold_and_fit_into_ordinary_types() {
+    data! {
+        #[serde(tag = "kind")]
+        enum Tagged { All { all: ReadyMade<Details> } }
+
+        #[serde(untagged)]
+        enum Bare { All(ReadyMade<Option<Value>>) }
+
+        struct Flat { #[serde(flatten)] all: ReadyMade<Item> }
+    }
+    let tagged = Tagged::All { all: ready_made(details()) };
+    let bare = Bare::All(ready_made(Some(Value::Null)));
+    let flat = Flat { all: ready_made(with_note()) };
+
+    encoding::encode_checked::<Shelf, _>(&(tagged, bare, flat)).unwrap();
+}
+
+/// A change that the schema shows is refused at the start. Any other change must be refused when the data are
+/// read, or keep their meaning.
+#[test]
+fn changes_inside_and_behind_ready_made_types_are_noticed() {
+    data! {
+        enum Old { Open, Paid }
+        enum New { Open, Cancelled, Paid }
+
+        #[serde(tag = "kind")]
+        enum Hidden<T> { Is { value: T } }
+    }
+    macro_rules! shown {
+        ($($wrapper:ty),*) => {$({
+            type Wrapper<T> = $wrapper;
+            assert_ne!(Schema::of::<With<Wrapper<Old>>>(), Schema::of::<With<Wrapper<New>>>());
+        })*};
+    }
+    fn read<A: Datum, B: Datum>(old: A) -> Option<Hidden<ReadyMade<B>>> {
+        let bytes = encoding::encode::<Shelf, _>(&Hidden::Is { value: ready_made(old) }).unwrap();
+        encoding::decode::<Shelf, _>(&bytes).ok()
+    }
+
+    shown!(Register<T>, List<T>, Map<Decimal, Map<Uuid, Register<(Decimal, Value, T)>>>);
+    shown!((Register<Decimal>, T), (List<Value>, T), (Set<Uuid>, T), (Sum, T));
+    assert_eq!(read(Old::Paid), Some(Hidden::Is { value: ready_made(New::Paid) }));
+    assert_eq!(read::<_, Old>(New::Cancelled), None);
+    assert_eq!(read::<_, Decimal>(1990_u32), None);
+    assert_eq!(read::<_, Decimal>(19.9_f64), None);
+    assert_eq!(read::<_, Decimal>("-0.10 ".to_owned()), None);
+    assert_eq!(read::<_, Uuid>(details().at), None);
+}
+
+#[test]
+fn ordinary_types_survive_the_command_line() {
+    // JSON has no tuples as keys and no `Some(None)`.
+    let details =
+        || Details { patches: Vec::new(), json: Vec::new(), cells: HashMap::new(), ..details() };
+    let fractions =
+        (1..100).map(|count| Item::Numbers(u128::MAX, i128::MIN, 0.1, 1.0 / f64::from(count)));
+    let items = [
+        Item::Plain(details()),
+        Item::Flat { details: details() },
+        Item::Internal(Internal::Order { details: details() }),
+        Item::Adjacent(Adjacent::Order(details())),
+        Item::Untagged(Untagged::Order(details().into())),
+    ];
+
+    for item in items.into_iter().chain(fractions) {
+        let text = serde_json::to_string(&item).unwrap();
+
+        assert_eq!(Shelf::parse_update(&[&text]), Ok(item));
+    }
+}
+
+/// `postcard` cannot measure a flattened field.
+#[test]
+fn flattened_answers_count_towards_the_limit_of_a_step() {
+    let manager = ReplicaManager::new(ReplicaId(0), GROUP);
+    let mut fx = Effects::<Shelf>::default();
+    let mut state = manager.start(Replica::empty(2), &mut fx);
+    for number in 1..100 {
+        let query = WaitingQuery { prev: Timestamp::from_iter([1, 0]), query: None };
+        manager.on_query(&mut state, hosts::request(number), query, &mut fx);
+    }
+    let op = Item::Flat { details: Details { note: Some("a".repeat(1 << 20)), ..details() } };
+    let id = hosts::request(0);
+    let prev = Timestamp::zero(2);
+
+    manager.on_update(
+        &mut state,
+        Update { id, period: 0, acknowledged: Serial::default(), prev, op, time_ms: 0 },
+        &mut fx,
+    );
+
+    let answers = fx.sends.iter().filter(|(_, sent)| matches!(sent, Message::QueryReply { .. }));
+    assert_eq!(answers.count(), 32);
+}
+
+#[test]
+fn checkpoint_holds_nan_and_deep_values() {
+    let pair = Pair::new();
+    let mut client = pair.client();
+    client.update(Item::Numbers(0, 0, 0.0, f64::NAN)).unwrap();
+    client.update(Item::Deep(DEPTH_MAX - 2)).unwrap();
+
+    pair.0.borrow_mut().hosts[0].checkpoint().unwrap();
+
+    assert!(matches!(pair.stored(0)[..], [Item::Numbers(.., last), _] if last.is_nan()));
+}
+
+#[test]
+fn unreadable_checkpoint_keeps_the_journal() {
+    let pair = Pair::new();
+    let mut client = pair.client();
+    let long = Item::Json("a".repeat(CHECKPOINT_BYTES_MIN / 8).into());
+
+    for item in [vec![Item::Ambiguous], vec![long; 8]].concat() {
+        client.update(item).unwrap();
+    }
+
+    assert_eq!(pair.stored(0)[0], Item::Untagged(Untagged::Large(1)));
+    assert!(pair.problem(0).contains("Shelf` differs after decoding"), "{}", pair.problem(0));
+
+    client.update(Item::Clear).unwrap();
+    // The pause grows with the size of the data.
+    pair.pass(10 * CHECKPOINT_RETRY_INTERVAL);
+    assert_eq!(pair.problem(0), "");
+    assert!(pair.0.borrow_mut().hosts[0].storage_mut().load().unwrap().snapshot.is_some());
+}
+
+#[test]
+fn request_that_would_change_is_not_sent() {
+    let pair = Pair::new();
+    let mut client = pair.client();
+
+    for item in [Item::Untagged(Untagged::Large(1)), nested(REQUEST_DEPTH_MAX + 1)] {
+        assert!(matches!(client.update(item.clone()), Err(ClientError::UnencodableRequest(_))));
+        assert!(matches!(client.query(Some(item)), Err(ClientError::UnencodableRequest(_))));
+    }
+}
+
+#[test]
+fn unreadable_requests_and_answers_fail_at_once() {
+    let pair = &Pair::new();
+    let mut client = pair.client();
+    client.update(with_note()).unwrap();
+    let start = pair.now();
+
+    pair.0.borrow_mut().renames_for = Some(0);
+    let update = client.update(with_note()).unwrap_err();
+    let query = client.query(Some(with_note())).unwrap_err();
+    pair.0.borrow_mut().renames_for = Some(CLIENT);
+    let answer = client.query(None).unwrap_err().to_string();
+    client.update(Item::Deep(DEPTH_MAX)).unwrap();
+    let deep_answer = client.query(None).unwrap_err();
+
+    for error in [update, query, deep_answer] {
+        assert!(matches!(error, ClientError::Refused(Refusal::Encoding)), "{error}");
+    }
+    assert!(answer.contains("at `Flat.vote`: the type would drop"), "{answer}");
+    assert_eq!(pair.now(), start);
+}
+
+#[test]
+fn unreadable_gossip_is_refused_and_reported() {
+    let pair = Pair::new();
+    pair.0.borrow_mut().renames_for = Some(1);
+
+    pair.client().update(with_note()).unwrap();
+    pair.pass(hosts::GOSSIP_INTERVAL);
+
+    assert_eq!(pair.stored(1), []);
+    assert!(pair.problem(1).contains("at `Flat.vote`"), "{}", pair.problem(1));
+}
+
+#[test]
+fn hostile_bytes_never_overflow_the_stack() {
+    data! { struct Chain(Option<Box<Chain>>); }
+
+    for byte in [0x9f, 0xbf, 0xcf, 0x01] {
+        assert!(encoding::decode::<Shelf, Value>(&vec![byte; 1 << 20]).is_err());
+        assert!(encoding::decode::<Shelf, Chain>(&vec![byte; 1 << 20]).is_err());
+    }
+}
+
+/// A service with the operation `T`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct With<T, const IS_COMPACT: bool = false>(PhantomData<T>);
+
+impl<T, const IS_COMPACT: bool> Default for With<T, IS_COMPACT> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+
+impl<T: Datum, const IS_COMPACT: bool> Service for With<T, IS_COMPACT> {
+    const ENCODING: Encoding =
+        if IS_COMPACT { Encoding::Compact } else { Encoding::SelfDescribing };
+    type Op = T;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _: AppliedUpdate<'_, T>) {}
+
+    fn answer(&self, (): &()) {}
+}
+
+#[test]
+fn schema_lists_names_order_and_number_types() {
+    data! {
+        enum Tree { Pair(Box<Tree>, i8), Leaf { any: Value, note: Option<u16> }, Empty }
+    }
+
+    let schema = Schema::of::<With<Tree>>().to_string();
+
+    let expected = "
+operation: enum Pair, Leaf, Empty
+operation.Pair: tuple of 2
+operation.Pair.0: same as operation
+operation.Pair.1: i8
+operation.Leaf: struct any, note
+operation.Leaf.any: opaque
+operation.Leaf.note: option
+operation.Leaf.note.Some: u16
+operation.Empty: unit
+";
+    assert!(schema.contains(expected), "{schema}");
+}
+
+#[test]
+fn schema_reaches_inside_and_behind_validating_types() {
+    type Inside = Map<Uuid, Map<DateTime<Utc>, List<BTreeMap<RequestId, Register<f32>>>>>;
+    type Behind = (Uuid, DateTime<Utc>, IpAddr, Timestamp, Inside, Register<u8>, List<u8>, char);
+
+    let schemas = [Schema::of::<With<Behind>>(), Schema::of::<With<Behind, true>>()]
+        .map(|schema| schema.to_string());
+
+    for schema in &schemas {
+        assert!(schema.contains(": f32\n") && schema.contains("operation.7: char\n"), "{schema}");
+    }
+    assert!(!schemas[1].contains("opaque"), "{}", schemas[1]);
+}
+
+#[test]
+fn change_in_an_opaque_place_is_refused() {
+    data! {
+        enum State { Cancelled, Paid }
+
+        #[serde(tag = "kind")]
+        enum New { Order { state: State, count: u8, price: f32, note: Option<String> } }
+    }
+    let read = |change: fn(&mut Value)| {
+        let mut old =
+            json!({ "kind": "Order", "state": "Paid", "count": 1, "price": 0.1, "note": null });
+        change(&mut old);
+        let bytes = encoding::encode::<Shelf, _>(&old).unwrap();
+        encoding::decode::<Shelf, New>(&bytes).unwrap_err().to_string()
+    };
+
+    assert_eq!(read(|_| {}), "at `price`: the type would change this part of the data");
+    assert_eq!(
+        read(|old| old["memo"] = "a".into()),
+        "at `memo`: the type would drop this part of the data"
+    );
+    assert!(read(|old| old["state"] = "Open".into()).contains("unknown variant `Open`"));
+    assert!(read(|old| old["count"] = 256.into()).contains("`256`, expected u8"));
+}
+
+#[test]
+fn compact_service_with_an_opaque_type_never_starts() {
+    let config = hosts::config(0, GROUP);
+
+    let host = Host::<With<(u8, Value), true>, _>::open(
+        config,
+        MemoryStorage::default(),
+        (),
+        Duration::ZERO,
+    );
+
+    assert!(matches!(host, Err(HostError::OpaqueType(place)) if place == "operation.1"));
+}

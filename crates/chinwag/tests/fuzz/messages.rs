@@ -1,0 +1,196 @@
+//! Valid messages of every kind.
+
+use chinwag::{
+    ReplicaId, RequestId, Timestamp,
+    services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
+};
+use chinwag_node::wire::{
+    AuditMessage, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, DurabilityLevel,
+    Flow, GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NoDigest, Packet, PeerLink,
+    Rejection, RepairRequest, RestoreOffer, Schema, Status, TRANSFER_ID_BYTES, ValueReport,
+};
+use chinwag_proto::{
+    ClientId, Gossip, Group, GroupAction, GroupCommand, GroupReport, LogRecord, Membership,
+    Message, Refusal, Restore, Sender, Serial, Standing, Update,
+};
+use chinwag_reflect::ValueDigest;
+use std::sync::Arc;
+
+/// The cluster of the messages.
+pub const GROUP: Membership = Membership::of(3);
+
+/// Returns the codec of this cluster.
+pub fn codec() -> Codec {
+    Codec::new(ClusterId::of("test", "kv"), GROUP)
+}
+
+/// Returns the message with this name.
+pub fn named(name: &str) -> Vec<u8> {
+    seeds().into_iter().find(|(found, _)| found == name).expect("it is listed").1
+}
+
+/// Returns at least one message of each kind, with its name.
+pub fn seeds() -> Vec<(String, Vec<u8>)> {
+    let encoded = |(name, sender, packet): (&str, Sender, Packet<Store>)| {
+        (name.to_string(), codec().encode(sender, &packet).expect("it is small"))
+    };
+    packets().into_iter().map(encoded).chain([with_flow()]).collect()
+}
+
+/// Returns gossip as a replica sends it: with digests, and with the state of the flow.
+fn with_flow() -> (String, Vec<u8>) {
+    let gossip = gossip(2, false);
+    let wanted = [ReplicaId(0), ReplicaId::SEQUENCER].into_iter().collect();
+    let flow = Flow { number: 9, seen: 1, held: gossip.ts.clone(), wanted };
+    let packet = Packet::Message(Message::Gossip(gossip));
+    let bytes = codec().encode_for_peer(ReplicaId(1), &packet, || flow, vec![7]);
+    ("gossip-flow".into(), bytes.expect("it is small"))
+}
+
+fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
+    let front_end = ClientId(0x1234_5678_9abc_def0);
+    let id = RequestId { front_end, serial: Serial { incarnation: 1, number: 300 } };
+    let ts = Timestamp::from_iter([5, 700, 2]);
+    let replica = Sender::Replica(ReplicaId(1));
+    let client = Sender::FrontEnd(front_end);
+    let values = ["open", "", "ü"].map(StoreValue::from).to_vec();
+    let answer = StoreAnswer::Values(values);
+    let query = StoreQuery::Get("door".into());
+    let transfer = [3; TRANSFER_ID_BYTES];
+    let bytes = vec![7; 40];
+    let copy = Chunk { transfer, total: 1_000, offset: 900, bytes };
+    let wanted = ChunkRequest { transfer, offset: 900, length: 40 };
+    let proposal = RestoreOffer { backup: 1 << 60, start: 1 << 51, agreed: false };
+    let to = InstanceId { directory: 7, process: 1 };
+    let restore = Restore { backup: 1 << 60, kept: ts.clone(), start: 1 << 51, agreed: true };
+    let other = Some(([10, 0, 0, 1], 4_001).into());
+    let rejected = Packet::Rejected { to, why: Rejection::SecondProcess, other, timeline: 1 << 51 };
+    let digests = vec![(ReplicaId(1), value_report(&ts).digest.unwrap())];
+    let repair = RepairRequest { member: ReplicaId(1), source: ReplicaId(2), ticket: 7 };
+    let message = Packet::Message;
+    let command = GroupCommand { changes: 0, action: GroupAction::RemoveLost { id: ReplicaId(2) } };
+    let record = Some(Group { epoch: 1, ..Group::founding(Membership::of(3), &[]) }.into());
+    let group = GroupReport { sender: Standing { epoch: 1, generation: 0 }, record, trimmed: None };
+    vec![
+        ("update", client, message(Message::Update(update(300)))),
+        (
+            "update-reply",
+            replica,
+            message(Message::UpdateReply { id, ts: ts.clone(), decided: None }),
+        ),
+        ("query", client, message(Message::Query { id, prev: ts.clone(), query })),
+        ("answer", replica, message(Message::QueryReply { id, ts: ts.clone(), answer })),
+        ("refused", replica, message(Message::Refused { id, reason: Refusal::Overloaded })),
+        ("gossip", replica, message(Message::Gossip(gossip(6, false)))),
+        ("gossip-table", replica, message(Message::Gossip(gossip(1, true)))),
+        ("gossip-empty", replica, message(Message::Gossip(gossip(0, false)))),
+        ("pull", replica, message(Message::Pull { replica_ts: ts.clone() })),
+        ("tell", client, message(Message::Tell { ts: ts.clone(), body: b"hello".to_vec() })),
+        ("answer-too-large", replica, Packet::AnswerTooLarge { id, bytes: 1 << 40 }),
+        ("status-request", client, Packet::StatusRequest { round: 7 }),
+        ("status", replica, Packet::Status(7, status(&ts))),
+        ("value-request", client, Packet::ValueRequest { round: 7, at: Some(ts.clone()) }),
+        ("value-report", replica, Packet::ValueReport(7, value_report(&ts))),
+        ("audit-request", replica, Packet::Audit(AuditMessage::Request(7, Some(ts.clone())))),
+        ("audit-report", replica, Packet::Audit(AuditMessage::Report(7, value_report(&ts)))),
+        ("audit-outcome", replica, Packet::Audit(AuditMessage::Outcome(digests))),
+        ("recovering", replica, Packet::Heartbeat { replica_ts: ts.clone() }),
+        ("known", replica, Packet::HeartbeatReply(report(ts, 7))),
+        ("copy-request", replica, Packet::SnapshotRequest(wanted)),
+        ("copy-part", replica, Packet::SnapshotChunk(copy.clone())),
+        ("backup-request", client, Packet::BackupRequest(wanted)),
+        ("backup-part", replica, Packet::BackupChunk(copy)),
+        ("restore-offer-request", replica, Packet::OfferRequest),
+        ("restore-offer", replica, Packet::Offer { to, offer: proposal }),
+        ("restores-request", client, Packet::RestoresRequest),
+        ("restores", replica, Packet::Restores(vec![restore])),
+        ("removed", replica, Packet::Removed { to, members: 3, kept: 7, changes: 2 }),
+        ("group-request", replica, Packet::GroupRequest(GroupRequest::Submit(command))),
+        ("repair-request", replica, Packet::GroupRequest(GroupRequest::Repair(repair))),
+        ("group-reply", replica, Packet::GroupReply(GroupReply::Submitted)),
+        ("gossip-group", replica, message(Message::Gossip(Gossip { group, ..gossip(1, false) }))),
+        ("rejected", replica, rejected),
+    ]
+}
+
+fn value_report(ts: &Timestamp) -> ValueReport {
+    let digest = ValueDigest::of(&Store::default(), ts).unwrap().ok_or(NoDigest::OptedOut);
+    ValueReport { types: Schema::of::<Store>().types(), value_ts: ts.clone(), digest }
+}
+
+fn update(number: u64) -> Update<Store> {
+    let serial = Serial { incarnation: 1, number };
+    let id = RequestId { front_end: ClientId(77), serial };
+    let op = StoreOp::Put { key: "door".into(), value: "open".repeat(number as usize % 9) };
+    Update {
+        id,
+        period: 0,
+        acknowledged: serial,
+        prev: Timestamp::from_iter([0, 600, 1]),
+        op,
+        time_ms: 0,
+    }
+}
+
+pub fn gossip(records: u64, with_table: bool) -> Gossip<Store> {
+    let ts = Timestamp::from_iter([records, 700, 2]);
+    let record = |seq| {
+        let update = update(seq);
+        let origin = ReplicaId(0);
+        Arc::new(LogRecord::new(origin, update.prev.with(origin, seq), update))
+    };
+    let table = if with_table { vec![ts.clone(); 3] } else { Vec::new() };
+    Gossip {
+        log: (1..=records).map(record).collect(),
+        ts,
+        complete: true,
+        asks: true,
+        table,
+        group: Default::default(),
+    }
+}
+
+fn status(ts: &Timestamp) -> Status {
+    Status {
+        leads: false,
+        replica_ts: ts.clone(),
+        value_ts: ts.clone(),
+        discarded: ts.clone(),
+        log: 1,
+        pending: 300,
+        waiting: 70_000,
+        dedup_entries: 1 << 33,
+        dropped: u64::MAX,
+        other_versions: 0,
+        durability: DurabilityLevel::Fsync,
+        ack_replicas: 2,
+        full: true,
+        log_full: true,
+        was_full: true,
+        recovering: true,
+        updates: 1,
+        queries: 2,
+        lag: vec![0, 3],
+        data_problem: None,
+        panic: None,
+        service_version: 2,
+        lost: vec![LostPeer { peer: ReplicaId(2), seconds: 300, link_error: LinkError::Silent }],
+        conflicts: vec![(ReplicaId(2), Conflict::SecondProcess)],
+        links: vec![PeerLink {
+            peer: ReplicaId(2),
+            round_trip_us: 150_000,
+            in_flight_bytes: 1 << 20,
+            loss_permille: 9,
+        }],
+        leader_changes: 3,
+        divergence: Some(Divergence { peers: vec![ReplicaId(1)], is_outvoted: true }),
+    }
+}
+
+/// Returns a report of a peer in which all fields are set.
+fn report(replica_ts: Timestamp, number: u64) -> chinwag_node::wire::PeerReport {
+    let key = chinwag_proto::RecordKey { origin: ReplicaId(1), seq: number };
+    let promises = chinwag_proto::Promises { barrier: number, ..Default::default() };
+    let secret = Some(chinwag_proto::ClusterSecret::new([7; 24]));
+    chinwag_node::wire::PeerReport { replica_ts, digests: vec![(key, number)], promises, secret }
+}

@@ -1,0 +1,87 @@
+//! One check for each decoder of untrusted or stored bytes.
+//!
+//! `crates/fuzz` passes the inputs of libFuzzer to these checks, and `crates/chinwag/tests/corpus.rs` passes their seeds, so
+//! that they stay up to date. A check returns whether the decoder has accepted the input.
+
+pub mod messages;
+mod network;
+mod storage;
+mod text;
+mod values;
+
+use std::{fs, path::Path, sync::LazyLock};
+
+/// A decoder with valid inputs from which a fuzzer starts.
+pub struct Target {
+    /// The name of its program in `crates/fuzz`.
+    pub name: &'static str,
+    /// Panics if the decoder is wrong for this input.
+    pub check: fn(&[u8]) -> bool,
+    pub seeds: fn() -> Vec<Vec<u8>>,
+}
+
+pub const TARGETS: &[Target] = &[
+    Target { name: "message", check: network::message, seeds: network::message_seeds },
+    Target { name: "replica", check: network::replica, seeds: network::replica_seeds },
+    Target { name: "token", check: network::token, seeds: network::token_seeds },
+    Target { name: "journal", check: storage::journal, seeds: storage::journal_seeds },
+    Target { name: "journal_batch", check: storage::batch, seeds: storage::batch_seeds },
+    Target { name: "snapshot", check: storage::snapshot, seeds: storage::snapshot_seeds },
+    Target { name: "backup", check: storage::backup, seeds: storage::backup_seeds },
+    Target { name: "identity", check: storage::identity, seeds: storage::identity_seeds },
+    Target { name: "cbor", check: values::cbor, seeds: values::cbor_seeds },
+    Target { name: "compact", check: values::compact, seeds: values::compact_seeds },
+    Target { name: "json", check: values::json, seeds: values::json_seeds },
+    Target { name: "config", check: text::config, seeds: text::config_seeds },
+    Target { name: "key_ring", check: text::key_ring, seeds: text::key_ring_seeds },
+    Target { name: "api_tokens", check: text::api_tokens, seeds: text::api_token_seeds },
+    Target {
+        name: "idempotency_key",
+        check: text::idempotency_key,
+        seeds: text::idempotency_key_seeds,
+    },
+    Target { name: "import", check: text::import, seeds: text::import_seeds },
+    Target {
+        name: "history",
+        check: text::history,
+        seeds: || files("crates/history/tests/histories"),
+    },
+    Target { name: "scenario", check: text::scenario, seeds: || files("models/scenarios") },
+    Target { name: "plan", check: text::plan, seeds: text::plan_seeds },
+];
+
+/// The root of the repository. This module is compiled in two packages of different depths.
+static ROOT: LazyLock<&Path> = LazyLock::new(|| {
+    let mut ancestors = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    ancestors.find(|path| path.join("tests/corpus").exists()).expect("the corpus exists")
+});
+
+/// Bytes that a decoder may allocate for any input. Serde reserves up to 1 MiB for an announced length.
+const ALLOCATED_ALWAYS: u64 = 4 << 20;
+
+/// Bytes that a decoder may allocate in addition for each byte of its input. The trees of TOML need most.
+const ALLOCATED_PER_BYTE: u64 = 1_000;
+
+/// Runs a decoder, and checks that its memory is in proportion to the input.
+fn bounded<T>(input: &[u8], decode: impl FnOnce() -> T) -> T {
+    within(ALLOCATED_ALWAYS + ALLOCATED_PER_BYTE * input.len() as u64, decode)
+}
+
+/// Runs a decoder, and checks that it never holds more than `bytes_max`.
+fn within<T>(bytes_max: u64, decode: impl FnOnce() -> T) -> T {
+    let mut result = None;
+    let allocated = allocation_counter::measure(|| result = Some(decode())).bytes_max;
+    assert!(
+        allocated <= bytes_max,
+        "{allocated} bytes were allocated, and {bytes_max} are allowed"
+    );
+    result.expect("the decoder has run")
+}
+
+/// Returns the contents of the files in a directory of the repository, in the order of their names.
+fn files(directory: &str) -> Vec<Vec<u8>> {
+    let entries = fs::read_dir(ROOT.join(directory)).unwrap();
+    let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+    paths.sort();
+    paths.iter().map(|path| fs::read(path).unwrap()).collect()
+}

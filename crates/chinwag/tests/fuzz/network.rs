@@ -1,0 +1,171 @@
+//! Bytes from the network: messages and tokens. The library for QUIC has fuzz targets of its own.
+
+use super::{
+    bounded, files,
+    messages::{GROUP, codec, seeds},
+    within,
+};
+use chinwag::{
+    ReplicaId, RequestId, Service, SessionToken,
+    data::Place,
+    services::{BankAccount, BulletinBoard, Counter, OrSet, Store, StoreOp, StoreQuery},
+    subscription::{Position, Since},
+};
+use chinwag_node::{
+    host::{Counters, Host, HostConfig, HostError, Input},
+    session::{ClientSetup, Session},
+    storage::MemoryStorage,
+    wire::Packet,
+};
+use chinwag_proto::{ClientId, Message, ReplicaManager, Sender, Serial, Update};
+use std::{
+    fmt::{Debug, Display},
+    net::SocketAddr,
+    str::FromStr,
+    time::Duration,
+};
+
+/// Bytes that decoding a message may allocate for each of its own bytes. An empty string takes one byte on
+/// the wire and 24 in memory, and a vector of them grows by doubling.
+const ALLOCATED_PER_BYTE: u64 = 80;
+
+/// Bytes that decoding may allocate in addition, for any message.
+const ALLOCATED_ALWAYS: u64 = 256;
+
+/// Separates the messages in an input of [`replica`].
+const SEPARATOR: &[u8] = b"\n--\n";
+
+pub fn message(bytes: &[u8]) -> bool {
+    decodes::<Store>(bytes)
+        | decodes::<Counter>(bytes)
+        | decodes::<OrSet>(bytes)
+        | decodes::<BulletinBoard>(bytes)
+        | decodes::<BankAccount>(bytes)
+}
+
+pub fn message_seeds() -> Vec<Vec<u8>> {
+    seeds()
+        .into_iter()
+        .map(|(_, bytes)| bytes)
+        .chain([long_update()])
+        .chain(files("tests/corpus/message"))
+        .collect()
+}
+
+fn decodes<S: Service>(bytes: &[u8]) -> bool {
+    let bytes_max = ALLOCATED_ALWAYS + ALLOCATED_PER_BYTE * bytes.len() as u64;
+    let Ok((sender, packet)) = within(bytes_max, || codec().decode::<S>(bytes)) else {
+        return false;
+    };
+    // No program writes a packet of another version, so the check cannot write it again.
+    if !matches!(packet, Packet::OtherVersion { .. }) {
+        let written = codec().encode(sender, &packet).expect("a decoded packet can be encoded");
+        assert_eq!(codec().decode::<S>(&written), Ok((sender, packet)));
+    }
+    true
+}
+
+fn long_update() -> Vec<u8> {
+    let id = RequestId { front_end: ClientId(7), serial: Serial::default() };
+    let op = StoreOp::Put { key: "door".into(), value: "open".repeat(400) };
+    let update = Update::<Store> {
+        id,
+        period: 0,
+        acknowledged: id.serial,
+        prev: GROUP.zero(),
+        op,
+        time_ms: 0,
+    };
+    let packet = Packet::Message(Message::Update(update));
+    codec().encode(Sender::FrontEnd(id.front_end), &packet).unwrap()
+}
+
+/// A replica receives several messages. Returns whether it has
+/// accepted an update.
+pub fn replica(mut input: &[u8]) -> bool {
+    let config = HostConfig::without_handshake(ReplicaManager::new(ReplicaId(0), GROUP), codec());
+    let storage = MemoryStorage::default();
+    let mut now = Duration::ZERO;
+    let mut host = Host::<Store, _, _>::open(config, storage, Counters::default(), now).unwrap();
+    for peer in GROUP.members() {
+        host.set_peer(peer, address(peer.0));
+    }
+    while !input.is_empty() {
+        let end = input.windows(SEPARATOR.len()).position(|bytes| bytes == SEPARATOR);
+        let (bytes, rest) = input.split_at(end.unwrap_or(input.len()));
+        input = rest.get(SEPARATOR.len()..).unwrap_or_default();
+        now += Duration::from_millis(60);
+        for input in [Input::Message { from: address(1).into(), bytes }, Input::Tick] {
+            let output = match host.handle(now, input) {
+                Ok(output) => output,
+                // A peer can report updates or votes that this replica has lost, or its removal.
+                Err(
+                    HostError::StateLost { .. }
+                    | HostError::VotesLost { .. }
+                    | HostError::NumbersReused { .. }
+                    | HostError::Superseded { .. }
+                    | HostError::Removed { .. },
+                ) => return false,
+                Err(error) => panic!("a message stops the replica: {error}"),
+            };
+            for (_, bytes) in output.messages {
+                codec().decode::<Store>(&bytes).expect("the replica sends valid messages");
+            }
+        }
+    }
+    host.state().replica.replica_ts().weight() > 0
+}
+
+pub fn replica_seeds() -> Vec<Vec<u8>> {
+    let mut seeds = message_seeds();
+    seeds.push(seeds.join(SEPARATOR));
+    seeds
+}
+
+/// Texts that clients of the HTTP API send back: session tokens, positions, and identifiers.
+pub fn token(bytes: &[u8]) -> bool {
+    let Ok(text) = str::from_utf8(bytes) else { return false };
+    let mut session = session();
+    let merged = parse::<SessionToken>(text).is_some_and(|token| {
+        let is_merged = bounded(bytes, || session.merge_token(&token)).is_ok();
+        assert!(self::session().merge_token(&session.token()).is_ok(), "its own token is rejected");
+        is_merged
+    });
+    let subscribed = parse::<Position>(text).is_some_and(|position| {
+        let query = StoreQuery::Get("door".into());
+        bounded(bytes, || session.subscribe(&query, Since::Position(position))).is_ok()
+    });
+    merged | subscribed | parse::<RequestId>(text).is_some() | parse::<Place>(text).is_some()
+}
+
+pub fn token_seeds() -> Vec<Vec<u8>> {
+    let token = session().token();
+    let id = RequestId { front_end: ClientId(7), serial: Serial { incarnation: 1, number: 3 } };
+    let place = Place::between(None, None, id);
+    let texts =
+        [token.to_string(), format!("{token}-{:048}", 0), id.to_string(), place.to_string()];
+    texts.map(String::into_bytes).into()
+}
+
+fn parse<T: Debug + Display + FromStr + PartialEq>(text: &str) -> Option<T> {
+    let value: T = bounded(text.as_bytes(), || text.parse().ok())?;
+    assert_eq!(value.to_string().parse().ok().as_ref(), Some(&value));
+    Some(value)
+}
+
+fn session() -> Session<Store> {
+    let setup = ClientSetup {
+        front_end: ClientId(7),
+        incarnation: 0,
+        codec: codec(),
+        replicas: GROUP.members().map(|id| Some(address(id.0))).collect(),
+        retry_after: Duration::from_secs(1),
+        give_up_after: Duration::from_secs(1),
+        sending: Default::default(),
+    };
+    Session::new(setup, GROUP.zero())
+}
+
+fn address(number: u16) -> SocketAddr {
+    ([127, 0, 0, 1], 1_000 + number).into()
+}

@@ -1,0 +1,131 @@
+//! Text files that operators and the users of the tools supply.
+
+use super::bounded;
+use chinwag::{Config, ImportProblem, RequestId, Service, services::Store};
+use chinwag_history::formats::{self, Format};
+use chinwag_models::scenario::{Command, Script};
+use chinwag_node::{
+    pool::parse_idempotency_key,
+    wire::{ClusterId, Codec},
+};
+use chinwag_proto::Membership;
+use chinwag_runtime::{
+    client::import::{Import, Step},
+    http::Tokens,
+    net::{KeyRing, KeyUse},
+};
+use chinwag_simulator::{Plan, generate};
+use std::{fs, path::Path};
+use tempfile::NamedTempFile;
+
+pub fn config(bytes: &[u8]) -> bool {
+    let parse = |text: &str| Config::parse(Path::new("rm0.toml"), text).map_err(|e| e.to_string());
+    let Some(config) = decode(bytes, |text| parse(text).ok()) else { return false };
+    assert_eq!(config.codec().membership, config.membership());
+    assert_eq!(parse(&toml::to_string(&config).unwrap()), Ok(config));
+    true
+}
+
+pub fn config_seeds() -> Vec<Vec<u8>> {
+    let text = "cluster = 'c'\nservice = 'kv'\nreplicas = ['127.0.0.1:1', '[::1]:2', 'rm2:3']\n\
+        value_bytes_max = 20000\nkey_file = 'ring'\n\
+        [replica]\nid = 0\ndata_dir = 'rm0'\nhttp_listen = '9100'\ngossip_interval_ms = 100\n\
+        durability = { level = 'fsync', ack_replicas = 1 }\n\
+        [client]\nretry_after_ms = 200\nhedge = 'queries'\nquery_copies = 1\n";
+    vec![text.into()]
+}
+
+pub fn key_ring(bytes: &[u8]) -> bool {
+    let file = NamedTempFile::new().unwrap();
+    fs::write(&file, bytes).unwrap();
+    let Ok(ring) = bounded(bytes, || KeyRing::read(file.path())) else { return false };
+    ring.write(file.path()).unwrap();
+    assert_eq!(KeyRing::read(file.path()).unwrap(), ring);
+    true
+}
+
+pub fn key_ring_seeds() -> Vec<Vec<u8>> {
+    let mut ring = KeyRing::default();
+    ring.add(KeyUse::Peer).and_then(|_| ring.add(KeyUse::Client)).unwrap();
+    let named = ring.issue("ann").unwrap();
+    let file = NamedTempFile::new().unwrap();
+    let written = |ring: KeyRing| ring.write(file.path()).map(|()| fs::read(&file).unwrap());
+    [ring, named].map(|ring| written(ring).unwrap()).into()
+}
+
+pub fn api_tokens(bytes: &[u8]) -> bool {
+    decode(bytes, |text| Tokens::parse(text).ok()).is_some()
+}
+
+pub fn api_token_seeds() -> Vec<Vec<u8>> {
+    vec![
+        "[[tokens]]\nname = 'ann'\ntoken = 'not-a-secret-at-all'\nread = ['']\nwrite = ['a/']\n"
+            .into(),
+    ]
+}
+
+pub fn idempotency_key(bytes: &[u8]) -> bool {
+    let Some(key) = decode(bytes, |text| parse_idempotency_key(text, "ann", &1, None).ok()) else {
+        return false;
+    };
+    assert!(key.name.starts_with("ann\n") && key.number <= RequestId::KEY_NUMBER_MAX);
+    true
+}
+
+pub fn idempotency_key_seeds() -> Vec<Vec<u8>> {
+    vec!["order-7".into(), "till;n=12".into()]
+}
+
+/// An import sends only valid updates.
+pub fn import(bytes: &[u8]) -> bool {
+    let mut import = Import::<ImportProblem>::new(Codec::new(ClusterId(7), Membership::of(1)), 1);
+    let mut rest = bytes;
+    bounded(bytes, || {
+        loop {
+            match import.step(|_| Ok(())) {
+                Step::Read => rest = &rest[import.on_input(Ok(rest))..],
+                Step::Send { op, .. } => Store::validate(&op).unwrap(),
+                Step::Done { .. } => return true,
+                Step::Failed { .. } => return false,
+            }
+        }
+    })
+}
+
+pub fn import_seeds() -> Vec<Vec<u8>> {
+    let lines = r#"{"key":"a","values":[{"text":"x"},{"bytes":"AP8="}],"ttl_ms":"9"}
+        {"key":"b","values":[{"set":["x"]},{"map":{"f":"1"}},{"counter":"-7"}]}
+        {"key":"b","values":[{"list":["x"]}],"continued":true}"#;
+    vec![lines.into()]
+}
+
+/// Reads the input in every format.
+pub fn history(bytes: &[u8]) -> bool {
+    decode(bytes, Format::guess);
+    let read = |format| decode(bytes, |text| formats::read(text, format, None).ok()).is_some();
+    Format::ALL.map(|(_, format)| read(format)).contains(&true)
+}
+
+pub fn scenario(bytes: &[u8]) -> bool {
+    let Some(script) = decode(bytes, |text| Script::read(text).ok()) else { return false };
+    let written = script.write();
+    assert_eq!(Script::read(&written).map(|script| script.write()), Ok(written));
+    for (_, line) in script.blocks.iter().flat_map(|block| &block.lines) {
+        decode(line.as_bytes(), |line| Command::read(line).ok());
+    }
+    true
+}
+
+pub fn plan(bytes: &[u8]) -> bool {
+    let Some(plan) = decode(bytes, |text| Plan::parse(text).ok()) else { return false };
+    assert_eq!(Plan::parse(&plan.to_string()), Ok(plan));
+    true
+}
+
+pub fn plan_seeds() -> Vec<Vec<u8>> {
+    (0..8).map(|seed| generate::plan(seed, false).to_string().into_bytes()).collect()
+}
+
+fn decode<T>(bytes: &[u8], parse: impl FnOnce(&str) -> Option<T>) -> Option<T> {
+    bounded(bytes, || parse(str::from_utf8(bytes).ok()?))
+}

@@ -1,0 +1,326 @@
+//! Storage: acknowledged data survives power loss, and damaged data is detected.
+
+use crate::common::hosts::{self, address};
+use chinwag::{ReplicaId, RequestId, Timestamp, services::Counter};
+use chinwag_node::{
+    host::{Counters, Host, HostError, Input},
+    storage::{
+        Checkpoint, Disk, FaultyDisk, FileStorage, Identity, MemoryStorage, Saved, Storage,
+        StorageError,
+    },
+    wire::ClusterId,
+};
+use chinwag_proto::{ClientId, Membership, Rows, Serial};
+use chinwag_runtime::files::DirectoryStorage;
+use std::{fs, io, path::Path, sync::Arc, time::Duration};
+
+mod copies;
+
+const HEADER: usize = 36;
+
+/// Bytes of a frame that are not its batch.
+const OVERHEAD: usize = 24;
+
+/// The offset of the first batch in a file of the journal.
+const FIRST: usize = HEADER;
+
+pub fn identity() -> Identity {
+    let cluster = "test".into();
+    let service = "counter".into();
+    let membership = Membership::of(2);
+    Identity {
+        cluster,
+        service,
+        cluster_id: ClusterId(7),
+        membership,
+        replica: ReplicaId(1),
+        types: Default::default(),
+    }
+}
+
+fn open(directory: &Path) -> Result<(DirectoryStorage, Saved), StorageError> {
+    let mut storage = chinwag_runtime::files::open_storage(directory, &identity(), false)?;
+    let saved = storage.load()?;
+    Ok((storage, saved))
+}
+
+/// Creates a directory with these batches. Also returns the end of each frame in the journal.
+fn directory_with(batches: &[&[u8]]) -> (tempfile::TempDir, Vec<usize>) {
+    let directory = tempfile::tempdir().unwrap();
+    let storage =
+        chinwag_runtime::files::open_storage(directory.path(), &identity(), true).unwrap();
+    let mut storage = storage.with_extent(4_096);
+    storage.load().unwrap();
+    let mut end = FIRST;
+    let append = |batch: &&[u8]| {
+        storage.append(batch).unwrap();
+        storage.sync().unwrap();
+        end += OVERHEAD + batch.len();
+        end
+    };
+    let ends = batches.iter().map(append).collect();
+    (directory, ends)
+}
+
+#[test]
+fn torn_write_loses_only_the_last_batch() {
+    let batches: [&[u8]; 3] = [b"one", b"two", b"a third batch"];
+    let (directory, ends) = directory_with(&batches);
+    let journal = directory.path().join("journal.1");
+    let whole = fs::read(&journal).unwrap();
+
+    for length in ends[1]..ends[2] {
+        fs::write(&journal, [&whole[..length], &vec![0; whole.len() - length]].concat()).unwrap();
+        let (mut storage, saved) = open(directory.path()).unwrap();
+        assert_eq!(saved.batches, batches[..2], "cut at {length}");
+        let torn = whole[..length].iter().rposition(|byte| *byte != 0).unwrap() + 1;
+        assert_eq!(saved.torn_bytes as usize, torn.saturating_sub(ends[1]));
+
+        storage.append(b"later").unwrap();
+        storage.sync().unwrap();
+        drop(storage);
+        let (_, saved) = open(directory.path()).unwrap();
+        assert_eq!(saved.batches, [batches[0], batches[1], b"later"], "cut at {length}");
+    }
+}
+
+#[test]
+fn journal_that_is_cut_off_is_refused() {
+    let (directory, ends) = directory_with(&[b"one", b"a batch that is longer than its frame"]);
+    let journal = directory.path().join("journal.1");
+    let whole = fs::read(&journal).unwrap();
+
+    for length in FIRST..ends[1] + OVERHEAD {
+        fs::write(&journal, &whole[..length]).unwrap();
+
+        let why = open(directory.path()).map(drop).unwrap_err().to_string();
+
+        assert!(why.contains("journal.1") && why.contains("cut off"), "{length}: {why}");
+    }
+}
+
+#[test]
+fn unwritten_sectors_lose_the_last_batch() {
+    let batches: [&[u8]; 3] = [b"one", b"two", &[7; 2_000]];
+    let (directory, ends) = directory_with(&batches);
+    let journal = directory.path().join("journal.1");
+    let whole = fs::read(&journal).unwrap();
+
+    for hole in (ends[1]..ends[2]).step_by(512) {
+        let mut torn = whole.clone();
+        torn[hole..(hole + 512).min(ends[2])].fill(0);
+        fs::write(&journal, torn).unwrap();
+        let (_, saved) = open(directory.path()).unwrap();
+        assert_eq!(saved.batches, batches[..2], "hole at {hole}");
+    }
+}
+
+#[test]
+fn flipped_bit_is_reported_with_its_offset() {
+    let (directory, ends) = directory_with(&[b"one", b"two", b"three"]);
+    let journal = directory.path().join("journal.1");
+    let whole = fs::read(&journal).unwrap();
+
+    for bit in 0..ends[1] * 8 {
+        let mut damaged = whole.clone();
+        damaged[bit / 8] ^= 1 << (bit % 8);
+        fs::write(&journal, damaged).unwrap();
+        let start = match bit / 8 {
+            at if at < HEADER => 0,
+            at if at < ends[0] => FIRST,
+            _ => ends[0],
+        };
+        match open(directory.path()) {
+            Err(StorageError::Corrupt { path, offset, .. }) => {
+                assert_eq!((path, offset), (journal.clone(), start as u64), "bit {bit}");
+            }
+            other => panic!("bit {bit} was believed: {other:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_batch_that_is_missing_is_noticed() {
+    let (directory, ends) = directory_with(&[b"one", b"two", b"three"]);
+    let journal = directory.path().join("journal.1");
+    let whole = fs::read(&journal).unwrap();
+
+    fs::write(&journal, [&whole[..ends[0]], &whole[ends[1]..]].concat()).unwrap();
+    assert!(matches!(open(directory.path()), Err(StorageError::Corrupt { offset, .. })
+        if offset == ends[0] as u64));
+    fs::write(&journal, [&whole[..FIRST], &whole[ends[0]..]].concat()).unwrap();
+    assert!(matches!(open(directory.path()), Err(StorageError::Corrupt { .. })));
+}
+
+#[test]
+fn directory_admits_one_process_of_its_owner() {
+    let (directory, _) = directory_with(&[b"one"]);
+    let path = directory.path();
+    let open =
+        |identity: &Identity, init| chinwag_runtime::files::open_storage(path, identity, init);
+    let other = Identity { replica: ReplicaId(2), ..identity() };
+
+    let serving = open(&identity(), false).unwrap();
+    assert!(matches!(open(&identity(), false), Err(StorageError::Locked { .. })));
+    drop(serving);
+    assert!(matches!(open(&other, false), Err(StorageError::Foreign { .. })));
+    assert!(matches!(open(&identity(), true), Err(StorageError::Initialised { .. })));
+    assert!(open(&identity(), false).is_ok());
+}
+
+#[test]
+fn empty_directory_is_created_only_on_request() {
+    let directory = tempfile::tempdir().unwrap();
+    let missing = directory.path().join("missing");
+
+    for path in [directory.path(), &missing] {
+        let refused = chinwag_runtime::files::open_storage(path, &identity(), false);
+        assert!(matches!(refused, Err(StorageError::Uninitialised { .. })));
+        assert!(chinwag_runtime::files::open_storage(path, &identity(), true).is_ok());
+    }
+}
+
+#[test]
+fn lost_identity_file_is_no_first_start() {
+    let (directory, _) = directory_with(&[b"one"]);
+    fs::remove_file(directory.path().join("identity")).unwrap();
+    for init in [false, true] {
+        assert!(chinwag_runtime::files::open_storage(directory.path(), &identity(), init).is_err());
+    }
+}
+
+/// After a change here, the directory needs a new version number.
+#[test]
+fn format_of_version_7_is_unchanged() {
+    let mut disk = FaultyDisk::default();
+    let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
+    storage.load().unwrap();
+    storage.append(b"batch").unwrap();
+    let journal = disk.read("journal.1").unwrap().unwrap();
+    let hex: String = journal[..FIRST + OVERHEAD + 5].iter().map(|b| format!("{b:02x}")).collect();
+    assert_eq!(
+        hex,
+        "43574a0a070001000700000000000000090000000000000000000000000000008cfc7353\
+         05000000010000000000000000000000c2aaf8d96261746368c67e8c87"
+    );
+    assert!(journal[FIRST + OVERHEAD + 5..].iter().all(|byte| *byte == 0));
+}
+
+/// This happens when an operator goes back to an earlier version of the program.
+#[test]
+fn directory_of_a_later_version_is_rejected_unchanged() {
+    let (directory, _) = directory_with(&[b"one"]);
+    let identity = directory.path().join("identity");
+    let later = fs::read_to_string(&identity).unwrap().replace("format = 8", "format = 9");
+    fs::write(&identity, &later).unwrap();
+    let journal = fs::read(directory.path().join("journal.1")).unwrap();
+
+    let refused = open(directory.path()).unwrap_err().to_string();
+    let both =
+        "written in format 9, and this program reads format 8 only. Use the program that wrote";
+    assert!(refused.contains("identity") && refused.contains(both), "{refused}");
+    assert_eq!(fs::read_to_string(&identity).unwrap(), later);
+    assert_eq!(fs::read(directory.path().join("journal.1")).unwrap(), journal);
+}
+
+// ---- storage with a host ----
+
+const GROUP: Membership = Membership::of(3);
+
+fn open_host<D: Storage>(id: u16, storage: D) -> Host<Counter, D, Counters> {
+    let mut host = hosts::open(hosts::config(id, GROUP), storage, Duration::ZERO);
+    let asks_its_peers = host.commit(Duration::ZERO).unwrap();
+    assert_eq!(asks_its_peers.messages.len(), 2);
+    host
+}
+
+fn update(number: u64, prev: Timestamp, amount: i64) -> Vec<u8> {
+    update_of(ClientId(number % 3), number, prev, amount)
+}
+
+fn update_of(front_end: ClientId, number: u64, prev: Timestamp, amount: i64) -> Vec<u8> {
+    let id = RequestId { front_end, serial: Serial { incarnation: 0, number } };
+    hosts::update(GROUP, id, prev, amount)
+}
+
+/// A disk whose syncs fail after some time.
+#[derive(Debug)]
+struct Failing(u32);
+
+impl Storage for Failing {
+    fn load(&mut self) -> Result<Saved, StorageError> {
+        Ok(Saved::default())
+    }
+
+    fn reserve(&mut self, _: usize) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn append(&mut self, _: &[u8]) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), StorageError> {
+        let error = || io::Error::from(io::ErrorKind::StorageFull);
+        self.0 = self.0.checked_sub(1).ok_or_else(|| StorageError::Io {
+            doing: "sync it",
+            path: "disk".into(),
+            error: error(),
+        })?;
+        Ok(())
+    }
+
+    fn begin_checkpoint(&mut self, _: Checkpoint) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn finish_checkpoint(&mut self, _: bool) -> Result<Option<Arc<dyn Rows>>, StorageError> {
+        Ok(None)
+    }
+}
+
+#[test]
+fn only_durable_updates_are_acknowledged() {
+    let mut host = open_host(0, Failing(1));
+    let mut send = |number| {
+        let bytes = update(number, GROUP.zero(), 1);
+        host.handle(Duration::ZERO, Input::Message { from: address(9).into(), bytes: &bytes })
+    };
+
+    assert_eq!(send(1).unwrap().messages.len(), 1);
+    assert!(matches!(send(2), Err(HostError::Storage(StorageError::Io { .. }))));
+}
+
+#[test]
+fn replies_wait_for_the_common_append() {
+    let mut host = open_host(0, MemoryStorage::default());
+    for number in 1..=5 {
+        let bytes = update(number, GROUP.zero(), 1);
+        host.handle_input(
+            Duration::ZERO,
+            Input::Message { from: address(9).into(), bytes: &bytes },
+        )
+        .unwrap();
+    }
+
+    let output = host.commit(Duration::ZERO).unwrap();
+
+    assert_eq!(output.messages.len(), 5);
+    assert_eq!(host.into_storage().load().unwrap().batches.len(), 1);
+}
+
+/// The system provides no memory for zeros that nobody touches.
+#[test]
+fn frame_of_four_gibibytes_is_refused_without_loss() {
+    let mut disk = FaultyDisk::default();
+    let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
+    storage.load().unwrap();
+    storage.append(b"before").unwrap();
+    let huge = vec![0; chinwag_node::storage::FRAME_BYTES_MAX + 1];
+
+    assert!(matches!(storage.append(&huge), Err(StorageError::TooLarge { .. })));
+
+    storage.append(b"after").unwrap();
+    let saved = FileStorage::on(&mut disk, &identity(), None).unwrap().load().unwrap();
+    assert_eq!(saved.batches, [&b"before"[..], b"after"]);
+}

@@ -1,0 +1,21 @@
+//! Tests of the library in one process, with files and sockets. They start no other processes.
+
+mod common;
+
+mod async_client;
+mod cluster;
+mod conversions;
+mod corpus;
+mod data_types;
+mod disk;
+mod durability;
+mod embedded;
+mod encoding;
+mod engine;
+mod fuzz;
+mod journal;
+mod migration;
+mod mistakes;
+mod panics;
+mod polls;
+mod store;

@@ -1,0 +1,375 @@
+//! Types that change while their data is on disk. Each change works, or the program rejects it before it
+//! modifies any data.
+
+use chinwag::{AppliedUpdate, ClientError, Config, MigrateFrom, ReplicaId, RequestId, Service};
+use chinwag_node::{
+    config::ReplicaConfig,
+    host::{Host, HostConfig, HostError, Input},
+    session::{ClientSetup, Operation, Session},
+    storage::{Backup, StorageError, no_progress},
+    wire::{DecodeError, LinkError, Packet},
+};
+use chinwag_proto::{
+    ClientId, Membership, Message, Migrations, Refusal, Sender, Serial, ServiceTypes, Update,
+};
+use chinwag_runtime::{
+    files::{DirectoryStorage, inspect},
+    server::migration,
+};
+use serde::{Deserialize, Serialize};
+use std::{net::SocketAddr, path::Path, time::Duration};
+
+mod tables;
+
+/// Defines a service whose value is the list of its operations.
+macro_rules! service {
+    ($module:ident $version:literal { $($variant:tt)* } $($field:ident)? => $($migrations:tt)*) => {
+        mod $module {
+            use super::*;
+
+            #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+            pub enum Op { $($variant)* }
+
+            #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+            pub struct List {
+                pub ops: Vec<Op>,
+                $(pub $field: bool,)?
+            }
+
+            impl Service for List {
+                const NAME: &'static str = "list";
+                const VERSION: u32 = $version;
+                type Op = Op;
+                type Query = ();
+                type Answer = String;
+
+                fn apply(&mut self, update: AppliedUpdate<'_, Op>) {
+                    self.ops.push(update.op.clone());
+                }
+
+                fn answer(&self, (): &()) -> String {
+                    format!("{:?}", self.ops)
+                }
+
+                fn refusal(op: &Op) -> Option<String> {
+                    matches!(op, Op::Check(0)).then(|| "there is no item 0".into())
+                }
+
+                fn is_decision(_: &Op) -> bool {
+                    false
+                }
+
+                fn migrations() -> Migrations<Self> {
+                    $($migrations)*
+                }
+            }
+        }
+    };
+}
+
+service!(first 1 { Add(String), Check(u8) } => Migrations::none());
+service!(variant_in_the_middle 1 { Add(String), Rename(u8), Check(u8) } => Migrations::none());
+service!(variants_sorted 1 { Check(u8), Add(String) } => Migrations::none());
+service!(field_in_an_operation 1 { Add(String, Option<u8>), Check(u8) } => Migrations::none());
+service!(field_in_the_value 1 { Add(String), Check(u8) } shown => Migrations::none());
+service!(variant_at_the_end 1 { Add(String), Check(u8), Remove(u8) } => Migrations::none());
+service!(without_migration 2 { Add(String), Check(u8) } => Migrations::none());
+service!(second 2 { Rename(u8), Check(u16), Add(String) } shown => chinwag::migrations_from::<first::List, _>());
+service!(third 3 { Put(String), Check(u16) } => chinwag::migrations_from::<second::List, _>());
+
+impl MigrateFrom<first::List> for second::List {
+    fn migrate_value(old: first::List) -> Self {
+        Self { ops: old.ops.into_iter().map(Self::migrate_op).collect(), shown: true }
+    }
+
+    fn migrate_op(old: first::Op) -> second::Op {
+        match old {
+            first::Op::Add(text) => second::Op::Add(text),
+            first::Op::Check(item) => second::Op::Check(item.into()),
+        }
+    }
+}
+
+impl MigrateFrom<second::List> for third::List {
+    fn migrate_value(old: second::List) -> Self {
+        Self { ops: old.ops.into_iter().map(Self::migrate_op).collect() }
+    }
+
+    fn migrate_op(old: second::Op) -> third::Op {
+        match old {
+            second::Op::Add(text) => third::Op::Put(text),
+            second::Op::Check(item) => third::Op::Check(item),
+            second::Op::Rename(item) => third::Op::Check(item.into()),
+        }
+    }
+}
+
+fn config(directory: &Path) -> Config {
+    let text = "cluster = 'c'\nservice = 'list'\nreplicas = ['127.0.0.1:9']";
+    let mut config: Config = toml::from_str(text).unwrap();
+    config.replica = Some(ReplicaConfig::new(0, directory.into()));
+    config
+}
+
+fn open<S: Service>(directory: &Path, init: bool) -> Result<Host<S, DirectoryStorage>, HostError> {
+    let config = config(directory);
+    migration::migrate::<S>(&config)?;
+    let storage =
+        chinwag_runtime::files::open_storage(directory, &config.identity::<S>(ReplicaId(0)), init)?;
+    let host = HostConfig::without_handshake(
+        chinwag_node::host::replica_manager(&config, config.replica.as_ref().unwrap()),
+        config.codec(),
+    );
+    Host::open(host, storage, (), Duration::ZERO)
+}
+
+fn send<S: Service>(host: &mut Host<S, DirectoryStorage>, number: u64, op: S::Op) {
+    let front_end = ClientId(5);
+    let serial = Serial { incarnation: 0, number };
+    let id = RequestId { front_end, serial };
+    let update = Update::<S> {
+        id,
+        period: 0,
+        acknowledged: serial,
+        prev: Membership::of(1).zero(),
+        op,
+        time_ms: 0,
+    };
+    let packet = Packet::Message(Message::Update(update));
+    let bytes = config(Path::new("")).codec().encode(Sender::FrontEnd(front_end), &packet).unwrap();
+    let from = SocketAddr::from(([127, 0, 0, 1], 9));
+    host.handle(Duration::ZERO, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
+}
+
+/// Creates a directory with one operation in the journal and, if requested, one in a checkpoint.
+fn written(checkpoint: bool) -> tempfile::TempDir {
+    let directory = tempfile::tempdir().unwrap();
+    let mut host = open::<first::List>(directory.path(), true).unwrap();
+    for (number, op) in [first::Op::Add("milk".into()), first::Op::Check(7)].into_iter().enumerate()
+    {
+        send(&mut host, number as u64, op);
+        if checkpoint && number == 0 {
+            host.checkpoint().unwrap();
+        }
+    }
+    directory
+}
+
+fn refused<S: Service>(directory: &Path) -> String {
+    let error = open::<S>(directory, false).map(|_| ()).expect_err("the data have other types");
+    assert!(matches!(error, HostError::Storage(StorageError::Types { .. })), "{error}");
+    error.to_string()
+}
+
+#[test]
+fn unversioned_type_change_is_refused_without_data_loss() {
+    for checkpoint in [false, true] {
+        let directory = written(checkpoint);
+        let path = directory.path();
+        let all = [
+            refused::<variant_in_the_middle::List>(path),
+            refused::<variants_sorted::List>(path),
+            refused::<field_in_an_operation::List>(path),
+            refused::<field_in_the_value::List>(path),
+            refused::<variant_at_the_end::List>(path),
+        ];
+        for why in all {
+            assert!(
+                why.contains("written by list 1") && why.contains("Increase `Service::VERSION`"),
+                "{why}"
+            );
+        }
+        let host = open::<first::List>(path, false).unwrap();
+        assert_eq!(host.state().replica.value().ops.len(), 2);
+    }
+}
+
+#[test]
+fn every_reader_of_stored_data_names_the_change() {
+    type Changed = variant_in_the_middle::List;
+    let directory = written(true);
+    let path = directory.path();
+    let found = inspect(path).unwrap();
+    let replica = found.replica::<first::List>(&no_progress()).unwrap();
+    let file = crate::common::hosts::backup_of(replica, found.identity.clone());
+    drop(found);
+    let backup = Backup::parse(path, &file).unwrap();
+
+    let errors = [
+        refused::<Changed>(path),
+        backup.replica::<Changed>().unwrap_err().to_string(),
+        inspect(path).unwrap().replica::<Changed>(&no_progress()).unwrap_err().to_string(),
+    ];
+
+    let change = "`value.ops.item` was `enum Add, Check`, and is now `enum Add, Rename, Check`";
+    assert!(errors.iter().all(|why| why.contains(change)), "{errors:#?}");
+    assert_eq!(backup.replica::<third::List>().unwrap().value().ops.len(), 2);
+}
+
+#[test]
+fn interrupted_migration_is_repeated() {
+    let directory = written(true);
+    let link_error = directory.path().join("identity.next.new");
+    std::fs::create_dir(&link_error).unwrap();
+    assert!(open::<second::List>(directory.path(), false).is_err());
+    std::fs::remove_dir(link_error).unwrap();
+
+    let host = open::<second::List>(directory.path(), false).unwrap();
+
+    assert_eq!(
+        host.state().replica.value().ops,
+        [second::Op::Add("milk".into()), second::Op::Check(7)]
+    );
+}
+
+#[test]
+fn earlier_version_with_other_types_is_refused() {
+    let plain = config(Path::new("unused")).codec();
+    let id = crate::common::hosts::request(1);
+    let op = variants_sorted::Op::Check(7);
+    let update = Update::<variants_sorted::List> {
+        period: 0,
+        time_ms: 0,
+        id,
+        acknowledged: id.serial,
+        prev: Membership::of(1).zero(),
+        op,
+    };
+    let bytes = plain
+        .of_service::<variants_sorted::List>()
+        .encode(Sender::FrontEnd(id.front_end), &Packet::Message(Message::Update(update)));
+
+    let (_, read) = plain.decode::<second::List>(&bytes.unwrap()).unwrap();
+
+    assert!(matches!(read, Packet::OtherVersion { .. }), "{read:?}");
+}
+
+#[test]
+fn older_data_migrate_once_and_newer_are_refused() {
+    for checkpoint in [false, true] {
+        let directory = written(checkpoint);
+        let path = directory.path();
+        let why = refused::<without_migration::List>(path);
+        assert!(why.contains("this is list 2, which cannot read them"), "{why}");
+
+        let host = open::<second::List>(path, false).unwrap();
+        let expected = [second::Op::Add("milk".into()), second::Op::Check(7)];
+        assert_eq!(host.state().replica.value().ops, expected);
+        drop(host);
+        let why = refused::<first::List>(path);
+        assert!(
+            why.contains("written by list 2, and this is list 1. Use the newer program"),
+            "{why}"
+        );
+        let host = open::<third::List>(path, false).unwrap();
+        assert_eq!(host.state().replica.value().ops[0], third::Op::Put("milk".into()));
+
+        // The data is two versions old.
+        let directory = written(checkpoint);
+        let host = open::<third::List>(directory.path(), false).unwrap();
+        assert_eq!(host.state().replica.value().ops.len(), 2);
+    }
+}
+
+#[test]
+fn updates_of_other_versions_are_converted_or_rejected() {
+    let directory = tempfile::tempdir().unwrap();
+    let codec = config(directory.path()).codec();
+    let front_end = ClientId(5);
+    let serial = Serial::default();
+    let id = RequestId { front_end, serial };
+    let prev = Membership::of(1).zero();
+    let old = Update::<first::List> {
+        period: 3,
+        time_ms: 1_000,
+        id,
+        acknowledged: serial,
+        prev: prev.clone(),
+        op: first::Op::Check(7),
+    };
+    let bytes =
+        codec.encode(Sender::FrontEnd(front_end), &Packet::Message(Message::Update(old))).unwrap();
+    let Ok((_, Packet::Message(Message::Update(read)))) = codec.decode::<second::List>(&bytes)
+    else {
+        panic!("it is not read");
+    };
+    assert_eq!(read.op, second::Op::Check(7));
+    let types = ServiceTypes { version: 2, fingerprint: 0 };
+    let new = Update::<second::List> {
+        id,
+        period: 3,
+        time_ms: 1_000,
+        acknowledged: serial,
+        prev,
+        op: second::Op::Check(300),
+    };
+    let bytes =
+        codec.encode(Sender::FrontEnd(front_end), &Packet::Message(Message::Update(new))).unwrap();
+    assert_eq!(codec.decode::<first::List>(&bytes).unwrap().1, Packet::OtherVersion { id, types });
+}
+
+#[test]
+fn changed_types_without_a_new_version_are_rejected() {
+    let directory = tempfile::tempdir().unwrap();
+    let plain = config(directory.path()).codec();
+    let ours = plain.of_service::<first::List>();
+    let theirs = plain.of_service::<field_in_the_value::List>();
+    let types = chinwag::Schema::of::<field_in_the_value::List>().types();
+    let both = [types, chinwag::Schema::of::<first::List>().types()].map(|types| types.to_string());
+
+    let joining =
+        Packet::<field_in_the_value::List>::Heartbeat { replica_ts: Membership::of(1).zero() };
+    let bytes = theirs.encode(Sender::Replica(ReplicaId(0)), &joining).unwrap();
+    assert!(plain.decode::<first::List>(&bytes).is_ok(), "programs without types take part");
+    let Err(DecodeError::Types { theirs: found, ours: own }) = ours.decode::<first::List>(&bytes)
+    else {
+        panic!("it is accepted");
+    };
+    let text = LinkError::OtherTypes { theirs: found, ours: own }.to_string();
+    assert!(both.iter().all(|name| text.contains(name)), "{text}");
+
+    let front_end = ClientId(5);
+    let serial = Serial::default();
+    let id = RequestId { front_end, serial };
+    let prev = Membership::of(1).zero();
+    let query = Packet::Message(Message::<field_in_the_value::List>::Query { id, prev, query: () });
+    let bytes = theirs.encode(Sender::FrontEnd(front_end), &query).unwrap();
+    let read = ours.decode::<first::List>(&bytes).unwrap().1;
+    assert_eq!(read, Packet::OtherVersion { id, types });
+    let reason = Refusal::OtherVersion { client: types, replica: own };
+    let text = ClientError::Refused(reason).to_string();
+    assert!(both.iter().all(|name| text.contains(name)), "{text}");
+}
+
+#[test]
+fn old_client_learns_the_decision_of_a_new_replica() {
+    let config = config(Path::new("unused"));
+    let setup = ClientSetup {
+        front_end: ClientId(5),
+        incarnation: 0,
+        codec: config.codec(),
+        replicas: vec![Some(([127, 0, 0, 1], 9).into())],
+        retry_after: Duration::from_secs(1),
+        give_up_after: Duration::from_secs(1),
+        sending: Default::default(),
+    };
+    let mut session = Session::<first::List>::new(setup, config.membership().zero());
+
+    let outcomes = [0, 1].map(|item| {
+        session.submit(Duration::ZERO, Operation::Update(first::Op::Check(item))).unwrap();
+        let serial = Serial { incarnation: 0, number: session.state().next - 1 };
+        let id = RequestId { front_end: ClientId(5), serial };
+        let decided = Some(second::Op::Check(item.into()));
+        let reply =
+            Message::<second::List>::UpdateReply { id, ts: config.membership().zero(), decided };
+        let sent = config
+            .codec()
+            .for_service_version(1)
+            .encode_message(Sender::Replica(ReplicaId(0)), &reply);
+        session.handle_message(Duration::ZERO, &sent.unwrap());
+        let end = session.poll_completion().expect("the client can read the reply");
+        end.result.map(drop).map_err(|error| error.to_string())
+    });
+
+    assert_eq!(outcomes, [Err("declined, without effect: there is no item 0".into()), Ok(())]);
+}

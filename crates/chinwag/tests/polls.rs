@@ -1,0 +1,144 @@
+//! A host in memory serves the polls of subscribers in other processes.
+
+use crate::common::hosts::{MS, MemoryHost, address, codec, config, open, request, update};
+use chinwag::testing::Cluster;
+use chinwag_node::{
+    host::{HostConfig, Input, POLLS_MAX},
+    storage::{Durability, MemoryStorage},
+    wire::{Notification, NotificationKind, POLL_HELD_FOR, Packet, Poll, Since},
+};
+use chinwag_proto::{Membership, Refusal, Sender, Service, ServiceTypes};
+use chinwag_reflect::erased::{ErasedOp, ErasedQuery, ErasedService, ServiceTable};
+use chinwag_services::Counter;
+use std::{net::SocketAddr, time::Duration};
+
+const GROUP: Membership = Membership::of(1);
+
+fn host(durability: Durability) -> MemoryHost {
+    open(HostConfig { durability, ..config(0, GROUP) }, MemoryStorage::default(), Duration::ZERO)
+}
+
+fn give(host: &mut MemoryHost, bytes: &[u8]) {
+    host.handle_input(MS, Input::Message { from: address(9).into(), bytes }).unwrap();
+}
+
+/// The poll of a client that has seen the empty counter.
+fn poll(client: usize, version: u32) -> Vec<u8> {
+    let id = request(client as u64);
+    let types = ServiceTypes { version, fingerprint: 0 };
+    let poll = Poll { id, types, ts: GROUP.zero(), answer: Some(0), proof: 0, query: Vec::new() };
+    codec(GROUP).encode(Sender::FrontEnd(id.front_end), &Packet::<Counter>::Poll(poll)).unwrap()
+}
+
+/// Returns all replies to polls that are due at this time.
+fn replies(host: &mut MemoryHost, now: Duration) -> Vec<Result<NotificationKind, Refusal>> {
+    let mut all = Vec::new();
+    loop {
+        let output = host.handle(now, Input::Tick).unwrap();
+        for (_, bytes) in output.messages {
+            if let (_, Packet::PollReply { result, .. }) =
+                codec(GROUP).decode::<Counter>(&bytes).unwrap()
+            {
+                let result: Result<Notification<Counter>, (u8, Refusal)> =
+                    postcard::from_bytes(&result).unwrap();
+                all.push(result.map(|news| news.kind).map_err(|(_, reason)| reason));
+            }
+        }
+        if output.wake_at > now {
+            return all;
+        }
+    }
+}
+
+#[test]
+fn each_address_gets_a_share_of_the_polls() {
+    let mut host = host(Durability::Fsync);
+    let mut clients = 0..;
+    let mut held = |count: usize, ip: u8, ports: usize| {
+        for client in clients.by_ref().take(count) {
+            let from = SocketAddr::from(([10, 0, 0, ip], (client % ports) as u16));
+            host.handle_input(
+                MS,
+                Input::Message { from: from.into(), bytes: &poll(client, Counter::VERSION) },
+            )
+            .unwrap();
+        }
+        count
+            - replies(&mut host, MS)
+                .iter()
+                .filter(|reply| **reply == Err(Refusal::Overloaded))
+                .count()
+    };
+
+    let held = [held(POLLS_MAX, 1, 1), held(POLLS_MAX, 1, 60_000), held(10, 2, 1)];
+    give(&mut host, &update(GROUP, request(1), GROUP.zero(), 5));
+
+    assert_eq!(held, [POLLS_MAX / 2, POLLS_MAX / 8 * 3, 10]);
+    assert!(replies(&mut host, MS) == vec![Ok(NotificationKind::Changed); held.iter().sum()]);
+}
+
+#[test]
+fn quiet_replica_replies_after_holding_the_poll() {
+    let mut host = host(Durability::Fsync);
+
+    give(&mut host, &poll(1, Counter::VERSION));
+
+    assert_eq!(replies(&mut host, MS), []);
+    assert_eq!(replies(&mut host, MS + POLL_HELD_FOR), [Ok(NotificationKind::Progress)]);
+    assert_eq!(replies(&mut host, 3 * POLL_HELD_FOR), []);
+}
+
+#[test]
+fn subscriber_gets_updates_that_were_not_synced() {
+    let mut host = host(Durability::Os);
+    give(&mut host, &update(GROUP, request(1), GROUP.zero(), 5));
+    replies(&mut host, MS);
+
+    give(&mut host, &poll(1, Counter::VERSION));
+
+    assert_eq!(replies(&mut host, MS), [Ok(NotificationKind::Changed)]);
+}
+
+#[test]
+fn subscriber_of_another_version_is_refused() {
+    let mut host = host(Durability::Fsync);
+
+    give(&mut host, &poll(1, Counter::VERSION + 1));
+
+    assert!(matches!(replies(&mut host, MS)[..], [Err(Refusal::OtherVersion { .. })]));
+}
+
+#[test]
+fn service_of_a_user_selects_its_updates() {
+    let concerns =
+        || ErasedService::concerns(&ErasedOp::new::<Counter>(0), &ErasedQuery::new::<Counter>(()));
+
+    assert_eq!(ServiceTable::of::<Counter>().scope(concerns), Some(true));
+}
+
+#[test]
+fn only_subscriber_in_the_minority_is_told_of_isolation() {
+    use NotificationKind::{Changed, Connected, Isolated, Started};
+    let cluster = Cluster::<Counter>::new(3);
+    cluster.set_delay(300 * MS);
+    let mut subscribers = [0, 1].map(|at| cluster.client_at(at));
+    for subscriber in &mut subscribers {
+        subscriber.subscribe(&(), Since::Now).unwrap();
+    }
+    let mut kinds = || {
+        subscribers.each_mut().map(|subscriber| {
+            let next = || subscriber.next_notification(Duration::from_secs(15)).unwrap();
+            std::iter::from_fn(next).map(|next| next.kind).collect::<Vec<_>>()
+        })
+    };
+
+    let at_first = kinds();
+    cluster.isolate(0);
+    cluster.client_at(0).update(1).unwrap();
+    let apart = kinds();
+    cluster.heal();
+
+    assert_eq!(at_first, [[Started]; 2]);
+    assert_eq!(apart, [vec![Changed, Isolated], vec![]]);
+    assert_eq!(kinds(), [[Connected], [Changed]]);
+}

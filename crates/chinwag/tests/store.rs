@@ -1,0 +1,573 @@
+//! Expiry, versions, conditions and batches of the store, on a cluster in virtual time.
+
+use chinwag::{
+    AppliedUpdate, ClientError, Keys, Order, RequestId, Service, Timestamp,
+    data::{Expiring, Tick},
+    services::{
+        BATCH_LEN_MAX, Blob, Condition, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery,
+        StoreValue, TTL_MS_MAX, Version,
+    },
+    subscription::Since,
+    testing::{Check, Cluster, ClusterClient, Samples},
+};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn put(key: &str, value: &str) -> StoreOp {
+    StoreOp::Put { key: key.into(), value: value.into() }
+}
+
+fn put_for(key: &str, value: &str, ttl_ms: u64) -> StoreOp {
+    StoreOp::Write { key: key.into(), value: Blob::Text(value.into()), ttl_ms: Some(ttl_ms) }
+}
+
+fn insert(key: &str, element: &str) -> StoreOp {
+    StoreOp::Insert { key: key.into(), element: element.into() }
+}
+
+fn batch<const N: usize>(changes: [StoreOp; N]) -> StoreOp {
+    StoreOp::Batch { conditions: Vec::new(), changes: changes.into() }
+}
+
+fn only_if(condition: Condition, change: StoreOp) -> StoreOp {
+    StoreOp::Batch { conditions: vec![condition], changes: vec![change] }
+}
+
+fn texts(store: &Store, key: &str) -> Vec<String> {
+    store.answer(&StoreQuery::Get(key.into())).texts().into_iter().map(Into::into).collect()
+}
+
+fn keys(store: &Store) -> Vec<String> {
+    let StoreAnswer::Keys(keys) = store.answer(&StoreQuery::Keys(Page::default())) else {
+        panic!()
+    };
+    keys
+}
+
+fn item(client: &mut ClusterClient<Store>, key: &str) -> Item {
+    let StoreAnswer::Items(mut items) = client.query(StoreQuery::Read(vec![key.into()])).unwrap()
+    else {
+        panic!()
+    };
+    items.pop().unwrap()
+}
+
+/// Applies the updates of one client, each after the one before.
+fn after(ops: &[StoreOp]) -> Store {
+    let mut store = Store::default();
+    for (number, op) in (0..).zip(ops) {
+        apply(&mut store, op, [number, 0], [number + 1, 0]);
+    }
+    store
+}
+
+fn apply(store: &mut Store, op: &StoreOp, prev: [u64; 2], ts: [u64; 2]) {
+    let id = RequestId::in_model(ts[1], ts[0]);
+    let [prev, ts] = [prev, ts].map(Timestamp::from_iter);
+    store.apply(AppliedUpdate { op, id, prev: &prev, ts: &ts, time_ms: 0 });
+}
+
+/// Returns the time until no replica has any key.
+fn time_until_empty(cluster: &Cluster<Store>, replicas: u16) -> Duration {
+    let start = cluster.now();
+    while (0..replicas).any(|replica| !keys(&cluster.value(replica)).is_empty()) {
+        assert!(cluster.now() < start + SECOND * 60, "the keys do not expire");
+        cluster.advance(SECOND / 20);
+    }
+    cluster.now() - start
+}
+
+#[test]
+fn key_expires_after_its_time_and_soon() {
+    for (replicas, delay_ms, late_max) in [(1, 1, 2.2), (3, 1, 3.0), (3, 150, 6.0)] {
+        let cluster = Cluster::<Store>::new(replicas);
+        cluster.set_delay(Duration::from_millis(delay_ms));
+
+        cluster.client_at(0).update(put_for("ann", "here", 20_000)).unwrap();
+
+        cluster.advance(SECOND * 19);
+        let lifetime = 19.0 + time_until_empty(&cluster, replicas).as_secs_f64();
+        assert!((20.0..20.0 + late_max).contains(&lifetime), "{lifetime} s at {delay_ms} ms");
+    }
+}
+
+#[test]
+fn time_stops_without_a_majority() {
+    let cluster = Cluster::<Store>::new(3);
+    cluster.client_at(0).update(put_for("ann", "here", 5_000)).unwrap();
+    cluster.advance(SECOND * 2);
+
+    cluster.crash(1);
+    cluster.crash(2);
+    cluster.advance(SECOND * 60);
+    cluster.restart(1);
+    cluster.restart(2);
+
+    assert_eq!(texts(&cluster.value(0), "ann"), ["here"]);
+    assert!(time_until_empty(&cluster, 3) > SECOND * 2);
+}
+
+#[test]
+fn write_without_a_time_to_live_ends_the_expiry() {
+    let cluster = Cluster::<Store>::new(3);
+    let mut client = cluster.client();
+    client.update(put_for("ann", "here", 5_000)).unwrap();
+    cluster.advance(SECOND * 3);
+
+    client.update(put("ann", "always")).unwrap();
+    cluster.advance(SECOND * 10);
+
+    assert_eq!(texts(&cluster.value(1), "ann"), ["always"]);
+    assert_eq!(cluster.value(1).tick(1), None);
+}
+
+#[test]
+fn concurrent_write_survives_the_expiry() {
+    let cluster = Cluster::<Store>::new(3);
+    cluster.isolate(2);
+    cluster.client_at(0).update(put_for("door", "open", 1_000)).unwrap();
+    cluster.client_at(2).update(put_for("door", "shut", 30_000)).unwrap();
+
+    cluster.advance(SECOND * 40);
+    cluster.heal();
+    cluster.advance(SECOND * 20);
+
+    assert_eq!([0, 1, 2].map(|replica| texts(&cluster.value(replica), "door")), [["shut"]; 3]);
+}
+
+#[test]
+fn tick_starts_only_the_values_that_its_leader_had() {
+    let mut first = after(&[put_for("door", "open", 5)]);
+    let mut second = first.clone();
+    let tick = first.tick(7).unwrap();
+    let concurrent = put_for("door", "shut", 5);
+
+    apply(&mut first, &tick, [1, 0], [2, 0]);
+    apply(&mut first, &concurrent, [0, 0], [0, 1]);
+    apply(&mut second, &concurrent, [0, 0], [0, 1]);
+    apply(&mut second, &tick, [1, 0], [2, 0]);
+
+    assert_eq!(first, second);
+}
+
+#[test]
+fn concurrent_values_keep_their_own_deadlines() {
+    let mut store = after(&[put_for("door", "open", 10)]);
+    let first = store.tick(0).unwrap();
+    apply(&mut store, &first, [1, 0], [2, 0]);
+    apply(&mut store, &put_for("door", "shut", 10), [0, 0], [0, 1]);
+
+    let left = [2, 3, 4].map(|number| {
+        let tick = store.tick(5).unwrap();
+        apply(&mut store, &tick, [number, 1], [number + 1, 1]);
+        texts(&store, "door")
+    });
+
+    assert_eq!(left[1..], [vec!["shut"], vec![]]);
+}
+
+#[test]
+fn key_with_concurrent_texts_equals_neither() {
+    let mut store = after(&[put("door", "open")]);
+    apply(&mut store, &put("door", "shut"), [0, 0], [0, 1]);
+
+    for text in ["open", "shut"] {
+        let equals = Condition::Equals { key: "door".into(), value: text.into() };
+        let decided = store.decide(&[], &only_if(equals, put("door", "ajar")));
+
+        assert_eq!(decided, StoreOp::Unexpected("door".into()));
+    }
+}
+
+#[test]
+fn many_keys_expire_in_small_ticks_without_a_pause() {
+    let cluster = Cluster::<Store>::new(1);
+    let mut client = cluster.client();
+    for part in 0..2 {
+        let changes = (0..BATCH_LEN_MAX).map(|key| put_for(&format!("{part}/{key}"), "", 3_000));
+        client
+            .update(StoreOp::Batch { conditions: Vec::new(), changes: changes.collect() })
+            .unwrap();
+    }
+
+    let Some(StoreOp::Tick(tick)) = cluster.value(0).tick(0) else { panic!() };
+    cluster.advance(SECOND * 7);
+
+    assert_eq!(tick.started.len(), 200);
+    assert_eq!(keys(&cluster.value(0)), [""; 0]);
+}
+
+#[test]
+fn tick_leaves_the_further_overdue_keys_for_the_next() {
+    let writes = (0..270).map(|key| put_for(&key.to_string(), "", 5));
+    let mut store = after(&[StoreOp::Batch { conditions: Vec::new(), changes: writes.collect() }]);
+
+    let progress = [(1, 1), (2, 1), (3, 90), (4, 0)].map(|(number, elapsed_ms)| {
+        let tick = store.tick(elapsed_ms).unwrap();
+        apply(&mut store, &tick, [number, 0], [number + 1, 0]);
+        (keys(&store).len(), store.is_tick_urgent())
+    });
+
+    assert_eq!(progress, [(270, false), (270, false), (70, true), (0, false)]);
+}
+
+#[test]
+fn long_keys_make_small_and_urgent_ticks() {
+    let writes: Vec<_> = (0..20).map(|key| put_for(&format!("{key:016000}"), "", 5)).collect();
+
+    let store = after(&writes);
+
+    let Some(StoreOp::Tick(tick)) = store.tick(0) else { panic!() };
+    assert_eq!((tick.started.len(), store.is_tick_urgent()), (17, true));
+}
+
+#[test]
+fn subscriber_gets_no_started_keys() {
+    let keys = |keys: &[&str]| keys.iter().map(|key| key.to_string()).collect();
+    let tick = |started, expired| StoreOp::Tick(Tick { now_ms: 1, swept_ms: 1, started, expired });
+
+    let part = Store::narrow(
+        &tick(keys(&["secret"]), keys(&["own", "secret"])),
+        &StoreQuery::Get("own".into()),
+    );
+
+    assert_eq!(part, Some(tick(Vec::new(), keys(&["own"]))));
+}
+
+#[test]
+fn batch_has_the_effect_of_its_changes_in_their_order() {
+    let key = || String::from("k");
+    let all = [
+        put_for("k", "x", 5),
+        StoreOp::Delete(key()),
+        StoreOp::DeletePrefix(key()),
+        insert("k", "x"),
+        StoreOp::Remove { key: key(), element: "x".into() },
+        StoreOp::Add { key: key(), amount: 1 },
+        StoreOp::Push { key: key(), value: key() },
+    ];
+    // The client of the batch has seen three concurrent kinds, but not a further element.
+    let mut start = Store::default();
+    for (number, op) in (1..).zip([&all[3], &all[5], &all[0]]) {
+        apply(&mut start, op, [0, 0], [number, 0]);
+    }
+    apply(&mut start, &insert("k", "unseen"), [0, 0], [0, 1]);
+
+    for choice in 0..all.len().pow(4) {
+        let changes =
+            [0, 1, 2, 3].map(|place| all[choice / all.len().pow(place) % all.len()].clone());
+        let [mut together, mut singly] = [start.clone(), start.clone()];
+        apply(&mut together, &batch(changes.clone()), [3, 0], [4, 0]);
+        for change in &changes {
+            apply(&mut singly, change, [3, 0], [4, 0]);
+        }
+        assert_eq!(together, singly, "{changes:?}");
+    }
+}
+
+#[test]
+fn client_cannot_send_a_tick_or_an_invalid_batch() {
+    let tick = after(&[put_for("a", "", 1)]).tick(1).unwrap();
+    let swap = StoreOp::CompareAndSet { key: "a".into(), expected: None, value: None };
+    let many = vec![put("a", ""); BATCH_LEN_MAX + 1];
+    let cases = [
+        (tick.clone(), "is a decision"),
+        (batch([tick]), "change 1 of the batch is a batch or an ordered update"),
+        (batch([put("a", ""), batch([])]), "change 2 of the batch is a batch"),
+        (batch([swap]), "change 1 of the batch is a batch or an ordered update"),
+        (batch([put_for("a", "", 0)]), "change 1 of the batch: the time to live is 0 ms"),
+        (put_for("a", "", TTL_MS_MAX + 1), "allows 1 ms to ten years"),
+        (StoreOp::Batch { conditions: Vec::new(), changes: many }, "has 1001 changes"),
+        (batch([(); 17].map(|()| StoreOp::DeletePrefix(String::new()))), "17 deletions by prefix"),
+    ];
+
+    for (op, expected) in cases {
+        let error = chinwag_proto::validate::<Store>(&op).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn version_changes_with_each_write_and_guards_an_update() {
+    let cluster = Cluster::<Store>::new(3);
+    let mut client = cluster.client();
+    let versions =
+        ["a", "b", "a"].map(|text| Version::of_write(client.update(put("k", text)).unwrap().id));
+    let has = |version| Condition::Version { key: "k".into(), any_of: vec![version] };
+
+    let read = item(&mut client, "k").version;
+    let stale = client.update(only_if(has(versions[0]), put("k", "stale")));
+    let current = client.update(only_if(has(versions[2]), put("k", "current")));
+
+    assert_eq!(read, versions[2]);
+    assert!(matches!(stale, Err(ClientError::Declined(_))), "{stale:?}");
+    assert_eq!(item(&mut client, "k").version, Version::of_write(current.unwrap().id));
+}
+
+#[test]
+fn version_of_a_collection_names_its_elements() {
+    let both = batch([insert("s", "x"), insert("s", "y")]);
+    let version = |removed: &str| {
+        let store =
+            after(&[both.clone(), StoreOp::Remove { key: "s".into(), element: removed.into() }]);
+        let StoreAnswer::Items(items) = store.answer(&StoreQuery::Read(vec!["s".into()])) else {
+            panic!()
+        };
+        items[0].version
+    };
+
+    let [x, y, none] = ["x", "y", "z"].map(version);
+
+    assert!(x != y && x != none && y != none);
+}
+
+#[test]
+fn unconditional_write_that_the_leader_lacks_survives() {
+    let cluster = Cluster::<Store>::new(3);
+    cluster.isolate(2);
+
+    cluster.client_at(2).update(put("k", "plain")).unwrap();
+    cluster
+        .client_at(0)
+        .update(only_if(Condition::Absent("k".into()), put("k", "guarded")))
+        .unwrap();
+    cluster.heal();
+    cluster.assert_converged();
+
+    let guarded = Condition::Equals { key: "k".into(), value: "guarded".into() };
+    assert_eq!(texts(&cluster.value(0), "k"), ["plain", "guarded"]);
+    assert!(cluster.client().update(only_if(guarded, put("k", "next"))).is_err());
+}
+
+#[test]
+fn conditions_see_earlier_updates_of_the_same_proposal() {
+    let store = after(&[put("k", "old")]);
+    let key = || String::from("k");
+    let any_of = vec![Version::of_write(RequestId::in_model(0, 1))];
+    let conditions = [
+        Condition::Absent(key()),
+        Condition::Present(key()),
+        Condition::Equals { key: key(), value: "old".into() },
+        Condition::Version { key: key(), any_of: any_of.clone() },
+        Condition::NotVersion { key: key(), any_of },
+    ];
+    let cases = [
+        (put("other", ""), [false, true, true, true, false]),
+        (StoreOp::Unexpected(key()), [false, true, true, true, false]),
+        (batch([StoreOp::Delete(key()), put("k", "old")]), [false, true, true, false, true]),
+        (batch([insert("k", "old")]), [false, true, false, false, true]),
+        (
+            batch([put("k", "old"), StoreOp::DeletePrefix(String::new())]),
+            [true, false, false, false, true],
+        ),
+    ];
+
+    for (earlier, expected) in cases {
+        let holds = conditions.clone().map(|condition| {
+            let op = only_if(condition, put("done", ""));
+            store.decide(std::slice::from_ref(&earlier), &op) == op
+        });
+        assert_eq!(holds, expected, "after {earlier:?}");
+    }
+}
+
+#[test]
+fn batch_is_ordered_only_with_conditions_and_needs_all() {
+    let cluster = Cluster::<Store>::new(3);
+    let changes = vec![put("a", "1"), put("b", "2")];
+    let conditions = vec![Condition::Absent("a".into()), Condition::Present("b".into())];
+
+    let guarded = cluster.client().update(StoreOp::Batch { conditions, changes: changes.clone() });
+    cluster.isolate(2);
+    cluster.client_at(2).update(StoreOp::Batch { conditions: Vec::new(), changes }).unwrap();
+
+    assert!(guarded.unwrap_err().to_string().contains(r#"key "b" does not match"#));
+    assert_eq!([0, 2].map(|replica| keys(&cluster.value(replica)).len()), [0, 2]);
+}
+
+#[test]
+fn prefix_deletion_removes_only_the_seen_keys_with_the_prefix() {
+    let mut store =
+        after(&[put("a", ""), put_for("a/1", "", 9), insert("a/2", "x"), put("a0", "")]);
+    apply(&mut store, &put("a/3", ""), [0, 0], [0, 1]);
+
+    apply(&mut store, &StoreOp::DeletePrefix("a/".into()), [4, 0], [5, 0]);
+
+    assert_eq!(keys(&store), ["a", "a/3", "a0"]);
+    assert_eq!(store.tick(1), None);
+}
+
+#[test]
+fn batches_and_prefix_deletions_commute() {
+    let push = |value: &str| StoreOp::Push { key: "a/l".into(), value: value.into() };
+    let operations = vec![
+        batch([put_for("a/1", "x", 5), insert("a/2", "x"), push("x"), push("y")]),
+        batch([StoreOp::DeletePrefix("a/".into()), put("a/1", "y")]),
+        only_if(Condition::Absent("a/1".into()), put("b", "z")),
+    ];
+    let scan = StoreQuery::Scan(Page::default());
+    let samples = Samples::<Store>::new().operations(move |_| operations.clone());
+
+    samples
+        .queries([scan, StoreQuery::Read(vec!["a/2".into()])])
+        .updates(3)
+        .random_histories(20)
+        .check();
+}
+
+#[test]
+fn pushes_of_a_batch_take_linear_work() {
+    let allocations = |pushes| {
+        let changes = vec![StoreOp::Push { key: "l".into(), value: String::new() }; pushes];
+        let op = StoreOp::Batch { conditions: Vec::new(), changes };
+        let [prev, ts] = [[0, 0], [0, 1]].map(Timestamp::from_iter);
+        let id = RequestId::in_model(0, 1);
+        let repeated = AppliedUpdate { op: &op, id, prev: &prev, ts: &ts, time_ms: 0 };
+        let work = || after(std::slice::from_ref(&op)).merge_duplicate(repeated);
+        allocation_counter::measure(work).count_total
+    };
+
+    assert!(allocations(200) < 3 * allocations(100));
+}
+
+#[test]
+fn subscriber_gets_only_its_part_of_each_update() {
+    let cluster = Cluster::<Store>::new(3);
+    let mut writer = cluster.client();
+    let mut watcher = cluster.client();
+    watcher.subscribe(&StoreQuery::Changes("own/deep/".into()), Since::Now).unwrap();
+    watcher.next_notification(SECOND).unwrap().unwrap();
+    let mut next = || {
+        let news = watcher.next_notification(SECOND * 9).unwrap().unwrap();
+        news.updates.iter().map(|update| StoreOp::clone(&update.op)).collect::<Vec<_>>()
+    };
+
+    writer.update(batch([put_for("own/deep/a", "", 1), put_for("secret", "", 1)])).unwrap();
+    let [written, expired] = [next(), next()];
+    writer.update(StoreOp::DeletePrefix("own".into())).unwrap();
+
+    assert_eq!(written, [batch([put_for("own/deep/a", "", 1)])]);
+    let [StoreOp::Tick(tick)] = &expired[..] else { panic!("{expired:?}") };
+    assert_eq!((&tick.expired[..], tick.started.len()), (&["own/deep/a".into()][..], 0));
+    assert_eq!(next(), [StoreOp::DeletePrefix("own/deep/".into())]);
+}
+
+#[test]
+fn keys_intersect_as_sets_do() {
+    let cases = [
+        (Keys::One("a"), Keys::One("ab"), None),
+        (Keys::One("a"), Keys::Prefix("ab"), None),
+        (Keys::One("a"), Keys::Prefix("a"), Some(Keys::One("a"))),
+        (Keys::Prefix("a"), Keys::Prefix("ab"), Some(Keys::Prefix("ab"))),
+        (Keys::Prefix("a"), Keys::Prefix("b"), None),
+    ];
+
+    for (one, other, expected) in cases {
+        assert_eq!([one.intersection(other), other.intersection(one)], [expected; 2]);
+    }
+}
+
+#[test]
+fn read_has_each_present_key_once_and_bytes_as_base64() {
+    let bytes =
+        StoreOp::Write { key: "b".into(), value: Blob::Bytes(vec![0, 255]), ttl_ms: Some(9) };
+    let store = after(&[bytes, put("a", "")]);
+
+    let answer = store.answer(&StoreQuery::Read(["b", "none", "a", "b"].map(Into::into).into()));
+
+    let StoreAnswer::Items(items) = answer else { panic!() };
+    let found: Vec<_> =
+        items.iter().map(|item| (&item.key[..], &item.values[0], item.ttl_ms)).collect();
+    assert_eq!(found, [("a", &"".into(), None), ("b", &StoreValue::Bytes(vec![0, 255]), Some(9))]);
+    assert_eq!(serde_json::to_string(found[1].1).unwrap(), r#"{"bytes":"AP8="}"#);
+}
+
+#[test]
+fn read_of_too_many_keys_is_not_sent() {
+    let mut client = Cluster::<Store>::new(1).client();
+    let mut read = |keys| client.query(StoreQuery::Read(vec![String::new(); keys]));
+
+    assert!(read(BATCH_LEN_MAX).is_ok());
+    assert!(matches!(read(BATCH_LEN_MAX + 1), Err(ClientError::UnencodableRequest(_))));
+}
+
+/// A service that is not ours, with signed numbers as keys.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Lifts(Expiring<bool, i32>);
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+enum LiftOp {
+    Call(i32, Option<u64>),
+    Cancel(i32),
+    Tick(Tick<i32>),
+}
+
+impl Service for Lifts {
+    type Op = LiftOp;
+    type Query = ();
+    type Answer = Vec<i32>;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, LiftOp>) {
+        match update.op {
+            LiftOp::Call(floor, ttl_ms) => self.0.set(update, *floor, true, *ttl_ms),
+            LiftOp::Cancel(floor) => self.0.remove(update, floor),
+            LiftOp::Tick(tick) => self.0.apply_tick(update, tick),
+        }
+    }
+
+    chinwag::data_fields!(0);
+
+    fn tables(&mut self, tables: &mut chinwag::Tables<'_>) {
+        self.0.add_to(tables, "calls");
+    }
+
+    fn tick(&self, elapsed_ms: u64) -> Option<LiftOp> {
+        assert!(self.0.get(&13).is_none(), "a panic in `tick`");
+        self.0.tick(elapsed_ms).map(LiftOp::Tick)
+    }
+
+    fn is_decision(op: &LiftOp) -> bool {
+        matches!(op, LiftOp::Tick(_))
+    }
+
+    fn order(op: &LiftOp) -> Order {
+        if Self::is_decision(op) { Order::Forced } else { Order::Causal }
+    }
+
+    fn answer(&self, (): &()) -> Vec<i32> {
+        self.0.range(..).map(|(floor, _)| floor).collect()
+    }
+}
+
+#[test]
+fn entries_of_another_service_expire_after_a_panic_in_its_tick() {
+    let cluster = Cluster::<Lifts>::new(3);
+    let mut client = cluster.client();
+    for (floor, ttl_ms) in [(13, None), (-2, Some(0)), (1, Some(60_000)), (2, None), (3, Some(900))]
+    {
+        client.update(LiftOp::Call(floor, ttl_ms)).unwrap();
+    }
+
+    cluster.advance(SECOND * 5);
+    let during_panics = client.query(()).unwrap();
+    client.update(LiftOp::Cancel(13)).unwrap();
+    cluster.advance(SECOND * 5);
+
+    assert_eq!(during_panics, [-2, 1, 2, 3, 13]);
+    assert_eq!(client.query(()).unwrap(), [1, 2]);
+}
+
+#[test]
+fn expiring_map_passes_the_check() {
+    let operations =
+        |_: &Lifts| vec![LiftOp::Call(1, Some(5)), LiftOp::Call(1, None), LiftOp::Cancel(1)];
+
+    Samples::<Lifts>::new()
+        .operations(operations)
+        .queries([()])
+        .updates(3)
+        .random_histories(20)
+        .check();
+}

@@ -1,0 +1,643 @@
+//! The configuration file for replicas and clients. `docs/configuration.md` describes every key.
+//!
+//! A replica that has peers of both IPv4 and IPv6 must listen at `[::]`: a socket at one address reaches
+//! only that address's kind. Of a name with several addresses, the first is used.
+
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
+mod client;
+pub(crate) mod interval;
+mod origin;
+mod toml_reader;
+
+pub use client::{COPIES_MAX, ClientConfig, Hedge, RequestPolicy};
+pub use interval::INTERVAL_MS_MAX;
+pub use origin::Origin;
+pub use toml_reader::{from_secret_toml, from_toml, secret_file_name};
+
+use crate::{
+    config::interval::interval_problem,
+    storage::{DurabilityConfig, Identity},
+    transport::CongestionControl,
+    wire::{ClusterId, Codec, ENTRIES_MAX, Schema, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE},
+};
+use chinwag_proto::{ADDRESS_BYTES_MAX, Group, MemberName, Membership, ReplicaId, Service};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeSet,
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    num::NonZeroU64,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+/// Maximum number of replicas and readers in a configuration.
+pub const REPLICAS_MAX: usize = 256;
+
+/// Maximum number of characters in the name of a cluster.
+pub const NAME_MAX: usize = 64;
+
+/// A configuration file, read and checked.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Config {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The service's name.
+    pub service: String,
+    /// The addresses of the founding members, in the order of their numbers: `host:port`. The list stays as
+    /// it is when members join or leave. For a client, it only names the addresses to start from.
+    pub replicas: Vec<String>,
+    /// The addresses of the readers that clients with this configuration use for queries: `host:port`. Their
+    /// numbers follow those of the replicas. No replica needs this list.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub readers: Vec<String>,
+    /// The members as a replica has just described them. No file has this setting.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub group: Option<Group>,
+    /// The key ring that authenticates connections, relative to the file. Without one, everybody is accepted,
+    /// and only loopback addresses are allowed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_file: Option<PathBuf>,
+    /// The size of the largest value, in bytes: 16 KiB to 8 MiB. The default is 1 MiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value_bytes_max: Option<usize>,
+    /// The `ack_replicas` of a replica that joins and sets none itself. A member tells it its own number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub joining_ack_replicas: Option<u16>,
+    /// The settings for old sessions and absent members of a replica that joins and sets none itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub joining_retention: Option<JoiningRetention>,
+    /// How this process finds the rate at which it sends: `"cubic"`, the default, or `"bbr"`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub congestion_control: Option<CongestionControl>,
+    /// The section `[replica]`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub replica: Option<ReplicaConfig>,
+    /// The section `[client]`.
+    #[serde(default)]
+    #[doc(hidden)]
+    pub client: ClientConfig,
+}
+
+/// The section `[replica]` of a configuration file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReplicaConfig {
+    /// The index of this replica in `replicas`. A reader has none, and gets [`ReplicaId::READER`]. A replica
+    /// that joins gets its number from the cluster.
+    #[serde(default = "no_id", skip_serializing_if = "is_no_id")]
+    pub id: u16,
+    /// Makes this process a reader: the address of the member that it polls first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub follow: Option<String>,
+    /// Makes this process a new member: the address of any present one. If that does not answer, the
+    /// addresses in `replicas` are tried too. After the join, the setting has no effect.
+    ///
+    /// A replica that also has the `id` of a founding member, and creates its directory, first tries to be
+    /// that member. It joins only if the cluster has already begun without this directory. This needs several
+    /// founders.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub join: Option<String>,
+    /// The name or the address of a lost member, which is removed before the join. Updates that only that
+    /// member had are lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replacing: Option<String>,
+    /// The address at which others reach a replica that joins, if it differs from `listen`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub advertise: Option<String>,
+    /// The data directory, relative to the file. Without one, a reader uses a temporary directory.
+    #[serde(default, skip_serializing_if = "is_no_path")]
+    pub data_dir: PathBuf,
+    /// The UDP address to listen on, if it differs from the address in `replicas`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub listen: Option<String>,
+    /// The gossip interval for each peer: milliseconds, 1 to
+    /// [`INTERVAL_MS_MAX`](crate::config::INTERVAL_MS_MAX).
+    #[serde(default = "gossip_interval_ms")]
+    pub gossip_interval_ms: u64,
+    /// Also send gossip after this number of updates. 0 turns this off.
+    #[serde(default)]
+    pub gossip_batch: u32,
+    /// The time between two comparisons of the members' values, in seconds. With 0, this member begins none.
+    #[serde(default = "audit_interval_s")]
+    pub audit_interval_s: u32,
+    /// The address for metrics and health pages: a loopback port, or a literal address with a port. Off by
+    /// default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub http_listen: Option<String>,
+    /// The address for the HTTP API: a loopback port, or a literal address with a port. Off by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api: Option<String>,
+    /// The file with the tokens of clients of the HTTP API, relative to the file. Without it, the API is for
+    /// this machine only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_tokens: Option<PathBuf>,
+    /// The certificate of the HTTP API for TLS, as PEM, relative to the file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_certificate: Option<PathBuf>,
+    /// The private key of this certificate, as PEM, relative to the file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_private_key: Option<PathBuf>,
+    /// The origins of the web pages that may use the HTTP API, such as `https://app.example`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub api_origins: Vec<Origin>,
+    /// Maximum number of log records. While peers are silent, the replica refuses updates at a share of this
+    /// number. By default, only the disk limits the log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_records_max: Option<NonZeroU64>,
+    /// The number of log records that the replica keeps for an absent member, which otherwise returns by a
+    /// copy. Default: 500,000, or half of the room that `log_records_max` leaves.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backlog_records_max: Option<NonZeroU64>,
+    /// For how many seconds an update can be repeated at least. Default: 60.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry_window_s: Option<NonZeroU64>,
+    /// The number of remembered updates after which the replicas begin to forget old sessions. Default:
+    /// 100,000.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub period_updates_min: Option<NonZeroU64>,
+    /// How to handle updates with missing dependencies.
+    #[serde(default)]
+    pub missing_dependencies: MissingDependencies,
+    /// The meaning of an acknowledgement.
+    #[serde(default)]
+    pub durability: DurabilityConfig,
+}
+
+/// The settings of [`ReplicaConfig`] with these names, which a member tells a replica that joins. Otherwise a
+/// new member would shorten the retry window of the whole cluster to the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[doc(hidden)]
+pub struct JoiningRetention {
+    backlog_records_max: Option<NonZeroU64>,
+    retry_window_s: Option<NonZeroU64>,
+    period_updates_min: Option<NonZeroU64>,
+}
+
+impl JoiningRetention {
+    /// Returns the settings of a member, unless it has the defaults.
+    fn of(replica: &ReplicaConfig) -> Option<Self> {
+        let &ReplicaConfig { backlog_records_max, retry_window_s, period_updates_min, .. } =
+            replica;
+        Some(Self { backlog_records_max, retry_window_s, period_updates_min })
+            .filter(|own| *own != Self::default())
+    }
+
+    /// Gives a replica those settings that it does not have itself.
+    pub fn fill(self, replica: &mut ReplicaConfig) {
+        replica.backlog_records_max = replica.backlog_records_max.or(self.backlog_records_max);
+        replica.retry_window_s = replica.retry_window_s.or(self.retry_window_s);
+        replica.period_updates_min = replica.period_updates_min.or(self.period_updates_min);
+    }
+}
+
+/// How to handle an update whose dependencies have not arrived.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MissingDependencies {
+    /// Accept it, and apply it when the dependencies arrive. A client that claims false dependencies can
+    /// block it forever, so [`WAITING_UPDATES_MAX`](crate::host::WAITING_UPDATES_MAX) limits such updates.
+    #[default]
+    Wait,
+    /// Refuse it until the dependencies have arrived. A client can then change to another replica only
+    /// after its own updates have arrived there.
+    Reject,
+}
+
+fn no_id() -> u16 {
+    ReplicaId::READER.0
+}
+
+fn is_no_id(id: &u16) -> bool {
+    *id == no_id()
+}
+
+fn is_no_path(path: &Path) -> bool {
+    path.as_os_str().is_empty()
+}
+
+fn audit_interval_s() -> u32 {
+    3_600
+}
+
+fn gossip_interval_ms() -> u64 {
+    100
+}
+
+/// An error in a configuration, with its remedy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {}{problem}", path.display(), with_colon(key))]
+#[non_exhaustive]
+pub struct ConfigError {
+    /// The file.
+    pub path: PathBuf,
+    /// The key with the error, or another description of its position in the file.
+    pub key: String,
+    /// The error and its remedy.
+    pub problem: String,
+}
+
+fn with_colon(key: &str) -> String {
+    if key.is_empty() { String::new() } else { format!("{key}: ") }
+}
+
+impl Config {
+    /// Reads and checks a file.
+    pub fn read(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
+        let path = path.as_ref();
+        let error = |problem| ConfigError { path: path.into(), key: String::new(), problem };
+        let text = fs::read_to_string(path)
+            .map_err(|e| error(format!("cannot be read: {e}. Name another with --config")))?;
+        let mut config = Self::parse(path, &text)?;
+        let base = path.parent().unwrap_or(Path::new("."));
+        if let Some(replica) = &mut config.replica {
+            if !is_no_path(&replica.data_dir) {
+                replica.data_dir = base.join(&replica.data_dir);
+            }
+            let tls = [&mut replica.api_certificate, &mut replica.api_private_key];
+            for path in tls.into_iter().chain([&mut replica.api_tokens]) {
+                *path = path.take().map(|path| base.join(path));
+            }
+        }
+        config.key_file = config.key_file.map(|keys| base.join(keys));
+        Ok(config)
+    }
+
+    /// Checks the text of a file; the path is for errors.
+    pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
+        let error =
+            |key: &str, problem| ConfigError { path: path.into(), key: key.into(), problem };
+        let config: Self = from_toml(text).map_err(|why| error("", why))?;
+        config.check(path)?;
+        Ok(config)
+    }
+
+    /// Checks the values, for example after a change; the path is for errors.
+    #[doc(hidden)]
+    pub fn check(&self, path: &Path) -> Result<(), ConfigError> {
+        let error = |(key, problem)| ConfigError { path: path.into(), key, problem };
+        self.problem().map_or(Ok(()), |found| Err(error(found)))
+    }
+
+    fn problem(&self) -> Option<(String, String)> {
+        let found = |key: &str, problem: String| Some((key.to_string(), problem));
+        let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+        let name = &self.cluster;
+        let count = self.replicas.len();
+        if name.is_empty() || name.len() > NAME_MAX || !name.chars().all(plain) {
+            let what = format!("use 1 to {NAME_MAX} letters, digits, `-`, `_` or `.`");
+            return found("cluster", format!("{what}, not {name:?}"));
+        }
+        if count == 0 || count > ENTRIES_MAX {
+            return found("replicas", format!("name 1 to {ENTRIES_MAX} addresses, not {count}"));
+        }
+        let mut seen = BTreeSet::new();
+        if count + self.readers.len() > REPLICAS_MAX {
+            let most = REPLICAS_MAX - count;
+            return found(
+                "readers",
+                format!("name at most {most} addresses, those near this client"),
+            );
+        }
+        for (i, address) in self.addresses().iter().enumerate() {
+            let key = match i.checked_sub(count) {
+                None => format!("replicas[{i}]"),
+                Some(i) => format!("readers[{i}]"),
+            };
+            if let Some(problem) = address_problem(address) {
+                return found(&key, problem);
+            }
+            if !seen.insert(address) {
+                return found(
+                    &key,
+                    format!("{address} is listed twice; give each replica its own address"),
+                );
+            }
+        }
+        if let Some(bytes) = self.value_bytes_max.filter(|n| !VALUE_BYTES_RANGE.contains(n)) {
+            let (least, most) = VALUE_BYTES_RANGE.into_inner();
+            return found("value_bytes_max", format!("use {least} to {most}, not {bytes}"));
+        }
+        if let Some(problem) = self.client.problem() {
+            return Some(problem);
+        }
+        self.replica
+            .as_ref()
+            .and_then(|replica| replica.role_problem(self).or_else(|| replica.problem()))
+    }
+
+    /// Returns the founding members of the cluster.
+    #[doc(hidden)]
+    pub fn membership(&self) -> Membership {
+        Membership::of(u16::try_from(self.replicas.len()).unwrap_or(u16::MAX))
+    }
+
+    /// Returns the member that the reader of this configuration polls first.
+    pub fn followed_member(&self) -> Option<ReplicaId> {
+        let address = self.replica.as_ref()?.follow.as_ref()?;
+        let founding = || Group::founding(self.membership(), &self.replicas);
+        self.group.clone().unwrap_or_else(founding).find(address).map(|name| name.id)
+    }
+
+    /// Returns the number of the founding members and of the readers that the clients use.
+    #[doc(hidden)]
+    pub fn replica_count(&self) -> u16 {
+        u16::try_from(self.replicas.len() + self.readers.len()).unwrap_or(u16::MAX)
+    }
+
+    /// Returns the addresses of the replicas and the readers, by their numbers.
+    #[doc(hidden)]
+    pub fn addresses(&self) -> Vec<String> {
+        [&self.replicas[..], &self.readers].concat()
+    }
+
+    /// Returns the encoding of the cluster's messages.
+    #[doc(hidden)]
+    pub fn codec(&self) -> Codec {
+        let membership = self.membership();
+        Codec::new(ClusterId::of(&self.cluster, &self.service), membership)
+            .with_value_bytes_max(self.value_bytes_max.unwrap_or(VALUE_BYTES_DEFAULT))
+    }
+
+    /// Returns the identity of a replica's data directory, with the types of this service.
+    #[doc(hidden)]
+    pub fn identity<S: Service>(&self, replica: ReplicaId) -> Identity {
+        let cluster = self.cluster.clone();
+        let service = self.service.clone();
+        Identity {
+            cluster,
+            service,
+            cluster_id: self.codec().cluster,
+            membership: self.membership(),
+            replica,
+            types: Schema::of::<S>(),
+        }
+    }
+
+    /// Takes over the settings that all processes share. Errors: they are those of another cluster.
+    #[doc(hidden)]
+    pub fn take_settings(&mut self, shared: Self) -> Result<(), String> {
+        if (&shared.cluster, &shared.service) != (&self.cluster, &self.service) {
+            return Err(format!(
+                "cluster: {:?} with the service {:?}, but the member belongs to {:?} with {:?}",
+                self.cluster, self.service, shared.cluster, shared.service
+            ));
+        }
+        self.replicas = shared.replicas;
+        self.value_bytes_max = shared.value_bytes_max;
+        self.joining_ack_replicas = self.joining_ack_replicas.or(shared.joining_ack_replicas);
+        self.joining_retention = self.joining_retention.or(shared.joining_retention);
+        self.group = shared.group;
+        Ok(())
+    }
+
+    /// Returns the text of a configuration file with the settings that all processes share.
+    #[doc(hidden)]
+    pub fn description(&self) -> String {
+        let own = self.replica.as_ref().map(|replica| replica.durability.ack_replicas);
+        let retention = self.replica.as_ref().and_then(JoiningRetention::of);
+        let shared = Self {
+            joining_ack_replicas: self.joining_ack_replicas.or(own.filter(|count| *count > 1)),
+            joining_retention: retention.or(self.joining_retention),
+            readers: Vec::new(),
+            key_file: None,
+            congestion_control: None,
+            replica: None,
+            client: ClientConfig::default(),
+            ..self.clone()
+        };
+        toml::to_string(&shared).expect("it has only text and numbers")
+    }
+
+    /// How long a client waits for a reply before it asks another replica.
+    #[doc(hidden)]
+    pub fn retry_after(&self) -> Duration {
+        Duration::from_millis(self.client.retry_after_ms)
+    }
+}
+
+impl ReplicaConfig {
+    /// Creates the default settings for the replica with this number and data directory.
+    pub fn new(id: u16, data_dir: PathBuf) -> Self {
+        Self {
+            id,
+            follow: None,
+            join: None,
+            replacing: None,
+            advertise: None,
+            data_dir,
+            listen: None,
+            gossip_interval_ms: gossip_interval_ms(),
+            gossip_batch: 0,
+            audit_interval_s: audit_interval_s(),
+            http_listen: None,
+            api: None,
+            api_tokens: None,
+            api_certificate: None,
+            api_private_key: None,
+            api_origins: Vec::new(),
+            log_records_max: None,
+            backlog_records_max: None,
+            retry_window_s: None,
+            period_updates_min: None,
+            missing_dependencies: MissingDependencies::default(),
+            durability: DurabilityConfig::default(),
+        }
+    }
+
+    /// Creates the default settings for a reader that follows the member at this address. It still needs
+    /// [`ReplicaConfig::listen`].
+    pub fn reader(follow: String) -> Self {
+        Self { follow: Some(follow), ..Self::new(no_id(), PathBuf::new()) }
+    }
+
+    /// Creates the default settings for a replica that joins through the member at this address. It still
+    /// needs [`ReplicaConfig::listen`].
+    pub fn joining(join: String, data_dir: PathBuf) -> Self {
+        Self { join: Some(join), ..Self::new(no_id(), data_dir) }
+    }
+
+    /// Returns the address at which others reach a replica that joins.
+    pub fn advertised(&self) -> Option<&str> {
+        self.advertise.as_deref().or(self.listen.as_deref())
+    }
+
+    /// Returns the address for metrics and health pages, if there is one.
+    pub fn http_address(&self) -> Option<SocketAddr> {
+        page_address(self.http_listen.as_deref()?)
+    }
+
+    /// Returns the address of the HTTP API, if there is one.
+    pub fn api_address(&self) -> Option<SocketAddr> {
+        page_address(self.api.as_deref()?)
+    }
+
+    /// Checks the settings in which a member and a reader differ.
+    fn role_problem(&self, config: &Config) -> Option<(String, String)> {
+        let found =
+            |key: &str, problem: &str| Some((format!("replica.{key}"), problem.to_string()));
+        if let Some(address) = &self.join {
+            return self.join_problem(address).and_then(|(key, problem)| found(key, &problem));
+        }
+        for (key, value) in [("replacing", &self.replacing), ("advertise", &self.advertise)] {
+            if value.is_some() {
+                return found(key, "only for a replica that joins; add `join`, or --join");
+            }
+        }
+        let Some(address) = &self.follow else {
+            let most = config.replicas.len() - 1;
+            return match () {
+                () if usize::from(self.id) > most => {
+                    found("id", &format!("use 0 to {most}, its place in `replicas`"))
+                }
+                () if is_no_path(&self.data_dir) => found("data_dir", "missing; name a directory"),
+                () => None,
+            };
+        };
+        match () {
+            () if let Some(problem) = address_problem(address) => found("follow", &problem),
+            () if !is_no_id(&self.id) => found("id", "a reader has no number; leave it out"),
+            () if self.listen.is_none() => {
+                found("listen", "missing; a reader needs its own address, here or as --listen")
+            }
+            () => None,
+        }
+    }
+
+    fn join_problem(&self, member: &str) -> Option<(&'static str, String)> {
+        let is_wildcard =
+            |text: &str| text.parse().is_ok_and(|at: SocketAddr| at.ip().is_unspecified());
+        let is_member =
+            |text: &str| text.parse::<MemberName>().is_ok() || address_problem(text).is_none();
+        let (key, problem) = match self.advertised() {
+            _ if let Some(problem) = address_problem(member) => return Some(("join", problem)),
+            _ if self.follow.is_some() => {
+                ("follow", "not together with `join`; a replica is a reader or a member")
+            }
+            _ if is_no_path(&self.data_dir) => {
+                ("data_dir", "missing; name a directory, here or as --data-dir")
+            }
+            _ if self.listen.is_none() => {
+                ("listen", "missing; a new replica needs its own address, here or as --listen")
+            }
+            Some(own) if let Some(problem) = address_problem(own) => {
+                return Some(("advertise", problem));
+            }
+            Some(own) if is_wildcard(own) => (
+                "advertise",
+                "name the address at which others reach this replica, here or as --advertise",
+            ),
+            _ if !self.replacing.as_deref().is_none_or(is_member) => (
+                "replacing",
+                "use a name such as rm1, or `host:port`, as `chinwag members` shows them",
+            ),
+            _ => return None,
+        };
+        Some((key, problem.into()))
+    }
+
+    fn problem(&self) -> Option<(String, String)> {
+        let found = |key: &str, problem: String| Some((format!("replica.{key}"), problem));
+        if let Some(problem) = self.listen.as_deref().and_then(address_problem) {
+            return found("listen", problem);
+        }
+        for (key, text) in [("http_listen", &self.http_listen), ("api", &self.api)] {
+            if text.as_deref().is_some_and(|text| page_address(text).is_none()) {
+                let why = "use a port, or a literal `address:port`; not port 0";
+                return found(key, why.into());
+            }
+        }
+        if let Some(problem) = interval_problem(self.gossip_interval_ms) {
+            return found("gossip_interval_ms", problem);
+        }
+        let DurabilityConfig { interval_ms, ack_replicas, .. } = self.durability;
+        if let Some(problem) = interval_problem(interval_ms) {
+            return found("durability.interval_ms", problem);
+        }
+        // The cluster can have grown beyond its founding members.
+        let problem = || format!("use 1 to {ENTRIES_MAX}, not {ack_replicas}");
+        let sound = (1..=ENTRIES_MAX).contains(&ack_replicas.into());
+        (!sound).then(problem).and_then(|problem| found("durability.ack_replicas", problem))
+    }
+}
+
+/// Parses the address of an HTTP server. A port alone means loopback.
+fn page_address(text: &str) -> Option<SocketAddr> {
+    let port = text.parse().map(|port: u16| (Ipv4Addr::LOCALHOST, port).into());
+    port.or_else(|_| text.parse()).ok().filter(|address: &SocketAddr| address.port() != 0)
+}
+
+pub fn address_problem(address: &str) -> Option<String> {
+    let port = address.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>()));
+    match port {
+        _ if address.len() > ADDRESS_BYTES_MAX => {
+            Some(format!("an address has at most {ADDRESS_BYTES_MAX} bytes"))
+        }
+        Some((host, Ok(1..))) if !host.is_empty() => None,
+        Some((_, Ok(0))) => Some(format!("port 0 of {address:?} means any; choose one")),
+        _ => Some(format!("{address:?} is not `host:port`, with the host of IPv6 in `[]`")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GOOD: &str = "cluster = 'c'\nservice = 'kv'\nreplicas = ['127.0.0.1:1', '[::1]:2']\n\
+                        [replica]\nid = 1\ndata_dir = 'd'\n";
+
+    fn problem(from: &str, to: &str) -> String {
+        let text = GOOD.replace(from, to);
+        assert_ne!(text, GOOD);
+        Config::parse(Path::new("f.toml"), &text).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn errors_name_the_file_and_the_key() {
+        let cases = [
+            ("'c'", "''", "f.toml: cluster: use 1 to 64"),
+            ("127.0.0.1:1", "127.0.0.1", "f.toml: replicas[0]: \"127.0.0.1\" is not `host:port`"),
+            ("127.0.0.1:1", "127.0.0.1:0", "f.toml: replicas[0]: port 0"),
+            ("[::1]:2", "127.0.0.1:1", "f.toml: replicas[1]: 127.0.0.1:1 is listed twice"),
+            ("[replica]", "no_such_setting = 1\n[replica]", "unknown"),
+            (
+                "id = 1",
+                "id = 1\nreplacing = 'rm0'",
+                "replica.replacing: only for a replica that joins",
+            ),
+            ("id = 1", "join = 'a:1'", "replica.listen: missing"),
+            ("[replica]", "client.update_copies = 9\n[replica]", "copies: use 1 to 8, not 9"),
+            ("[replica]", "value_bytes_max = 9\n[replica]", "use 16384 to 8388608, not 9"),
+            ("id = 1", "id = 2", "f.toml: replica.id: use 0 to 1"),
+            ("id = 1", "id = 1\ngossip_interval_ms = 0", "f.toml: replica.gossip_interval_ms"),
+            ("id = 1", "id = 1\ndurability.ack_replicas = 17", "ack_replicas: use 1 to 16"),
+            ("id = 1", "id = 1\ndurability.level = 'none'", "unknown variant"),
+            ("id = 1", "id = 1\nlisten = 'x'", "f.toml: replica.listen"),
+            ("id = 1", "id = 1\nhttp_listen = 'x'", "f.toml: replica.http_listen: use a port"),
+            ("id = 1", "id = 1\nhttp_listen = '0'", "f.toml: replica.http_listen: use a port"),
+            ("id = 1", "id = 1\napi = 'x'", "f.toml: replica.api: use a port"),
+            ("id = 1", "id = 1\nunknown = 1", "unknown"),
+            ("id = 1", "id = ", "f.toml"),
+        ];
+        for (from, to, expected) in cases {
+            let found = problem(from, to);
+            assert!(found.contains(expected), "{to}: {found}");
+        }
+    }
+
+    #[test]
+    fn omitted_settings_have_defaults() {
+        let config = Config::parse(Path::new("f.toml"), GOOD).unwrap();
+        assert_eq!(config.membership(), Membership::of(2));
+        assert_eq!(config.replica.unwrap().gossip_interval_ms, 100);
+    }
+}

@@ -1,0 +1,61 @@
+//! Reads TOML, with errors that are safe to log.
+//!
+//! The errors of the parser quote lines and values. Any file can contain a secret, if only because an
+//! operator has named the wrong file.
+
+use serde::de::DeserializeOwned;
+use std::path::Path;
+
+/// A name is shown only if its words are shorter than this, which is the length of the shortest token.
+const WORD_LENGTH_LIMIT: usize = 16;
+
+/// Parses a file with secrets. An error has the line number and the reason, and no text of the file.
+pub fn from_secret_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    parse(text, |_| false)
+}
+
+/// Parses settings. An error also names the key, and a misspelled word.
+pub fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    let is_word = |word: &str| {
+        (1..WORD_LENGTH_LIMIT).contains(&word.len())
+            && word.bytes().all(|c| c.is_ascii_alphabetic())
+    };
+    parse(text, |name| name.split(['_', '.', '-']).all(is_word))
+}
+
+fn parse<T: DeserializeOwned>(text: &str, may_show: impl Fn(&str) -> bool) -> Result<T, String> {
+    toml::from_str(text).map_err(|error| {
+        let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+        let line = before.split('\n').count();
+        let reason = reason(error.message(), &may_show);
+        let key = before.rsplit('\n').next().and_then(|line| line.split_once('='));
+        match key.map(|(key, _)| key.trim()).filter(|key| may_show(key)) {
+            Some(key) => format!("line {line}: {key}: {reason}"),
+            None => format!("line {line}: {reason}"),
+        }
+    })
+}
+
+/// Removes the found value from a message such as `invalid type: string "a", expected a sequence`.
+fn reason(message: &str, may_show: impl Fn(&str) -> bool) -> String {
+    let end = message.rfind(", expected ").unwrap_or(message.len());
+    let (found, expected) = message.split_at(end);
+    let Some((kind, quoted)) = found.split_once(['`', '"']) else { return message.into() };
+    let is_typo = kind.starts_with("unknown ") && may_show(quoted.trim_end_matches('`'));
+    if is_typo || kind == "missing field " {
+        return message.into();
+    }
+    format!("{}{expected}", kind.trim_end())
+}
+
+/// Returns the path of a file with secrets, for an error. Hides a path that does not exist and looks like a
+/// secret, because operators sometimes give the content of the file instead of its name.
+pub fn secret_file_name(path: &Path) -> String {
+    let text = path.display().to_string();
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let is_random = name.split(['.', '-', '_']).any(|word| word.len() >= WORD_LENGTH_LIMIT);
+    if (is_random || text.contains("-----") || text.contains(['\n', '='])) && !path.exists() {
+        return "(a path that looks like a secret; name a file instead)".into();
+    }
+    text
+}

@@ -1,0 +1,206 @@
+//! Answers requests for the digest of the value, and limits their cost. `comparison.rs` makes the requests.
+
+use crate::{
+    host::{HostError, state_machine::StateMachine},
+    storage::{Background, background::Task, checkpoint::has_tables},
+    wire::{DATA_PROBLEM_BYTES_MAX, NoDigest, Schema, ValueReport},
+};
+use chinwag_proto::{
+    Capture, ProcessedRecord, Reach, Rules, Service, ServicePanic, Timestamp, encoding,
+};
+use chinwag_reflect::ValueDigest;
+use std::time::Duration;
+
+/// After a capture or a digest, a replica rests for this multiple of the time that it took. So the requests
+/// of clients take at most a tenth of its time, however large the value is, and so do those of members.
+pub const VALUE_DIGEST_REST_FACTOR: u32 = 9;
+
+/// The memory for the records that follow a captured value, in bytes. Beyond it, the capture is dropped.
+pub const CAPTURE_BYTES_MAX: usize = 64 << 20;
+
+/// A captured value is dropped after this time without a request.
+pub const CAPTURE_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A captured value is dropped after this time in any case, because it keeps old files of tables on disk.
+const CAPTURE_AGE_MAX: Duration = Duration::from_secs(60);
+
+type Digest = Result<ValueDigest, NoDigest>;
+
+/// One captured value or running digest, and the last result.
+#[derive(Debug)]
+pub(super) struct ValueDigests<S: Service> {
+    background: Background,
+    /// [`StateMachine::replacements`] for the replica from which the capture and the digests come.
+    replacements: u64,
+    captured: Option<Captured<S>>,
+    /// The timestamp is `None` if the replica has been replaced since the digest began.
+    running: Option<(Option<Timestamp>, Task<Digest>)>,
+    last: Option<(Timestamp, Digest)>,
+    /// When the last capture or digest began, until a commit after its end shows how long it took. A host
+    /// reads no clock.
+    began_at: Option<Duration>,
+    allowed_from: Duration,
+}
+
+#[derive(Debug)]
+struct Captured<S: Service> {
+    capture: Capture<S>,
+    made_at: Duration,
+    asked_at: Duration,
+}
+
+impl<S: Service> Captured<S> {
+    fn expires_at(&self) -> Duration {
+        (self.asked_at + CAPTURE_IDLE_TIMEOUT).min(self.made_at + CAPTURE_AGE_MAX)
+    }
+}
+
+impl<S: Service> ValueDigests<S> {
+    pub fn new(background: Background) -> Self {
+        Self {
+            background,
+            replacements: 0,
+            captured: None,
+            running: None,
+            last: None,
+            began_at: None,
+            allowed_from: Duration::ZERO,
+        }
+    }
+
+    pub fn on_processed(&mut self, step: &[ProcessedRecord<S>]) {
+        if let Some(captured) = &mut self.captured {
+            captured.capture.note(step);
+        }
+        self.captured.take_if(|captured| captured.capture.bytes() > CAPTURE_BYTES_MAX);
+    }
+
+    /// Asks for a commit directly after a capture or a digest, so that no idle time counts as its duration.
+    pub fn deadline(&self) -> Option<Duration> {
+        let ended = self.began_at.filter(|_| !self.is_busy());
+        ended.or(self.captured.as_ref().map(Captured::expires_at))
+    }
+
+    /// Returns whether a digest is being computed in the background.
+    pub fn is_busy(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Returns the last digest, unless the replica has been replaced since.
+    pub fn last(&self) -> Option<ValueDigest> {
+        self.last.as_ref().and_then(|(_, digest)| digest.clone().ok())
+    }
+
+    /// Follows the time and the replica. Each commit must call this once, before [`ValueDigests::answer`].
+    pub fn advance(&mut self, now: Duration, machine: &StateMachine<S>) -> Result<(), HostError> {
+        self.collect()?;
+        if self.replacements != machine.replacements() {
+            self.replacements = machine.replacements();
+            self.captured = None;
+            self.last = None;
+            self.running = self.running.take().map(|(_, task)| (None, task));
+        }
+        self.captured.take_if(|captured| now >= captured.expires_at());
+        if let Some(began_at) = self.began_at.take_if(|_| self.running.is_none()) {
+            let took = now.saturating_sub(began_at);
+            self.allowed_from = self.allowed_from.max(now) + took * VALUE_DIGEST_REST_FACTOR;
+        }
+        Ok(())
+    }
+
+    /// Returns the reply to a request. The journal must be synced before the reply leaves, because a power
+    /// failure could otherwise give its timestamp to other updates.
+    pub fn answer(
+        &mut self,
+        now: Duration,
+        at: Option<&Timestamp>,
+        machine: &mut StateMachine<S>,
+        awaits_data: bool,
+    ) -> Result<ValueReport, HostError> {
+        if let Some(captured) = &mut self.captured {
+            captured.asked_at = now;
+        }
+        let digest = match at {
+            _ if awaits_data => Err(NoDigest::Starting),
+            None => Err(self.capture(now, machine)),
+            Some(at) => self.digest(now, at, machine)?,
+        };
+        let value_ts = machine.replica().value_ts().clone();
+        Ok(ValueReport { types: Schema::of::<S>().types(), value_ts, digest })
+    }
+
+    /// An earlier capture serves as well as a new one, because it can reach every later timestamp.
+    fn capture(&mut self, now: Duration, machine: &mut StateMachine<S>) -> NoDigest {
+        if self.captured.is_some() {
+            return NoDigest::Captured;
+        }
+        if now < self.allowed_from || self.began_at.is_some() {
+            return NoDigest::RateLimited;
+        }
+        self.began_at = Some(now);
+        let has_tables = has_tables(machine.replica_mut());
+        let replica = machine.replica();
+        let captured = ServicePanic::catch("clone", replica.value_ts(), || {
+            // Cloning a value that is too deep would overflow the stack, which ends the process. The check
+            // would read all rows of a table.
+            if !has_tables {
+                encoding::size::<S, _>(replica.value())?;
+            }
+            Ok::<_, encoding::DataError>(Capture::of(replica))
+        });
+        match captured {
+            Ok(Ok(capture)) => {
+                self.captured = Some(Captured { capture, made_at: now, asked_at: now });
+                NoDigest::Captured
+            }
+            Ok(Err(error)) => failed(&error),
+            Err(_) => failed(&PANICKED),
+        }
+    }
+
+    fn digest(
+        &mut self,
+        now: Duration,
+        at: &Timestamp,
+        machine: &StateMachine<S>,
+    ) -> Result<Digest, HostError> {
+        let rules = *machine.node().rules();
+        let reach = |captured: &Captured<S>| captured.capture.reach(&rules, machine.replica(), at);
+        if let Some(captured) = self.captured.take_if(|captured| reach(captured) == Reach::Reached)
+        {
+            self.began_at.get_or_insert(now);
+            let target = at.clone();
+            let work = move || Ok(digest_at(captured.capture, &rules, &target));
+            self.running = Some((Some(at.clone()), self.background.start("digest", work)));
+            self.collect()?;
+        }
+        Ok(match (&self.running, &self.last, &self.captured) {
+            (Some((Some(ts), _)), _, _) if ts == at => Err(NoDigest::Running),
+            (_, Some((ts, digest)), _) if ts == at => digest.clone(),
+            (_, _, Some(captured)) if reach(captured) == Reach::NotYet => Err(NoDigest::Behind),
+            _ => Err(NoDigest::NoCapture),
+        })
+    }
+
+    fn collect(&mut self) -> Result<(), HostError> {
+        if let Some(digest) = self.running.as_mut().and_then(|(_, task)| task.poll()) {
+            self.last = self.running.take().and_then(|(at, _)| at).zip(Some(digest?));
+        }
+        Ok(())
+    }
+}
+
+const PANICKED: &str = "the service panicked; see the log of the replica";
+
+fn digest_at<S: Service>(capture: Capture<S>, rules: &Rules, target: &Timestamp) -> Digest {
+    // The service can panic here although it has not in the replica, because some updates are left out.
+    let (value, applied) = ServicePanic::catch("apply", target, || capture.value_at(rules, target))
+        .map_err(|_| failed(&PANICKED))?;
+    ValueDigest::of(&value, &applied).map_err(|error| failed(&error))?.ok_or(NoDigest::OptedOut)
+}
+
+fn failed(why: &impl ToString) -> NoDigest {
+    let mut text = why.to_string();
+    text.truncate(text.floor_char_boundary(DATA_PROBLEM_BYTES_MAX));
+    NoDigest::Failed(text)
+}

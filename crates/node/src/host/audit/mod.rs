@@ -1,0 +1,281 @@
+//! Audits: the regular comparisons of values between members, and the alarm after a difference.
+//! `comparison.rs` has the steps of one comparison, and `digests.rs` answers its requests.
+//!
+//! No member is elected for this. Each one begins an audit when it has not been compared for the interval.
+//! The lowest member is due first, and the outcome of its audit resets the timers of the others.
+
+mod comparison;
+mod digests;
+
+pub use comparison::{Comparison, Verdict};
+pub use digests::{CAPTURE_BYTES_MAX, CAPTURE_IDLE_TIMEOUT, VALUE_DIGEST_REST_FACTOR};
+
+use super::{
+    HostConfig, HostError, Observer, lifecycle::Lifecycle, outbox::Outbox, peers::Peers,
+    state_machine::StateMachine,
+};
+use crate::{
+    transport::Address,
+    wire::{AuditMessage, Divergence, Packet},
+};
+use chinwag_proto::{
+    MEMBERS_MAX, Membership, ProcessedRecord, ReplicaId, Rules, Service, Timestamp,
+};
+use chinwag_reflect::{DigestComparison, ValueDigest};
+use digests::ValueDigests;
+use std::{collections::BTreeSet, mem, time::Duration};
+
+/// The time from the start of a member to its first audit, unless the interval is shorter. A restart ends
+/// the alarm of a member, so it must be compared again soon.
+pub const FIRST_AUDIT_AFTER: Duration = Duration::from_secs(60);
+
+/// How often an audit repeats its requests.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long an audit waits for captures, besides three round trips. The others keep all records meanwhile.
+const CAPTURE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long an audit waits until the members have applied each other's updates.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The audits of one replica, and its answers to the comparisons of clients.
+#[derive(Debug)]
+pub(super) struct Audits<S: Service> {
+    me: ReplicaId,
+    /// Clients have their own capture, so that they cannot keep the members from their audits.
+    for_clients: ValueDigests<S>,
+    for_members: ValueDigests<S>,
+    /// The inputs since the last commit.
+    client_requests: Vec<(Address, u32, Option<Timestamp>)>,
+    messages: Vec<(ReplicaId, AuditMessage)>,
+    /// `None` if this replica begins no regular audits.
+    interval: Option<Duration>,
+    /// The time for the next audit, or for the next requests of the running one.
+    due_at: Option<Duration>,
+    /// The pause after an audit that has not compared this member. It doubles up to the interval.
+    retry_after: Duration,
+    /// The audit that this member runs, and the round of its requests.
+    running: Option<Comparison>,
+    round: u32,
+    /// The members that had another value when they were last compared with this one.
+    differing: BTreeSet<ReplicaId>,
+    /// The members of a majority that has agreed on another value, while `differing` is still a majority.
+    outvoted_by: Vec<ReplicaId>,
+}
+
+impl<S: Service> Audits<S> {
+    pub fn new(config: &HostConfig, now: Duration) -> Self {
+        let interval = config.audit_interval.filter(|_| !config.node.is_reader());
+        let mut audits = Self {
+            me: config.node.id,
+            for_clients: ValueDigests::new(config.background),
+            for_members: ValueDigests::new(config.background),
+            client_requests: Vec::new(),
+            messages: Vec::new(),
+            interval,
+            due_at: None,
+            retry_after: FIRST_AUDIT_AFTER,
+            running: None,
+            // Replies to an earlier process must not count.
+            round: u32::from(config.process_id) << 16,
+            differing: BTreeSet::new(),
+            outvoted_by: Vec::new(),
+        };
+        audits.due_at = audits.turn(now, FIRST_AUDIT_AFTER);
+        audits
+    }
+
+    pub fn on_client_request(&mut self, from: Address, round: u32, at: Option<Timestamp>) {
+        self.client_requests.push((from, round, at));
+    }
+
+    pub fn on_message(&mut self, from: ReplicaId, message: AuditMessage) {
+        self.messages.push((from, message));
+    }
+
+    pub fn on_processed(&mut self, step: &[ProcessedRecord<S>]) {
+        self.for_clients.on_processed(step);
+        self.for_members.on_processed(step);
+    }
+
+    /// Ends the alarm about former members.
+    pub fn on_group(&mut self, rules: &Rules, membership: Membership) {
+        self.differing.retain(|peer| membership.is_member(*peer));
+        let is_majority = rules.is_majority(self.differing.len(), membership.members().count());
+        self.outvoted_by.retain(|peer| is_majority && self.differing.contains(peer));
+    }
+
+    /// Begins an audit at once, because the value has been replaced. Only an audit ends an alarm.
+    pub fn on_repair(&mut self, now: Duration) {
+        self.running = None;
+        self.due_at = Some(now);
+        self.retry_after = CAPTURE_TIMEOUT;
+    }
+
+    pub fn is_outvoted(&self) -> bool {
+        !self.outvoted_by.is_empty()
+    }
+
+    pub fn outvoted_by(&self) -> &[ReplicaId] {
+        &self.outvoted_by
+    }
+
+    pub fn divergence(&self) -> Option<Divergence> {
+        let peers: Vec<_> = self.differing.iter().copied().collect();
+        (!peers.is_empty()).then_some(Divergence { peers, is_outvoted: self.is_outvoted() })
+    }
+
+    /// Returns whether a digest is being computed in the background.
+    pub fn is_busy(&self) -> bool {
+        self.for_clients.is_busy() || self.for_members.is_busy()
+    }
+
+    pub fn deadline(&self) -> Option<Duration> {
+        let all = [self.due_at, self.for_clients.deadline(), self.for_members.deadline()];
+        all.into_iter().flatten().min()
+    }
+
+    /// Handles the inputs since the last commit, and queues the replies and the requests that are due.
+    pub fn advance(
+        &mut self,
+        now: Duration,
+        machine: &mut StateMachine<S>,
+        (lifecycle, peers): (&Lifecycle, &Peers),
+        outbox: &mut Outbox<S>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<(), HostError> {
+        self.for_clients.advance(now, machine)?;
+        self.for_members.advance(now, machine)?;
+        let awaits_data = lifecycle.awaits_data();
+        for (to, round, at) in mem::take(&mut self.client_requests) {
+            let report = self.for_clients.answer(now, at.as_ref(), machine, awaits_data)?;
+            outbox.queue_addressed(to, &Packet::ValueReport(round, report));
+        }
+        self.handle_messages(now, machine, awaits_data, outbox, observer)?;
+        if self.due_at.is_some_and(|due_at| now >= due_at) {
+            if self.running.is_none() && lifecycle.is_serving() {
+                self.begin(now, machine.node().membership, peers);
+            }
+            self.ask(now, outbox);
+            self.handle_messages(now, machine, awaits_data, outbox, observer)?;
+        }
+        Ok(())
+    }
+
+    fn begin(&mut self, now: Duration, membership: Membership, peers: &Peers) {
+        let answers = |id: &ReplicaId| *id == self.me || peers.answers(*id, now);
+        let members: Vec<_> = membership.members().filter(answers).collect();
+        if members.len() > 1 && membership.is_member(self.me) {
+            let captured_by = now + CAPTURE_TIMEOUT + peers.longest_round_trip() * 3;
+            self.running =
+                Some(Comparison::new(members.into_iter(), captured_by, CATCH_UP_TIMEOUT));
+            self.round = self.round.wrapping_add(1);
+        }
+    }
+
+    /// Sends the next requests of the running audit, or else its outcome.
+    fn ask(&mut self, now: Duration, outbox: &mut Outbox<S>) {
+        let requests = self.running.as_mut().map(|audit| audit.requests(now)).unwrap_or_default();
+        if !requests.is_empty() {
+            self.due_at = Some(now + REQUEST_INTERVAL);
+            for (to, at) in requests {
+                self.send(to, AuditMessage::Request(self.round, at), outbox);
+            }
+            return;
+        }
+        // An outcome that includes this member sets a later time.
+        self.due_at = self.turn(now, self.retry_after);
+        self.retry_after = self.retry_after.saturating_mul(2);
+        for digests in self.running.take().map(|audit| audit.digests()).unwrap_or_default() {
+            for (to, _) in &digests {
+                self.send(*to, AuditMessage::Outcome(digests.clone()), outbox);
+            }
+        }
+    }
+
+    fn send(&mut self, to: ReplicaId, message: AuditMessage, outbox: &mut Outbox<S>) {
+        if to == self.me {
+            self.messages.push((to, message));
+        } else {
+            outbox.queue_packet(to, Packet::Audit(message));
+        }
+    }
+
+    fn handle_messages(
+        &mut self,
+        now: Duration,
+        machine: &mut StateMachine<S>,
+        awaits_data: bool,
+        outbox: &mut Outbox<S>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<(), HostError> {
+        while !self.messages.is_empty() {
+            match self.messages.remove(0) {
+                (from, AuditMessage::Request(round, at)) => {
+                    let report = self.for_members.answer(now, at.as_ref(), machine, awaits_data)?;
+                    self.send(from, AuditMessage::Report(round, report), outbox);
+                    if self.running.is_none() {
+                        // A second audit would take the captures of this one.
+                        self.due_at = self.due_at.max(self.turn(now, CAPTURE_IDLE_TIMEOUT));
+                    }
+                }
+                (from, AuditMessage::Report(round, report)) => {
+                    if let Some(audit) = self.running.as_mut().filter(|_| round == self.round) {
+                        audit.on_report(now, from, report);
+                    }
+                }
+                (_, AuditMessage::Outcome(digests)) => {
+                    self.on_outcome(now, digests, machine, observer)
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn on_outcome(
+        &mut self,
+        now: Duration,
+        mut digests: Vec<(ReplicaId, ValueDigest)>,
+        machine: &StateMachine<S>,
+        observer: &mut impl Observer<S>,
+    ) {
+        // The outcome can be about the value before a repair.
+        let Some(own) = self.for_members.last().filter(|own| digests.contains(&(self.me, *own)))
+        else {
+            return;
+        };
+        let rules = machine.node().rules();
+        let membership = machine.node().membership;
+        digests.retain(|(id, _)| *id != self.me && membership.is_member(*id));
+        let mut compared = Vec::new();
+        for (peer, digest) in &digests {
+            match own.compare(digest) {
+                DigestComparison::Equal => drop(self.differing.remove(peer)),
+                DigestComparison::Different => {
+                    self.differing.insert(*peer);
+                    let agreeing = digests.iter().filter(|(_, other)| other == digest);
+                    let agreeing: Vec<_> = agreeing.map(|(id, _)| *id).collect();
+                    if rules.is_majority(agreeing.len(), membership.members().count()) {
+                        self.outvoted_by = agreeing;
+                    }
+                }
+                DigestComparison::Reordered => continue,
+            }
+            compared.push(*peer);
+        }
+        self.on_group(rules, membership);
+        observer.audited(&compared, self.divergence().as_ref());
+        if self.running.is_none() {
+            self.due_at = self.turn(now, Duration::MAX);
+        }
+        self.retry_after = FIRST_AUDIT_AFTER;
+    }
+
+    /// Returns the time for an audit after a pause of at most the interval. Higher members wait a little
+    /// longer.
+    fn turn(&self, now: Duration, pause: Duration) -> Option<Duration> {
+        let interval = self.interval?;
+        let step = interval.min(FIRST_AUDIT_AFTER) / u32::from(MEMBERS_MAX);
+        Some(now + pause.min(interval) + step * u32::from(self.me.0))
+    }
+}

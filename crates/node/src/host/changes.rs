@@ -1,0 +1,127 @@
+//! Changes of the members at a member: the requests of operators and new replicas, and the end of a removed
+//! replica. `readers/joining.rs` has the side of the new replica, and the protocol makes all decisions.
+
+use super::{HostError, state_machine::StateMachine};
+use crate::wire::Packet;
+use chinwag_proto::{
+    Gossip, GroupAction, GroupCommand, Message, Objection, Phase, Replica, ReplicaId,
+    ReplicaManager, Service,
+};
+use std::{collections::BTreeSet, time::Duration};
+
+/// How long a member keeps a command after it has arrived last. Otherwise a command that found no majority
+/// could take effect days later, when the member that it removes is back.
+pub const COMMAND_KEPT_FOR: Duration = Duration::from_secs(10);
+
+/// How often a leaving member sends its request to the leader.
+const LEAVE_REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The progress of a member towards its end.
+#[derive(Debug, Default)]
+pub(super) struct Departure {
+    /// The members that have told this replica of its removal.
+    told_by: BTreeSet<ReplicaId>,
+    repeat_at: Option<Duration>,
+}
+
+impl Departure {
+    /// Returns the request of this member to leave, if it is time to repeat it.
+    ///
+    /// The first request can be lost, and the operator's command can have ended. The timeout for the leader
+    /// does not help then, because each proposal of an ordered update restarts it.
+    pub fn next_request<S: Service>(
+        &mut self,
+        now: Duration,
+        machine: &StateMachine<S>,
+    ) -> Option<GroupCommand> {
+        let state = machine.state();
+        let leave = state.replica.leave()?;
+        // Each command would extend the time for which another one is kept.
+        if state.sequencer.phase != Phase::Follower || ReplicaManager::keeps_change(state) {
+            return None;
+        }
+        self.repeat_at.get_or_insert(now + LEAVE_REPEAT_INTERVAL);
+        self.repeat_at.take_if(|at| now >= *at).map(|_| leave.clone())
+    }
+
+    /// Handles the notice of one of this number of members, which has `kept` records of this replica and
+    /// knows this number of `changes`. Errors:
+    /// the replica must end now.
+    pub fn on_notice<S: Service>(
+        &mut self,
+        from: ReplicaId,
+        (members, kept, changes): (u16, u64, u64),
+        machine: &StateMachine<S>,
+    ) -> Result<(), HostError> {
+        self.told_by.insert(from);
+        let replica = machine.replica();
+        // A member that wanted to leave can have been removed as lost first.
+        if replica.count_of(machine.node().id) > kept {
+            return Err(HostError::Removed { peer: from });
+        }
+        let node = machine.node();
+        if !node.may_end(replica, self.told_by.len(), members.into())
+            && !node.is_superseded(replica, changes)
+        {
+            return Ok(());
+        }
+        Err(if replica.leave().is_some() {
+            HostError::Left
+        } else {
+            HostError::Removed { peer: from }
+        })
+    }
+}
+
+/// Returns the number of the last record of a former member that this replica has, if its packet tells which
+/// numbers it has used. Later members with its entry continue after a gap.
+pub(super) fn kept_of<S: Service>(
+    former: ReplicaId,
+    packet: &Packet<S>,
+    replica: &Replica<S>,
+) -> Option<u64> {
+    let (Packet::Heartbeat { replica_ts: held }
+    | Packet::Message(
+        Message::Pull { replica_ts: held }
+        | Message::Gossip(Gossip { ts: held, complete: true, .. }),
+    )) = packet
+    else {
+        return None;
+    };
+    let gap = replica.gaps().iter().find(|gap| gap.origin == former && gap.end > held.get(former));
+    Some(gap.map_or(replica.replica_ts().get(former), |gap| gap.last))
+}
+
+/// Returns whether gossip counts further records with the entry of this replica, and the entry may belong to
+/// a later member. Such gossip is no evidence of lost data. It arrives if another member has the address of
+/// this one, which was removed. If the replica is still a member, the reply to its heartbeat shows the loss.
+pub(super) fn may_be_for_successor<S: Service>(
+    gossip: &Gossip<S>,
+    machine: &StateMachine<S>,
+) -> bool {
+    let me = machine.node().id;
+    let replica = machine.replica();
+    gossip.group.sender.epoch > replica.epoch() && gossip.ts.get(me) > replica.count_of(me)
+}
+
+/// Returns the reason why this member does not submit a command. `answers` tells whether a peer is reachable.
+pub(super) fn objection<S: Service>(
+    command: &GroupCommand,
+    machine: &StateMachine<S>,
+    ack_replicas: u16,
+    answers: impl Fn(ReplicaId) -> bool,
+) -> Option<Objection> {
+    let node = machine.node();
+    let group = node.group(machine.replica());
+    let risk = || match command.action {
+        GroupAction::Leave { id, .. } if id != node.id => Some(Objection::NoMember),
+        // A leave cannot be cancelled, so a refusal would be misleading.
+        GroupAction::Leave { .. } if machine.replica().leave().is_some() => None,
+        _ => group.risk(&command.action, ack_replicas, |id| id == node.id || answers(id)),
+    };
+    let is_removed = node.is_removed(machine.replica());
+    is_removed
+        .then_some(Objection::Changed)
+        .or(group.objection(node.rules(), command))
+        .or_else(risk)
+}

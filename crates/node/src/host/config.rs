@@ -1,0 +1,137 @@
+//! The settings of a host, and how they follow from a configuration file.
+
+use super::{Applicant, CHECKPOINT_BYTES_MIN, RECENT_BYTES_MAX, Retention};
+use crate::{
+    config::{Config, MissingDependencies, ReplicaConfig},
+    storage::{Background, Durability},
+    wire::Codec,
+};
+use chinwag_proto::{ClusterSecret, Group, ReplicaId, ReplicaManager};
+use std::{num::NonZeroU64, time::Duration};
+
+/// How long a replica takes no updates after its start: some round trips on any network.
+pub const START_GRACE: Duration = Duration::from_millis(300);
+
+/// Everything that [`Host::open`](super::Host::open) needs besides the storage. No setting changes later.
+#[derive(Clone, Debug)]
+pub struct HostConfig {
+    /// The replica, its founding members and its gossip partners.
+    pub node: ReplicaManager,
+    /// The encoding of messages. Peers count as supporting its version until they say otherwise.
+    pub codec: Codec,
+    /// How often each peer is considered for gossip.
+    pub gossip_interval: Duration,
+    /// The time between two comparisons of values that a member begins. With `None`, it begins none.
+    pub audit_interval: Option<Duration>,
+    /// How long the replica refuses updates after a start, so that peers can report lost data. A replica
+    /// without data waits for all peers. Zero disables these questions, and the digests in gossip.
+    pub grace: Duration,
+    /// The meaning of an acknowledgement.
+    pub durability: Durability,
+    /// How many replicas must hold an update before its client gets the reply, this one included.
+    pub ack_replicas: u16,
+    /// How to handle updates with missing dependencies.
+    pub missing_dependencies: MissingDependencies,
+    /// How many records the log may have while updates are accepted. With `None`, only the disk limits it.
+    ///
+    /// While members are silent, only the share of the others counts: with three members and one of them
+    /// silent, two thirds. A silent member may be taking updates too, and the log must hold those of all when
+    /// it is heard again.
+    pub log_records_max: Option<u64>,
+    /// When the replica trims its log and ends a period. With `None`, it does neither.
+    pub retention: Option<Retention>,
+    /// A random number, with which peers tell this process from another one with a copy of its directory.
+    pub process_id: u16,
+    /// A random secret, which may become that of a new cluster. With `None`, a replica without a stored
+    /// secret does not wait for one, and cannot verify session tokens.
+    pub proposed_secret: Option<ClusterSecret>,
+    /// The size of the batches after which a checkpoint begins, in bytes.
+    pub checkpoint_bytes_min: usize,
+    /// Where backups, copies and digests read the tables.
+    pub background: Background,
+    /// The memory for the latest records, which a member keeps for its readers, in bytes.
+    pub recent_bytes_max: usize,
+    /// The member that a reader polls first.
+    pub first_source: ReplicaId,
+    /// The members that a reader polls until its own data name later ones. `None`: the founding members.
+    pub first_group: Option<Group>,
+    /// `Some` if a reader wants to become a member.
+    pub applicant: Option<Applicant>,
+    /// The text of a configuration file with the settings that all processes of the cluster share.
+    pub description: String,
+}
+
+impl HostConfig {
+    /// Returns the settings of the replica that a configuration file describes. Each process needs other
+    /// random numbers.
+    ///
+    /// # Panics
+    ///
+    /// If the configuration has no section `[replica]`.
+    pub fn new(config: &Config, process_id: u16, random_secret: [u8; 24]) -> Self {
+        let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
+        let (durability, ack_replicas) = replica.durability.of();
+        Self {
+            node: replica_manager(config, replica),
+            codec: config.codec(),
+            gossip_interval: Duration::from_millis(replica.gossip_interval_ms),
+            audit_interval: Some(Duration::from_secs(replica.audit_interval_s.into()))
+                .filter(|interval| !interval.is_zero()),
+            grace: START_GRACE,
+            durability,
+            ack_replicas,
+            missing_dependencies: replica.missing_dependencies,
+            log_records_max: replica.log_records_max.map(NonZeroU64::get),
+            retention: Some(Retention::of(replica)),
+            process_id,
+            proposed_secret: Some(ClusterSecret::new(random_secret)),
+            checkpoint_bytes_min: CHECKPOINT_BYTES_MIN,
+            background: Background::Inline,
+            recent_bytes_max: RECENT_BYTES_MAX,
+            first_source: config.followed_member().unwrap_or(ReplicaId(0)),
+            first_group: config.group.clone(),
+            applicant: None,
+            description: config.description(),
+        }
+    }
+
+    /// Returns the settings of a host that serves at once, for tests and benchmarks: it waits neither for the
+    /// reports of its peers nor for a secret.
+    pub fn without_handshake(node: ReplicaManager, codec: Codec) -> Self {
+        Self {
+            node,
+            codec,
+            gossip_interval: Duration::from_millis(100),
+            audit_interval: None,
+            grace: Duration::ZERO,
+            durability: Durability::Fsync,
+            ack_replicas: 1,
+            missing_dependencies: MissingDependencies::default(),
+            log_records_max: None,
+            retention: None,
+            process_id: 0,
+            proposed_secret: None,
+            checkpoint_bytes_min: CHECKPOINT_BYTES_MIN,
+            background: Background::Inline,
+            recent_bytes_max: RECENT_BYTES_MAX,
+            first_source: ReplicaId(0),
+            first_group: None,
+            applicant: None,
+            description: String::new(),
+        }
+    }
+}
+
+/// Returns the protocol's settings for the replica that a configuration describes.
+pub fn replica_manager(config: &Config, replica: &ReplicaConfig) -> ReplicaManager {
+    let mut node = ReplicaManager::new(ReplicaId(replica.id), config.membership());
+    node.addresses = config.replicas.clone();
+    node.batch = replica.gossip_batch;
+    // Two replicas may reach each other only through a third. The host omits the table while all is well.
+    node.relays = true;
+    if replica.durability.ack_replicas > 1 {
+        // A reply waits for reports from peers, so they get the update at once.
+        node.batch = 1;
+    }
+    node
+}

@@ -1,0 +1,212 @@
+//! Why a host stops.
+
+use crate::{storage::StorageError, wire::StateError};
+use chinwag_proto::{MemberName, ReplicaId};
+use std::{fmt, net::SocketAddr};
+
+/// Why a host stops. Nothing was sent that is not durable.
+#[derive(Debug, thiserror::Error)]
+pub enum HostError {
+    /// The storage failed.
+    #[error(transparent)]
+    Storage(StorageError),
+    /// The replica cannot be encoded, decoded or replayed.
+    #[error(transparent)]
+    State(#[from] StateError),
+    /// The service has the compact encoding, but its schema is opaque at this place.
+    #[error(
+        "the structure of `{0}` is unknown, so the compact encoding could misread it. Remove \
+         `Service::ENCODING` to use the self-describing encoding"
+    )]
+    OpaqueType(String),
+    /// This member has left the cluster, as an operator has asked. The other members have all of its updates.
+    #[error("this replica has left its cluster. Its data directory is of no use any more")]
+    Left,
+    /// A peer says that this replica was removed as lost.
+    #[error(
+        "this replica was removed as lost, as {peer:?} says, and must not serve. `chinwag dump` shows the \
+         updates in its data directory. To make it a member again, start it with --join and an empty \
+         directory"
+    )]
+    Removed {
+        /// The peer.
+        peer: ReplicaId,
+    },
+    /// This reader is now the member with this name. It must start again as that member.
+    #[error("this replica has joined its cluster as {0}, and must start again")]
+    Joined(MemberName),
+    /// A replica with the settings `id` and `join` cannot be that founding member. It joins at its next
+    /// start.
+    #[error(
+        "the cluster already runs, so this new data directory must join it. Start the replica again"
+    )]
+    MustJoin,
+    /// The address of a new replica belongs to a member.
+    #[error(
+        "{address} is the address of the member {member}. If its data directory is lost, add \
+         --replacing {member}. Otherwise choose another address. The members have not changed"
+    )]
+    AddressInUse {
+        /// The address.
+        address: String,
+        /// The member.
+        member: MemberName,
+    },
+    /// A new replica should replace a member that the cluster never had.
+    #[error(
+        "--replacing: the cluster never had a member {0}. `chinwag members` shows names and addresses"
+    )]
+    NoSuchMember(String),
+    /// A new replica should replace a member that keeps answering.
+    #[error(
+        "--replacing: {0} answers, so it is not lost. Join without this option, and then let it leave with \
+         `chinwag remove {0}`. The members have not changed"
+    )]
+    NotLost(MemberName),
+    /// No majority of the members has reached the address of a new replica.
+    #[error(
+        "the members {by:?} do not reach this replica at {address}, so it has not joined. Check that they \
+         run and can resolve this address, and correct --listen or --advertise"
+    )]
+    Unreached {
+        /// The address.
+        address: String,
+        /// The members from which no probe has arrived.
+        by: Vec<MemberName>,
+    },
+    /// This replica was restored from a backup, and a peer was not restored together with it.
+    #[error(fmt = restored_apart)]
+    RestoredApart {
+        /// The peer.
+        peer: ReplicaId,
+        /// The peer was restored from the same backup, but at another time: it is in service already.
+        same_backup: bool,
+    },
+    /// A peer knows that this replica has held updates which it does not hold now: it has lost state, and
+    /// must not continue under its old identity.
+    #[error(
+        "state was lost: a peer knows that this replica had {known} updates of {origin:?}, but it has \
+         {remembered}. The data directory was wiped or is an old copy. Put back the newest copy; if \
+         there is none, use \
+         `chinwag serve --join ADDRESS --replacing NAME` with an empty directory"
+    )]
+    StateLost {
+        /// The replica that accepted the updates.
+        origin: ReplicaId,
+        /// The number of these updates that this replica had, at least.
+        known: u64,
+        /// The number of these updates that this replica has now.
+        remembered: u64,
+    },
+    /// A peer has other updates of this replica under the same numbers: this replica, or a copy of it, has
+    /// accepted updates with an old copy of the data directory.
+    #[error(
+        "state was lost: {peer:?} has other updates of this replica under the same numbers, because \
+         an old copy of the data directory has served. Keep this directory: `chinwag dump` shows its \
+         updates. Put back the newest copy; if there is none, use \
+         `chinwag serve --join ADDRESS --replacing NAME` with an empty directory"
+    )]
+    NumbersReused {
+        /// The peer.
+        peer: ReplicaId,
+    },
+    /// The cluster was restored from a backup, and this data directory is from before.
+    #[error(
+        "this data directory is from before the cluster was restored: {peer:?} serves with the data of a \
+         backup. Start this replica with its restored directory; if there is none, use \
+         `chinwag serve --join ADDRESS --replacing NAME` with an empty directory"
+    )]
+    Superseded {
+        /// The peer.
+        peer: ReplicaId,
+    },
+    /// A peer has received votes on ordered updates that this replica has forgotten.
+    #[error(
+        "state was lost: {peer:?} has votes of this replica that its data directory lacks, so the \
+         directory is an old copy. Put back the newest copy; if there is none, use \
+         `chinwag serve --join ADDRESS --replacing NAME` with an empty directory"
+    )]
+    VotesLost {
+        /// The peer.
+        peer: ReplicaId,
+    },
+    /// Another process serves as this replica, usually with a copy of its data directory.
+    #[error(fmt = second_process)]
+    SecondProcess {
+        /// The peer that receives messages from both processes.
+        peer: ReplicaId,
+        /// The address of the other process, as the peer sees it.
+        other: Option<SocketAddr>,
+    },
+    /// A peer has recorded another data directory for this replica.
+    #[error(fmt = other_directory)]
+    OtherDirectory {
+        /// The peer.
+        peer: ReplicaId,
+        /// The address of the peer.
+        from: SocketAddr,
+        /// Other peers accept this data directory.
+        accepted: bool,
+    },
+}
+
+impl From<StorageError> for HostError {
+    fn from(error: StorageError) -> Self {
+        match error {
+            StorageError::State(error) => Self::State(error),
+            error => Self::Storage(error),
+        }
+    }
+}
+
+fn restored_apart(peer: &ReplicaId, same_backup: &bool, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    if *same_backup {
+        return write!(
+            f,
+            "this replica was restored, but {peer:?} has served since an earlier restore. One \
+             that is lost again cannot be restored beside the others: replace it with `chinwag serve \
+             --join ADDRESS --replacing NAME`"
+        );
+    }
+    write!(
+        f,
+        "this replica was restored from a backup, and {peer:?} was not restored from the \
+         same one. Restore all replicas from one backup, each into an empty data directory"
+    )
+}
+
+fn second_process(
+    peer: &ReplicaId,
+    other: &Option<SocketAddr>,
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
+    f.write_str("another process already serves as this replica")?;
+    if let Some(address) = other {
+        write!(f, ": {peer:?} reaches it at {address}")?;
+    }
+    f.write_str(
+        ". Give each replica its own `replica.id`. If this data directory is a copy, delete it; \
+         if the other one is, stop that process first",
+    )
+}
+
+fn other_directory(
+    peer: &ReplicaId,
+    from: &SocketAddr,
+    accepted: &bool,
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
+    write!(f, "{peer:?} at {from} knows another data directory under this number, ")?;
+    if *accepted {
+        return f.write_str(
+            "but other peers accept this one. This address probably belongs to another cluster: correct \
+             `replicas`",
+        );
+    }
+    write!(
+        f,
+        "and this one is new. If the old directory was lost, put back its newest copy, or give its place to \
+         a new replica with `chinwag serve --join ADDRESS --replacing NAME`. If {from} belongs to another \
+         cluster, correct `replicas` instead"
+    )
+}

@@ -1,0 +1,657 @@
+//! Makes the changes of a replica durable: reserves space, appends, syncs, and writes checkpoints. The layer
+//! `storage` has the files and their format.
+
+use super::{HostConfig, HostError, Observer};
+use crate::{
+    storage::{
+        Background, CHANGE_BYTES_EXTRA, Checkpoint, Durability, Saved, Storage, StorageError,
+        StreamWriter,
+        checkpoint::{Changes, Frozen},
+        encode_changes,
+        migration::check_sound,
+    },
+    wire::{GROUP_BYTES_MAX, StateError},
+};
+use chinwag_proto::{
+    Change, ManagerState, Message, Order, Phase, Proposal, Replica, ReplicaId, Rows, Sequencing,
+    Service, ServicePanic, Update, encoding::DataError,
+};
+use std::{mem, sync::Arc, time::Duration};
+use tracing::error;
+
+/// A checkpoint begins when the batches since the last one exceed this size and that of the root, in bytes.
+/// This bounds the replay at a start.
+pub const CHECKPOINT_BYTES_MIN: usize = 8 << 20;
+
+/// A checkpoint also begins after this number of changed rows, or when they had or have this size in
+/// bytes. This bounds the memory.
+const CHANGED_ROWS_MAX: usize = 50_000;
+const CHANGED_BYTES_MAX: usize = 32 << 20;
+
+/// A checkpoint also begins after this time without a batch, so that removed rows free their space.
+pub const CHECKPOINT_WHEN_IDLE_FOR: Duration = Duration::from_secs(20);
+
+/// After a checkpoint found no space, how long to wait before another one is tried.
+pub const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The interval between attempts to write to a full disk.
+pub const SPACE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// While the disk is full, a checkpoint is tried when the journal reaches the size of the root divided by
+/// this number, because the checkpoint may then free some space.
+const WORTH_A_CHECKPOINT_ONE_IN: usize = 8;
+
+/// How long a replica reports that its disk was full. The disk may have space for a moment after each
+/// checkpoint, so that updates are accepted and refused by turns.
+const REPORT_FULL_FOR: Duration = Duration::from_secs(60);
+
+/// A failed snapshot is tried again one second later for each this many bytes of the root and the batches,
+/// because every attempt encodes about as many.
+const SNAPSHOT_BYTES_PER_SECOND: u64 = 4 << 20;
+
+/// The storage of a replica, and the changes that it does not have yet.
+#[derive(Debug)]
+pub(super) struct Journal<S: Service, D> {
+    storage: D,
+    durability: Durability,
+    /// The changes of all steps since the last write.
+    queued: Vec<Change<S>>,
+    sync: SyncState,
+    /// Bytes that the queued changes take at most.
+    reserved: usize,
+    /// The part of these bytes that is for open proposals.
+    reserved_for_votes: usize,
+    /// The disk space for updates and for gossip. Only gossip and removals may use the reserve.
+    update_space: DiskSpace,
+    gossip_space: DiskSpace,
+    background: Background,
+    checkpoint_bytes_min: usize,
+    /// The rows of the last checkpoint.
+    rows: Arc<dyn Rows>,
+    /// The size of the last root, and of the batches after the last checkpoint that has begun.
+    root_bytes: usize,
+    batch_bytes: usize,
+    /// The changes in the tables since then.
+    changes: Changes,
+    /// Whether a batch was written since they were counted.
+    must_recount: bool,
+    running: Option<Running>,
+    /// The time of the last batch.
+    written_at: Duration,
+    /// When the next checkpoint may be tried.
+    checkpoint_from: Duration,
+    /// Why the last snapshot could not be encoded.
+    snapshot_failure: Option<String>,
+}
+
+/// A checkpoint that is being written.
+#[derive(Debug)]
+struct Running {
+    frozen: Frozen,
+    root_bytes: usize,
+    /// The size of the batches that it replaces.
+    batch_bytes: usize,
+}
+
+/// The end of a checkpoint. After a failure, the journal and the tables still have all changes.
+#[derive(Debug)]
+pub(super) enum CheckpointEnd {
+    Durable,
+    NoSpace(StorageError),
+    Unencodable(StateError),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SyncState {
+    Clean,
+    /// Without a deadline, the operating system chooses the time.
+    Dirty {
+        deadline: Option<Duration>,
+    },
+}
+
+/// Whether there is space on the disk, as of the last attempt.
+#[derive(Debug, Default)]
+struct DiskSpace {
+    is_full: bool,
+    /// Whether the disk was full within the last [`REPORT_FULL_FOR`].
+    was_full: bool,
+    full_at: Duration,
+    /// When a full disk may be tried again.
+    retry_at: Duration,
+}
+
+impl<S: Service, D: Storage> Journal<S, D> {
+    /// Opens the storage, and returns its content.
+    pub fn open(
+        mut storage: D,
+        config: &HostConfig,
+        now: Duration,
+    ) -> Result<(Self, Saved), HostError> {
+        let saved = storage.load()?;
+        let journal = Self {
+            storage,
+            durability: config.durability,
+            queued: Vec::new(),
+            sync: SyncState::Clean,
+            reserved: 0,
+            reserved_for_votes: 0,
+            update_space: DiskSpace::default(),
+            gossip_space: DiskSpace::default(),
+            background: config.background,
+            checkpoint_bytes_min: config.checkpoint_bytes_min,
+            rows: Arc::clone(&saved.rows),
+            root_bytes: saved.snapshot.as_ref().map_or(0, Vec::len),
+            batch_bytes: saved.batches.iter().map(Vec::len).sum(),
+            changes: Changes::default(),
+            must_recount: true,
+            running: None,
+            written_at: now,
+            checkpoint_from: now,
+            snapshot_failure: None,
+        };
+        Ok((journal, saved))
+    }
+
+    /// Returns the content of the storage again, for a replica that replaces the present one.
+    pub fn reload(&mut self) -> Result<Saved, HostError> {
+        let saved = self.storage.load()?;
+        self.rows = Arc::clone(&saved.rows);
+        self.batch_bytes = saved.batches.iter().map(Vec::len).sum();
+        self.forget_changes();
+        self.running = None;
+        Ok(saved)
+    }
+
+    pub fn storage(&self) -> &D {
+        &self.storage
+    }
+
+    pub fn storage_mut(&mut self) -> &mut D {
+        &mut self.storage
+    }
+
+    pub fn into_storage(self) -> D {
+        self.storage
+    }
+
+    pub fn durability(&self) -> Durability {
+        self.durability
+    }
+
+    // ---- writing ----
+
+    /// Moves the changes of a step into the next batch.
+    pub fn queue(&mut self, changes: &mut Vec<Change<S>>) {
+        self.queued.append(changes);
+    }
+
+    pub fn queued(&self) -> &[Change<S>] {
+        &self.queued
+    }
+
+    /// Appends the queued changes as one batch. Syncs if the durability level demands it, and always if a
+    /// peer is about to get a message, because a replica must never lose what a peer knows of it.
+    pub fn write(
+        &mut self,
+        now: Duration,
+        tells_peers: bool,
+        has_subscribers: bool,
+        observer: &mut impl Observer<S>,
+    ) -> Result<(), HostError> {
+        self.reserved = 0;
+        self.reserved_for_votes = 0;
+        if !self.queued.is_empty() {
+            let mut changes = mem::take(&mut self.queued);
+            let batch = encode_changes(&changes)
+                .map_err(|error| StateError::Unwritable(DataError::new(error)))?;
+            self.storage.append(&batch)?;
+            self.batch_bytes += batch.len();
+            self.must_recount = true;
+            self.written_at = now;
+            observer.journalled(&changes, batch.len());
+            if self.sync == SyncState::Clean {
+                self.sync = SyncState::Dirty { deadline: self.durability.sync_at(now) };
+            }
+            // The next batch is probably as long as this one.
+            changes.clear();
+            self.queued = changes;
+        }
+        let is_due = match self.sync {
+            SyncState::Clean => false,
+            SyncState::Dirty { deadline: Some(deadline) } => now >= deadline,
+            // Subscribers wait for a sync, and would wait forever.
+            SyncState::Dirty { deadline: None } => has_subscribers,
+        };
+        if is_due || tells_peers {
+            self.sync()?;
+        }
+        Ok(())
+    }
+
+    /// Syncs all batches.
+    pub fn sync(&mut self) -> Result<(), HostError> {
+        if !self.is_synced() {
+            self.storage.sync()?;
+            self.sync = SyncState::Clean;
+        }
+        Ok(())
+    }
+
+    pub fn is_synced(&self) -> bool {
+        self.sync == SyncState::Clean
+    }
+
+    /// Returns the time of the next sync.
+    pub fn deadline(&self) -> Option<Duration> {
+        match self.sync {
+            SyncState::Clean => None,
+            SyncState::Dirty { deadline } => deadline,
+        }
+    }
+
+    /// Records durably which data directory a peer has.
+    pub fn pin(&mut self, peer: ReplicaId, directory: u32) -> Result<(), HostError> {
+        match self.storage.pin(peer, directory) {
+            // Without space, the directory is recorded at the first contact after the next start.
+            Ok(()) | Err(StorageError::NoSpace { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    // ---- space ----
+
+    /// Reserves space for the effects of a message of this size. Returns false if the disk is full. This
+    /// comes before the message is handled, because its effects cannot be undone.
+    pub fn reserve(
+        &mut self,
+        now: Duration,
+        state: &ManagerState<S>,
+        message: &Message<S>,
+        bytes: usize,
+    ) -> Result<bool, HostError> {
+        match message {
+            Message::Gossip(gossip) => {
+                let group = gossip.group.record.as_ref().map_or(0, |_| GROUP_BYTES_MAX);
+                let records = gossip.log.iter().map(|record| record_bytes_max(&record.update));
+                self.reserve_for_step(now, state, group + records.sum::<usize>())
+            }
+            Message::Sequencing(
+                Sequencing::Propose(proposal) | Sequencing::Joined { accepted: Some(proposal), .. },
+            ) => self.reserve_for_step(now, state, proposal_bytes_max(proposal)),
+            Message::Sequencing(_) => self.reserve_for_step(now, state, bytes),
+            Message::Update(Update { op, .. }) => {
+                let bytes = if S::order(op) == Order::Causal { bytes } else { 2 * bytes };
+                let frees_space = || ServicePanic::catch("frees_space", op, || S::frees_space(op));
+                Ok(self.reserve_for_update(now, bytes)?
+                    || frees_space() == Ok(true) && self.reserve_for_step(now, state, bytes)?)
+            }
+            Message::Query { .. }
+            | Message::Pull { .. }
+            | Message::Tell { .. }
+            | Message::UpdateReply { .. }
+            | Message::QueryReply { .. }
+            | Message::Refused { .. } => Ok(true),
+        }
+    }
+
+    /// Reserves space for a step of gossip or of the vote that brings these bytes.
+    pub fn reserve_for_step(
+        &mut self,
+        now: Duration,
+        state: &ManagerState<S>,
+        bytes: usize,
+    ) -> Result<bool, HostError> {
+        let votes = vote_bytes_max(state).saturating_sub(self.reserved_for_votes);
+        let needed = self.reserved + bytes + votes + CHANGE_BYTES_EXTRA;
+        let is_reserved = self.gossip_space.try_reserve(now, || self.storage.reserve(needed))?;
+        if is_reserved {
+            self.reserved = needed;
+            self.reserved_for_votes += votes;
+        }
+        Ok(is_reserved)
+    }
+
+    fn reserve_for_update(&mut self, now: Duration, bytes: usize) -> Result<bool, HostError> {
+        let needed = self.reserved + bytes + CHANGE_BYTES_EXTRA;
+        let is_reserved =
+            self.update_space.try_reserve(now, || self.storage.reserve_for_update(needed))?;
+        if is_reserved {
+            self.reserved = needed;
+        }
+        Ok(is_reserved)
+    }
+
+    /// Tries a full disk again, so that the replica notices free space even if no update arrives.
+    pub fn retry_full_disk(&mut self, now: Duration) -> Result<(), HostError> {
+        self.update_space.was_full &= now < self.update_space.full_at + REPORT_FULL_FOR;
+        if self.update_space.is_full {
+            self.reserve_for_update(now, 0)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the disk has no space for updates.
+    pub fn is_disk_full(&self) -> bool {
+        self.update_space.is_full
+    }
+
+    /// Returns whether the disk had no space for an update within the last minute.
+    pub fn was_disk_full(&self) -> bool {
+        self.update_space.was_full
+    }
+
+    /// Records whether a checkpoint that the replica needs for its start has found the disk full.
+    pub fn set_disk_full(&mut self, is_full: bool) {
+        self.update_space.is_full = is_full;
+    }
+
+    // ---- checkpoints ----
+
+    /// Replaces the stored data by this replica, and waits until that is durable. A running checkpoint must
+    /// be one of the same replica.
+    pub fn checkpoint(
+        &mut self,
+        replica: &mut Replica<S>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<(), HostError> {
+        self.finish_checkpoint(replica, true, observer)?;
+        let end = match self.begin_checkpoint(replica, |checkpoint, _| checkpoint)? {
+            None => self.finish_checkpoint(replica, true, observer)?,
+            failure => failure,
+        };
+        match end.expect("the checkpoint was awaited") {
+            CheckpointEnd::Durable => Ok(()),
+            CheckpointEnd::NoSpace(error) => Err(error.into()),
+            CheckpointEnd::Unencodable(why) => Err(why.into()),
+        }
+    }
+
+    /// Does [`Journal::checkpoint`]. Returns false if the disk is full and nothing has changed.
+    pub fn try_checkpoint(
+        &mut self,
+        replica: &mut Replica<S>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<bool, HostError> {
+        had_space(self.checkpoint(replica, observer))
+    }
+
+    /// Begins a checkpoint in the background if one is due, and ends the running one if it is written.
+    pub fn advance_checkpoint(
+        &mut self,
+        now: Duration,
+        replica: &mut Replica<S>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<(), HostError> {
+        if mem::take(&mut self.must_recount) {
+            self.changes.recount(replica);
+        }
+        let mut end = None;
+        if self.running.is_none() && now >= self.checkpoint_from && self.is_checkpoint_due(now) {
+            end = self.begin_checkpoint(replica, |checkpoint, _| checkpoint)?;
+        }
+        match end
+            .map_or_else(|| self.finish_checkpoint(replica, false, observer), |end| Ok(Some(end)))?
+        {
+            None => {}
+            Some(CheckpointEnd::Durable) => {
+                self.snapshot_failure = None;
+                if self.is_disk_full() {
+                    self.checkpoint_from = now + SPACE_RETRY_INTERVAL;
+                }
+            }
+            // The replica keeps appending to the journal.
+            Some(CheckpointEnd::NoSpace(_)) => {
+                self.checkpoint_from = now + CHECKPOINT_RETRY_INTERVAL
+            }
+            Some(CheckpointEnd::Unencodable(why)) => self.on_unencodable(now, &why),
+        }
+        Ok(())
+    }
+
+    fn is_checkpoint_due(&self, now: Duration) -> bool {
+        let Changes { rows, loaded_bytes, .. } = self.changes;
+        // A short batch can remove large rows.
+        let is_worth_it =
+            self.batch_bytes + loaded_bytes > self.root_bytes / WORTH_A_CHECKPOINT_ONE_IN;
+        let is_idle = now >= self.written_at + CHECKPOINT_WHEN_IDLE_FOR;
+        self.has_many_changes()
+            || self.is_disk_full() && is_worth_it
+            || is_idle && is_worth_it && rows > 0
+            || self.snapshot_failure.is_some()
+    }
+
+    fn has_many_changes(&self) -> bool {
+        let Changes { rows, loaded_bytes, estimated_bytes, .. } = self.changes;
+        self.batch_bytes > self.root_bytes.max(self.checkpoint_bytes_min)
+            || rows > CHANGED_ROWS_MAX
+            || loaded_bytes.max(estimated_bytes) > CHANGED_BYTES_MAX
+    }
+
+    fn forget_changes(&mut self) {
+        self.changes = Changes::default();
+        self.must_recount = true;
+    }
+
+    /// Returns whether further changes must wait, because the next checkpoint is due and the last one is
+    /// still running.
+    pub fn is_behind(&self) -> bool {
+        self.is_checkpoint_running() && self.has_many_changes()
+    }
+
+    /// Returns whether the queued changes make a batch of the largest useful size.
+    pub fn has_full_batch(&self) -> bool {
+        self.reserved > self.checkpoint_bytes_min / 4
+    }
+
+    pub fn is_checkpoint_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Begins the checkpoint of a replica that a peer has sent. Returns its end if it fails at once.
+    pub fn begin_checkpoint_of_copy(
+        &mut self,
+        replica: &mut Replica<S>,
+    ) -> Result<Option<CheckpointEnd>, HostError> {
+        self.begin_checkpoint(replica, |checkpoint, replica| {
+            let replica = replica.clone();
+            checkpoint.after_check(move || check_sound(&replica))
+        })
+    }
+
+    /// Returns the end of the running checkpoint of this replica, if it has come.
+    pub fn finish_checkpoint(
+        &mut self,
+        replica: &mut Replica<S>,
+        wait: bool,
+        observer: &mut impl Observer<S>,
+    ) -> Result<Option<CheckpointEnd>, HostError> {
+        if self.running.is_none() {
+            return Ok(None);
+        }
+        let rows = match self.storage.finish_checkpoint(wait) {
+            Ok(None) => return Ok(None),
+            Ok(Some(rows)) => rows,
+            Err(error) => return self.abandon_checkpoint(replica, error).map(Some),
+        };
+        let Running { frozen, root_bytes, .. } = self.running.take().expect("it is running");
+        frozen.rebase(replica, &rows);
+        let garbage = (frozen, mem::replace(&mut self.rows, rows));
+        // Freeing so much memory is slow, and dropping the last snapshot of a file deletes the file.
+        self.background.start("cleanup", move || {
+            drop(garbage);
+            Ok(())
+        });
+        self.root_bytes = root_bytes;
+        observer.checkpointed(root_bytes);
+        Ok(Some(CheckpointEnd::Durable))
+    }
+
+    /// Freezes the tables, encodes the root, and passes both to the storage. Returns the end of a checkpoint
+    /// that fails at once.
+    fn begin_checkpoint(
+        &mut self,
+        replica: &mut Replica<S>,
+        amend: impl FnOnce(Checkpoint, &Replica<S>) -> Checkpoint,
+    ) -> Result<Option<CheckpointEnd>, HostError> {
+        assert!(self.queued.is_empty(), "a checkpoint would be ahead of its journal");
+        self.sync()?;
+        let batch_bytes = mem::take(&mut self.batch_bytes);
+        let frozen = Frozen::of(replica);
+        let checkpoint = Checkpoint::of(replica);
+        let root_bytes = checkpoint.as_ref().map_or(0, Checkpoint::root_bytes);
+        self.running = Some(Running { frozen, root_bytes, batch_bytes });
+        self.forget_changes();
+        let begun = checkpoint.map_err(StorageError::from);
+        let begun =
+            begun.and_then(|checkpoint| self.storage.begin_checkpoint(amend(checkpoint, replica)));
+        begun.err().map(|error| self.abandon_checkpoint(replica, error)).transpose()
+    }
+
+    fn abandon_checkpoint(
+        &mut self,
+        replica: &mut Replica<S>,
+        error: StorageError,
+    ) -> Result<CheckpointEnd, HostError> {
+        let Running { frozen, batch_bytes, .. } = self.running.take().expect("it is running");
+        frozen.thaw(replica);
+        self.batch_bytes += batch_bytes;
+        self.forget_changes();
+        match error {
+            StorageError::NoSpace { .. } => Ok(CheckpointEnd::NoSpace(error)),
+            StorageError::State(why) => Ok(CheckpointEnd::Unencodable(why)),
+            error => Err(error.into()),
+        }
+    }
+
+    /// Begins the stream of the replica for a new peer or a backup, unless encoding has failed recently.
+    pub fn stream(&mut self, now: Duration, replica: &mut Replica<S>) -> Option<StreamWriter> {
+        if self.snapshot_failure.is_some() && now < self.checkpoint_from {
+            return None;
+        }
+        StreamWriter::new(replica, &self.rows).inspect_err(|why| self.on_unencodable(now, why)).ok()
+    }
+
+    /// Reports that the replica cannot be encoded, and postpones the next attempt.
+    pub fn on_unencodable(&mut self, now: Duration, why: &StateError) {
+        let text = format!("it makes no checkpoint or backup, and keeps its journal: {why}");
+        if self.snapshot_failure.is_none() {
+            error!("this replica has a problem: {text}");
+        }
+        self.snapshot_failure = Some(text);
+        let seconds = (self.root_bytes + self.batch_bytes) as u64 / SNAPSHOT_BYTES_PER_SECOND;
+        self.checkpoint_from = now + CHECKPOINT_RETRY_INTERVAL + Duration::from_secs(seconds);
+    }
+
+    /// Returns why the replica cannot be encoded, for the status.
+    pub fn snapshot_failure(&self) -> Option<&str> {
+        self.snapshot_failure.as_deref()
+    }
+}
+
+impl DiskSpace {
+    fn try_reserve(
+        &mut self,
+        now: Duration,
+        attempt: impl FnOnce() -> Result<(), StorageError>,
+    ) -> Result<bool, HostError> {
+        if !self.is_full || now >= self.retry_at {
+            self.is_full = !had_space(attempt().map_err(HostError::from))?;
+            self.retry_at = now + SPACE_RETRY_INTERVAL;
+        }
+        if self.is_full {
+            self.was_full = true;
+            self.full_at = now;
+        }
+        Ok(!self.is_full)
+    }
+}
+
+/// Separates a full disk, which a replica survives, from all other errors.
+fn had_space(result: Result<(), HostError>) -> Result<bool, HostError> {
+    match result {
+        Ok(()) => Ok(true),
+        Err(HostError::Storage(StorageError::NoSpace { .. })) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the space for the open proposals, because a short message can complete them.
+fn vote_bytes_max<S: Service>(state: &ManagerState<S>) -> usize {
+    let ManagerState { replica, sequencer, .. } = state;
+    let own = match &sequencer.phase {
+        Phase::Leader { proposal, .. } => proposal,
+        Phase::Follower | Phase::Candidate { .. } => &None,
+    };
+    let all = [own, &sequencer.offered, &replica.votes().accepted].into_iter().flatten();
+    let open = all.filter(|proposal| proposal.last() > replica.replica_ts().ordered());
+    // A step can accept a group record, enter it, and do the same with one that closes entries.
+    let has_group = replica.epoch() > 0 || sequencer.command.is_some();
+    let groups = if has_group { 4 * GROUP_BYTES_MAX } else { 0 };
+    groups + open.map(|proposal| proposal_bytes_max(proposal)).sum::<usize>()
+}
+
+/// Returns the space for a proposal, which enters the journal twice: as a vote, and as log records.
+fn proposal_bytes_max<S: Service>(proposal: &Proposal<S>) -> usize {
+    let group = proposal.group.as_ref().map_or(0, |_| 2 * GROUP_BYTES_MAX);
+    group
+        + proposal.records.iter().map(|record| 2 * record_bytes_max(&record.update)).sum::<usize>()
+}
+
+/// Returns the space for a record in the journal. Messages have a shorter form, so their size is no bound.
+fn record_bytes_max<S: Service>(update: &Update<S>) -> usize {
+    const ORIGIN_NUMBER_AND_BARRIER: usize = 3 + 10 + 10;
+    update.bytes() + ORIGIN_NUMBER_AND_BARRIER
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::{
+        HostConfig,
+        fixtures::{MS, Parts, SECOND, config, update},
+    };
+
+    /// Writes one update of this client. Returns the number of syncs so far.
+    fn write(
+        parts: &mut Parts,
+        now: Duration,
+        client: u64,
+        (tells_peers, has_subscribers): (bool, bool),
+    ) -> u32 {
+        parts.record(update(client, 0));
+        parts.journal.write(now, tells_peers, has_subscribers, &mut parts.observer).unwrap();
+        parts.journal.storage().syncs
+    }
+
+    #[test]
+    fn weak_durability_syncs_for_peers_and_subscribers() {
+        let mut parts = Parts::new(&HostConfig { durability: Durability::Os, ..config() });
+
+        assert_eq!(write(&mut parts, MS, 1, (false, false)), 0);
+        assert_eq!(write(&mut parts, MS, 2, (true, false)), 1);
+        assert_eq!(write(&mut parts, MS, 3, (false, true)), 2);
+    }
+
+    #[test]
+    fn unsound_copy_is_not_stored() {
+        let mut journal = Parts::new(&config()).journal;
+
+        let end = journal.begin_checkpoint_of_copy(&mut Replica::empty(17)).unwrap();
+
+        assert!(matches!(end, Some(CheckpointEnd::Unencodable(_))), "{end:?}");
+        assert_eq!(journal.reload().unwrap().snapshot, None);
+    }
+
+    #[test]
+    fn later_batches_do_not_postpone_the_sync() {
+        let mut parts =
+            Parts::new(&HostConfig { durability: Durability::Interval(SECOND), ..config() });
+
+        assert_eq!(write(&mut parts, Duration::ZERO, 1, (false, false)), 0);
+        assert_eq!(write(&mut parts, 999 * MS, 2, (false, false)), 0);
+
+        assert_eq!(parts.journal.deadline(), Some(SECOND));
+        assert_eq!(write(&mut parts, SECOND, 3, (false, false)), 1);
+    }
+}

@@ -1,0 +1,334 @@
+//! The start of a replica, until it serves. `peers` keeps verifying its peers afterwards.
+//!
+//! ```text
+//! restored from a backup:  Restoring ─┐
+//! reader without data:     NewReader ─┼─> Recovering ─> Serving
+//! any other start:         ───────────┘
+//! ```
+//!
+//! Two exchanges are independent of the phase: the handshake with each peer can outlast `Recovering`, and a
+//! replica in any earlier phase can lack the secret of its cluster.
+
+mod handshake;
+mod restore;
+mod secret;
+
+use super::{
+    HostConfig, HostError, Observer, journal::Journal, outbox::Outbox, state_machine::StateMachine,
+};
+use crate::{storage::Storage, wire::RestoreOffer};
+use chinwag_proto::{
+    ClusterSecret, Handshake, Membership, Message, Replica, ReplicaId, ReplicaManager, Rules,
+    Sender, Service,
+};
+pub(super) use restore::offer_of;
+
+use handshake::TimedHandshake;
+use restore::Restoring;
+use secret::SecretCandidates;
+use std::{net::SocketAddr, time::Duration};
+
+/// The progress of a start.
+#[derive(Debug)]
+pub(super) struct Lifecycle {
+    phase: Phase,
+    /// The other members.
+    peers: Vec<ReplicaId>,
+    rules: &'static Rules,
+    handshake: TimedHandshake,
+    /// `Some` while the replica waits for the secret of its cluster.
+    secret: Option<SecretCandidates>,
+}
+
+#[derive(Debug)]
+enum Phase {
+    /// The replica does not know yet from which number on updates are counted.
+    Restoring(Restoring),
+    /// The replica is a reader, and `readers/following.rs` fetches its first copy.
+    NewReader,
+    /// Peers may still report that the replica has lost data.
+    Recovering,
+    /// The replica accepted updates at its last commit, and always will.
+    Serving,
+}
+
+impl Lifecycle {
+    /// Chooses the first phase for a recovered replica.
+    pub fn start<S: Service>(
+        config: &HostConfig,
+        now: Duration,
+        machine: &StateMachine<S>,
+    ) -> Self {
+        let ReplicaManager { id: me, membership, .. } = config.node;
+        let is_reader = config.node.is_reader();
+        // No member depends on the state of a reader, so it has no questions.
+        let peers: Vec<_> = membership.members().filter(|peer| *peer != me && !is_reader).collect();
+        let is_empty =
+            machine.replica().replica_ts().weight() == 0 && machine.replica().epoch() == 0;
+        let phase = if is_reader && is_empty && machine.secret().is_none() {
+            Phase::NewReader
+        } else if !offer_of(machine.replica()).agreed {
+            Phase::Restoring(Restoring::new(now, &peers))
+        } else {
+            Phase::Recovering
+        };
+        let proposed = config.proposed_secret.filter(|_| machine.secret().is_none() && !is_reader);
+        let secret = proposed.map(|random| SecretCandidates::new(me, membership, random));
+        let handshake = TimedHandshake::new(now, &peers, config.grace, is_empty);
+        Self { phase, peers, rules: machine.node().rules(), handshake, secret }
+    }
+
+    // ---- what the replica may do ----
+
+    pub fn is_restoring(&self) -> bool {
+        matches!(self.phase, Phase::Restoring(_))
+    }
+
+    /// Returns whether the replica accepted updates at its last commit.
+    pub fn is_serving(&self) -> bool {
+        matches!(self.phase, Phase::Serving)
+    }
+
+    /// Returns whether the replica has no valid state yet.
+    pub fn awaits_data(&self) -> bool {
+        self.is_restoring() || matches!(self.phase, Phase::NewReader)
+    }
+
+    pub fn awaits_secret(&self) -> bool {
+        self.secret.is_some()
+    }
+
+    /// Returns whether the replica may accept updates and send gossip.
+    pub fn accepts_updates(&self, now: Duration) -> bool {
+        match self.phase {
+            Phase::Restoring(_) | Phase::NewReader => false,
+            Phase::Recovering => {
+                !self.awaits_secret() && self.handshake.has_waited_enough(self.rules, now)
+            }
+            Phase::Serving => true,
+        }
+    }
+
+    /// Returns whether the replica has updates, but not yet the secret with which to sign their timestamps.
+    pub fn cannot_sign<S: Service>(&self, replica: &Replica<S>) -> bool {
+        self.awaits_secret() && replica.replica_ts().weight() > 0
+    }
+
+    /// Returns whether the replica can answer queries and polls.
+    pub fn may_answer<S: Service>(&self, replica: &Replica<S>) -> bool {
+        !self.awaits_data() && !self.cannot_sign(replica)
+    }
+
+    /// Returns whether the start has advanced far enough for a handler to get this message.
+    pub fn may_handle<S: Service>(
+        &self,
+        now: Duration,
+        sender: Sender,
+        message: &Message<S>,
+        machine: &StateMachine<S>,
+    ) -> bool {
+        let lacks_secret = matches!(sender, Sender::Replica(_)) && self.awaits_secret();
+        let accepts_updates = self.accepts_updates(now);
+        let replica = machine.replica();
+        !lacks_secret
+            && self.may_answer(replica)
+            && self.handshake.answers().may_handle(accepts_updates, sender, message)
+    }
+
+    /// Returns whether the start has advanced far enough for this message to leave.
+    pub fn may_send<S: Service>(&self, now: Duration, message: &Message<S>) -> bool {
+        Handshake::may_send(self.accepts_updates(now), message)
+    }
+
+    /// Begins to serve if the wait is over. Each commit calls this.
+    pub fn advance(&mut self, now: Duration) {
+        if self.accepts_updates(now) {
+            self.phase = Phase::Serving;
+        }
+    }
+
+    // ---- the handshake ----
+
+    /// Queues the requests of a restored replica for offers. In the other phases, returns the peers that must
+    /// get a heartbeat now.
+    pub fn ask<S: Service>(&mut self, now: Duration, outbox: &mut Outbox<S>) -> Vec<ReplicaId> {
+        if let Phase::Restoring(restoring) = &mut self.phase {
+            restoring.ask(now, outbox);
+            return Vec::new();
+        }
+        self.handshake.ask(now, self.secret.is_some())
+    }
+
+    /// Returns when to call [`Lifecycle::ask`].
+    pub fn deadline(&self) -> Option<Duration> {
+        let handshake = self.handshake.deadline(self.awaits_secret());
+        match &self.phase {
+            Phase::Restoring(restoring) => Some(restoring.deadline()),
+            Phase::NewReader | Phase::Recovering | Phase::Serving => handshake,
+        }
+    }
+
+    /// Handles the report of a peer, which has shown no loss of state.
+    pub fn on_report(&mut self, peer: ReplicaId, secret: Option<ClusterSecret>) {
+        if let Some(candidates) = &mut self.secret {
+            candidates.on_report(secret);
+        }
+        self.handshake.on_answer(peer);
+    }
+
+    /// Stops waiting for the answers of peers that are no members any more.
+    pub fn on_group(&mut self, membership: Membership) {
+        self.handshake.retain(|peer| membership.is_member(peer));
+    }
+
+    /// Returns whether every peer has confirmed since the start that this replica has lost no state.
+    pub fn has_all_answers(&self) -> bool {
+        self.handshake.unanswered() == 0
+    }
+
+    /// Waits longer for the answers of distant peers.
+    pub fn set_round_trip(&mut self, now: Duration, longest: Duration) {
+        self.handshake.set_round_trip(now, longest);
+    }
+
+    /// Waits longer, because a peer checks whether another process serves as this replica.
+    pub fn on_identity_check(&mut self, now: Duration) {
+        if !self.is_serving() {
+            self.handshake.prolong(now);
+        }
+    }
+
+    /// Handles the refusal of a peer that has recorded another data directory for this replica. Errors: the
+    /// replica has not served yet, and must stop.
+    pub fn on_directory_refused(
+        &mut self,
+        now: Duration,
+        peer: ReplicaId,
+        from: SocketAddr,
+    ) -> Result<(), HostError> {
+        if !self.is_serving() && self.handshake.on_refusal(peer, now) {
+            return Err(HostError::OtherDirectory {
+                peer,
+                from,
+                accepted: self.handshake.is_accepted(),
+            });
+        }
+        Ok(())
+    }
+
+    /// Stores the secret of the cluster as soon as it is known. Returns whether it has just become durable.
+    pub fn store_secret<S: Service>(
+        &mut self,
+        now: Duration,
+        machine: &mut StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<bool, HostError> {
+        let Some(candidates) = &mut self.secret else { return Ok(false) };
+        let Some(secret) = candidates.due(now, self.handshake.unanswered()) else {
+            return Ok(false);
+        };
+        if !machine.store_secret(secret, journal, observer)? {
+            journal.set_disk_full(true);
+            return Ok(false);
+        }
+        self.secret = None;
+        Ok(true)
+    }
+
+    /// Notes that a copy has replaced the state.
+    pub fn on_data(&mut self) {
+        if self.awaits_data() {
+            self.phase = Phase::Recovering;
+        }
+    }
+
+    // ---- restoring ----
+
+    /// Handles the offer of a peer. Errors: the peer was not restored together with this replica.
+    pub fn on_restore_offer<S: Service>(
+        &mut self,
+        peer: ReplicaId,
+        theirs: RestoreOffer,
+        machine: &mut StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<(), HostError> {
+        let Phase::Restoring(restoring) = &mut self.phase else { return Ok(()) };
+        restoring.on_offer(peer, theirs, &self.peers, machine, journal, observer)
+    }
+
+    /// Ends a restore if all replicas have agreed. If the disk is full, a later call tries again.
+    pub fn conclude_restore<S: Service>(
+        &mut self,
+        machine: &mut StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<(), HostError> {
+        if let Phase::Restoring(restoring) = &self.phase
+            && restoring.conclude(machine, journal, observer)?
+        {
+            self.phase = Phase::Recovering;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::{
+        START_GRACE,
+        fixtures::{MS, PEER, Parts, SECOND, config, update},
+    };
+
+    fn start(parts: &Parts) -> Lifecycle {
+        let config = HostConfig { grace: START_GRACE, ..config() };
+        Lifecycle::start(&config, Duration::ZERO, &parts.machine)
+    }
+
+    #[test]
+    fn only_an_empty_replica_waits_beyond_the_grace() {
+        let mut parts = Parts::new(&config());
+        let mut empty = start(&parts);
+        parts.record(update(1, 0));
+        let with_data = start(&parts);
+
+        assert!(
+            !with_data.accepts_updates(START_GRACE - MS) && with_data.accepts_updates(START_GRACE)
+        );
+        assert!(!empty.accepts_updates(60 * SECOND));
+        empty.on_report(PEER, None);
+        assert!(empty.accepts_updates(MS));
+    }
+
+    #[test]
+    fn grace_includes_round_trips_until_it_has_ended() {
+        let mut parts = Parts::new(&config());
+        parts.record(update(1, 0));
+        let [mut early, mut late] = [(); 2].map(|()| start(&parts));
+
+        early.set_round_trip(200 * MS, 200 * MS);
+        early.set_round_trip(400 * MS, 200 * MS);
+        late.set_round_trip(START_GRACE, START_GRACE);
+
+        let end = START_GRACE + 600 * MS;
+        assert!(!early.accepts_updates(end - MS) && early.accepts_updates(end));
+        assert!(late.accepts_updates(START_GRACE));
+    }
+
+    /// A deadline in the past would make the event loop spin until the last peer is restored.
+    #[test]
+    fn restored_replica_sleeps_between_its_offers() {
+        let mut parts = Parts::new(&config());
+        let restored =
+            parts.machine.replica().restored(parts.machine.node().rules(), 2, true, (1, 1_000));
+        parts.machine.install(restored, &mut parts.journal, &mut parts.observer).unwrap();
+        let mut lifecycle = start(&parts);
+
+        lifecycle.ask(SECOND, &mut parts.outbox);
+
+        assert!(lifecycle.is_restoring());
+        assert_eq!(lifecycle.deadline(), Some(SECOND + 100 * MS));
+    }
+}

@@ -1,0 +1,117 @@
+//! How the replicas of a restored cluster begin: they agree on the number after which updates are
+//! counted.
+//!
+//! Each replica is restored separately, and offers the time of its restore as this number. The highest
+//! offer wins, so that no number of an earlier restore from the same backup is used again. A replica
+//! accepts no requests and sends no gossip until all have stored the number.
+//!
+//! An offer counts only as the reply to a request of this process, because a message of an earlier restore
+//! can still arrive.
+
+use crate::{
+    host::{
+        DropReason, HostError, Observer, journal::Journal, outbox::Outbox,
+        state_machine::StateMachine,
+    },
+    storage::Storage,
+    wire::{Packet, RestoreOffer},
+};
+use chinwag_proto::{Replica, ReplicaId, Restore, Service};
+use std::time::Duration;
+
+/// How often a replica asks a peer that has not agreed for its offer.
+const OFFER_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The peers that have not agreed on the start yet.
+#[derive(Debug)]
+pub(super) struct Restoring {
+    undecided: Vec<ReplicaId>,
+    ask_at: Duration,
+}
+
+impl Restoring {
+    pub fn new(now: Duration, peers: &[ReplicaId]) -> Self {
+        Self { undecided: peers.to_vec(), ask_at: now }
+    }
+
+    pub fn deadline(&self) -> Duration {
+        self.ask_at
+    }
+
+    /// Asks the undecided peers for their offers, if that is due.
+    pub fn ask<S: Service>(&mut self, now: Duration, outbox: &mut Outbox<S>) {
+        if now < self.ask_at {
+            return;
+        }
+        self.ask_at = now + OFFER_INTERVAL;
+        for peer in &self.undecided {
+            outbox.queue_packet(*peer, Packet::OfferRequest);
+        }
+    }
+
+    /// Handles the offer of a peer. Errors: the peer was not restored together with this replica.
+    pub fn on_offer<S: Service>(
+        &mut self,
+        peer: ReplicaId,
+        theirs: RestoreOffer,
+        peers: &[ReplicaId],
+        machine: &mut StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<(), HostError> {
+        let own = offer_of(machine.replica());
+        if theirs.backup != own.backup || theirs.agreed && theirs.start != own.start {
+            return Err(HostError::RestoredApart {
+                peer,
+                same_backup: theirs.backup == own.backup,
+            });
+        }
+        if theirs.start < own.start {
+            return Ok(());
+        }
+        if theirs.start > own.start {
+            if !store(RestoreOffer { agreed: false, ..theirs }, machine, journal, observer)? {
+                return Ok(());
+            }
+            self.undecided = peers.to_vec();
+        }
+        self.undecided.retain(|undecided| *undecided != peer);
+        Ok(())
+    }
+
+    /// Stores the agreement if all peers have agreed. Returns whether the restore has ended.
+    pub fn conclude<S: Service>(
+        &self,
+        machine: &mut StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<bool, HostError> {
+        let agreed = RestoreOffer { agreed: true, ..offer_of(machine.replica()) };
+        Ok(self.undecided.is_empty() && store(agreed, machine, journal, observer)?)
+    }
+}
+
+/// Returns the offer that a replica has stored.
+pub fn offer_of<S: Service>(replica: &Replica<S>) -> RestoreOffer {
+    match replica.restore() {
+        Some(&Restore { backup, start, agreed, .. }) => RestoreOffer { backup, start, agreed },
+        // The replica was never restored: its cluster is in service, or was just made.
+        None => RestoreOffer { backup: 0, start: 0, agreed: true },
+    }
+}
+
+/// Makes a start durable before anyone is told of it. Returns false if there is no space for it yet.
+fn store<S: Service>(
+    offer: RestoreOffer,
+    machine: &mut StateMachine<S>,
+    journal: &mut Journal<S, impl Storage>,
+    observer: &mut impl Observer<S>,
+) -> Result<bool, HostError> {
+    let mut replica = machine.replica().clone();
+    replica.agree(offer.start, offer.agreed);
+    let is_stored = machine.install(replica, journal, observer)?.is_some();
+    if !is_stored {
+        observer.dropped(DropReason::DiskFull);
+    }
+    Ok(is_stored)
+}

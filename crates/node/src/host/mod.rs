@@ -1,0 +1,1813 @@
+//! The host: runs one replica on messages and storage. It reads no clock and opens no socket.
+//!
+//! **All journal entries are durable before any message leaves.** [`Host::handle_input`] queues the effects
+//! of inputs. [`Host::commit`] writes all changes in one batch and then releases the messages. The weaker
+//! levels of `Durability` relax this for replies to clients, but never for messages to replicas.
+//!
+//! This file only connects the parts, each of which owns its state. A message takes this way:
+//!
+//! | Stage | Method here | Part |
+//! |---|---|---|
+//! | decode | `on_bytes` | [`Codec`](crate::wire::Codec) |
+//! | verify the peer | `verify_peer` | `peers` |
+//! | admit or refuse | `on_message`, `refuse` | `admission` |
+//! | step | `step` | `state_machine` |
+//! | commit | [`Host::commit`] | `journal` |
+//! | send | `send` | `outbox` |
+
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
+mod admission;
+mod audit;
+mod catching_up;
+mod changes;
+mod clients;
+mod config;
+pub mod conversion;
+mod deferred;
+mod error;
+#[cfg(test)]
+mod fixtures;
+mod journal;
+mod lifecycle;
+mod observer;
+mod outbox;
+mod peers;
+mod readers;
+mod repair;
+mod retention;
+mod snapshots;
+mod state_machine;
+mod status;
+mod subscriptions;
+mod timers;
+
+pub use admission::{Penalties, WAITING_UPDATES_MAX};
+pub use audit::{
+    CAPTURE_BYTES_MAX, CAPTURE_IDLE_TIMEOUT, Comparison, FIRST_AUDIT_AFTER,
+    VALUE_DIGEST_REST_FACTOR, Verdict,
+};
+pub use changes::COMMAND_KEPT_FOR;
+pub use clients::QUERY_TIMEOUT;
+pub use config::{HostConfig, START_GRACE, replica_manager};
+pub use error::HostError;
+pub use journal::{
+    CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, CHECKPOINT_WHEN_IDLE_FOR, SPACE_RETRY_INTERVAL,
+};
+pub use observer::{Counters, DropReason, Observer, Step, StepInput};
+pub use peers::{
+    HEARTBEAT_INTERVAL, LOST_AFTER, PULL_INTERVAL, PULLS_MAX, QUIET_GOSSIP_INTERVAL, SILENT_AFTER,
+    WINDOW_BYTES_MIN,
+};
+pub use readers::{
+    Applicant, PROBE_MEMBERS_INTERVAL, PROBE_TIMEOUT, READER_POLL_HELD_FOR, READERS_MAX,
+    RECENT_BYTES_MAX, SOURCE_TIMEOUT,
+};
+pub use retention::{BACKLOG_BYTES_MAX, Retention};
+pub use status::lagging_replicas;
+pub use status::{lags, recorded_by};
+pub use subscriptions::{MAILBOX_MAX, POLLS_MAX, Subscription, Subscriptions};
+pub use timers::{LEADER_STAGGER, LEADER_TIMEOUT, VOTE_RETRY_INTERVAL};
+
+use crate::{
+    storage::{Storage, catch_read_failure},
+    transport::{Address, Link},
+    wire::{
+        AuditMessage, ChunkRequest, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, Evidence,
+        GROUP_BYTES_MAX, GroupReply, GroupRequest, InstanceId, LAGS_MAX, LinkError, NameProbe,
+        Packet, Readiness, Rejection, RepairProgress, RestoreOffer, Schema, Status, description,
+        payload,
+    },
+};
+use admission::{Admission, Decision, Denial};
+use audit::Audits;
+use catching_up::CatchingUp;
+use changes::Departure;
+use chinwag_proto::{
+    Change, Destination, Effects, Gossip, GossipWindow, Group, GroupCommand, Input as NodeInput,
+    ManagerState, Message, Phase, Refusal, Relation, ReplicaId, ReplicaManager, RequestId, Sender,
+    Sequencing, Service, Timer, Timestamp, Update,
+};
+use clients::Clients;
+use deferred::Deferred;
+use journal::Journal;
+use lifecycle::Lifecycle;
+use outbox::Outbox;
+use peers::Peers;
+use readers::{CopyProgress, Following, Joining, Readers};
+use repair::Repair;
+use retention::{Surroundings, Upkeep};
+use snapshots::{Receiver, Snapshots};
+use state_machine::{InterruptedStep, StateMachine};
+use status::Statistics;
+use std::{mem, net::SocketAddr, task::Waker, time::Duration};
+use subscriptions::Subscribers;
+use timers::Timers;
+use tracing::{info, warn};
+
+/// Maximum number of inputs that share one write to the journal.
+pub const BATCH_INPUTS_MAX: usize = 64;
+
+/// How often the host looks for the end of work in the background.
+const BACKGROUND_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// How often the observer gets the measurements of the links.
+const LINK_REPORT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A replica with its storage and timers.
+#[derive(Debug)]
+pub struct Host<S: Service, D, O = ()> {
+    machine: StateMachine<S>,
+    lifecycle: Lifecycle,
+    peers: Peers,
+    readers: Readers<S>,
+    /// `Some` if this replica is a reader.
+    following: Option<Following<S>>,
+    /// `Some` if this reader wants to become a member.
+    joining: Option<Joining>,
+    /// The last probe whose name the driver has yet to look up. New replicas repeat theirs.
+    name_probe: Option<NameProbe>,
+    catching_up: CatchingUp<S>,
+    repair: Repair,
+    upkeep: Upkeep,
+    departure: Departure,
+    /// When to drop the command to change the members that the protocol keeps.
+    drop_command_at: Duration,
+    /// The newest group that this replica knows. A reader can know it before its data do.
+    group: Group,
+    clients: Clients,
+    admission: Admission,
+    deferred: Deferred,
+    journal: Journal<S, D>,
+    outbox: Outbox<S>,
+    timers: Timers,
+    snapshots: Snapshots,
+    subscribers: Subscribers<S>,
+    audits: Audits<S>,
+    observer: (Statistics, O),
+    report_links_at: Duration,
+    /// The settings that all processes of the cluster share, as the text of a configuration file.
+    settings: String,
+    /// Empty lists for the effects of the next step, so that steps do not allocate them.
+    spare_effects: Effects<S>,
+}
+
+/// An event for a host to handle.
+#[derive(Clone, Copy, Debug)]
+pub enum Input<'a> {
+    /// A message arrived.
+    Message {
+        /// The address of the sender.
+        from: Address,
+        /// The content.
+        bytes: &'a [u8],
+    },
+    /// Time has passed.
+    Tick,
+}
+
+/// The outputs of a host.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Output {
+    /// The encoded messages to send, each with its receiver.
+    pub messages: Vec<(Address, Vec<u8>)>,
+    /// When to call again at the latest.
+    pub wake_at: Duration,
+}
+
+/// The arrival of a packet: when, from whom, and in which bytes.
+#[derive(Clone, Copy)]
+struct Envelope<'a> {
+    now: Duration,
+    sender: Sender,
+    from: Address,
+    bytes: &'a [u8],
+}
+
+/// The result of handling a packet: the reason if the packet was dropped, or an error that stops the host.
+type Handled = Result<Option<DropReason>, HostError>;
+
+impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
+    /// Recovers the replica from the storage, or starts with an empty one.
+    pub fn open(
+        config: HostConfig,
+        storage: D,
+        observer: O,
+        now: Duration,
+    ) -> Result<Self, HostError> {
+        catch_read_failure(|| Self::recover(config, storage, observer, now))?
+    }
+
+    fn recover(
+        config: HostConfig,
+        storage: D,
+        observer: O,
+        now: Duration,
+    ) -> Result<Self, HostError> {
+        if let Some(place) = Schema::unprotected::<S>() {
+            return Err(HostError::OpaqueType(place));
+        }
+        let mut observer = (Statistics::new(config.node.id), observer);
+        let (journal, saved) = Journal::open(storage, &config, now)?;
+        observer.recovered(&saved);
+        let (machine, feed, start_timers) =
+            StateMachine::recover(config.node.clone(), saved, &mut observer)?;
+        let lifecycle = Lifecycle::start(&config, now, &machine);
+        let directories = journal.storage().directories();
+        let own = machine.node().group(machine.replica()).into_owned();
+        let group = config.first_group.clone().filter(|_| config.node.is_reader()).unwrap_or(own);
+        let mut host = Self {
+            peers: Peers::new(&config, &directories, now),
+            readers: Readers::new(&config),
+            following: Following::new(&config, &group, now, !lifecycle.awaits_data()),
+            joining: config.applicant.clone().map(|applicant| Joining::new(applicant, now)),
+            name_probe: None,
+            catching_up: CatchingUp::new(config.process_id),
+            repair: Repair::default(),
+            upkeep: Upkeep::new(config.retention, machine.replica().period(), now),
+            departure: Departure::default(),
+            drop_command_at: now,
+            group,
+            settings: config.description.clone(),
+            clients: Clients::new(config.node.id, config.ack_replicas, now),
+            admission: Admission::new(&config),
+            deferred: Deferred::default(),
+            outbox: Outbox::new(&config, &directories),
+            timers: Timers::new(config.node.id, config.gossip_interval),
+            snapshots: Snapshots::new(config.background),
+            subscribers: Subscribers::new(feed, machine.replica(), config.codec),
+            audits: Audits::new(&config, now),
+            report_links_at: now,
+            spare_effects: Effects::default(),
+            machine,
+            lifecycle,
+            journal,
+            observer,
+        };
+        // A replica without peers completes its restore at once.
+        host.advance_restore()?;
+        host.follow_group(now, false);
+        host.warn_of_too_few_members();
+        host.update_issuer();
+        host.pull_from_all();
+        host.machine.trace(StepInput::Started, &Effects::default(), &mut host.observer);
+        // Send to each peer at once, because it may be waiting for this replica.
+        host.timers.start_due(now, start_timers);
+        host.ask_peers(now);
+        Ok(host)
+    }
+
+    /// Handles a single input, and makes its changes durable before it returns the output.
+    pub fn handle(&mut self, now: Duration, input: Input<'_>) -> Result<Output, HostError> {
+        self.handle_input(now, input)?;
+        self.commit(now)
+    }
+
+    /// Handles an input. [`Host::commit`] releases its outputs.
+    pub fn handle_input(&mut self, now: Duration, input: Input<'_>) -> Result<(), HostError> {
+        self.admission.on_time(now);
+        self.upkeep.on_time(now);
+        catch_read_failure(|| match input {
+            Input::Message { from, bytes } => {
+                self.on_bytes(now, from, bytes, !self.deferred.is_empty())
+            }
+            Input::Tick => self.handle_timeout(now),
+        })?
+    }
+
+    /// Fires a timer before it expires. [`Host::commit`] releases the messages.
+    pub fn fire_timer(&mut self, now: Duration, timer: Timer) -> Result<(), HostError> {
+        catch_read_failure(|| self.step(now, NodeInput::Timer(timer)))?
+    }
+
+    /// Makes all queued changes as durable as necessary, then releases the messages.
+    pub fn commit(&mut self, now: Duration) -> Result<Output, HostError> {
+        catch_read_failure(|| self.write_and_send(now))?
+    }
+
+    fn write_and_send(&mut self, now: Duration) -> Result<Output, HostError> {
+        self.admission.on_time(now);
+        self.upkeep.on_time(now);
+        self.snapshots.advance(now, &mut self.journal, &mut self.outbox)?;
+        self.readers.answer(now, &self.machine, &mut self.outbox);
+        if let Some(following) = &mut self.following {
+            following.ask(now, &self.machine, &mut self.journal, &mut self.outbox);
+            following.report_lost(now, &mut self.observer);
+            if let Some(joining) = &mut self.joining {
+                joining.ask(now, &self.machine, following, &mut self.outbox)?;
+            }
+        }
+        let Self { audits, machine, lifecycle, peers, outbox, observer, .. } = self;
+        audits.advance(now, machine, (lifecycle, peers), outbox, observer)?;
+        self.catching_up.ask(now, &mut self.outbox);
+        let replica = self.machine.replica();
+        let held = (replica.replica_ts(), replica.votes().view);
+        self.peers.pull_missing(now, held, self.outbox.messages_mut());
+        let tells_peers = self.outbox.addresses_peers();
+        // If the write fails, these messages are dropped.
+        let mut messages = mem::take(self.outbox.messages_mut());
+        self.journal.write(
+            now,
+            tells_peers,
+            self.subscribers.wait_for_sync(),
+            &mut self.observer,
+        )?;
+        self.store_secret(now)?;
+        if let Some(name) = self.joining.as_ref().and_then(Joining::joined) {
+            self.journal.sync()?;
+            return Err(HostError::Joined(name));
+        }
+
+        let released = self.send(now, &mut messages)?;
+        *self.outbox.messages_mut() = messages;
+
+        let Self { catching_up, machine, journal, observer, .. } = self;
+        let progress = catching_up.install(now, machine, journal, observer)?;
+        self.on_copy_progress(now, progress);
+        if !self.catching_up.is_copying() {
+            self.repair.end(RepairProgress::Failed);
+        }
+        if !self.is_installing() {
+            self.journal.advance_checkpoint(now, self.machine.replica_mut(), &mut self.observer)?;
+        }
+        self.admission.measure_log(&self.machine, |peer| self.peers.is_silent(peer, now));
+        self.peers.report_lost(now, &mut self.observer);
+        let readiness = self.readiness();
+        self.observer.committed(self.machine.state(), readiness);
+        Ok(Output { messages: released, wake_at: self.next_deadline(now) })
+    }
+
+    /// Syncs the complete journal.
+    pub fn sync(&mut self) -> Result<(), HostError> {
+        self.journal.sync()
+    }
+
+    /// Writes a checkpoint, and waits for its end. If the checkpoint cannot be read again, this fails and
+    /// keeps the journal. Does nothing while the checkpoint of a copy is running.
+    pub fn checkpoint(&mut self) -> Result<(), HostError> {
+        if self.is_installing() {
+            return Ok(());
+        }
+        catch_read_failure(|| {
+            self.journal.checkpoint(self.machine.replica_mut(), &mut self.observer)
+        })?
+    }
+
+    /// Returns whether the running checkpoint is that of a copy, which has not replaced the state yet.
+    fn is_installing(&self) -> bool {
+        self.following.as_ref().is_some_and(Following::is_installing)
+            || self.catching_up.is_installing()
+    }
+
+    // ---- reports of the event loop ----
+
+    /// Returns the request of a new replica with a host name. The driver looks the name up, and then calls
+    /// [`Host::send_probe`].
+    pub fn take_name_probe(&mut self) -> Option<NameProbe> {
+        self.name_probe.take()
+    }
+
+    /// Tells the new replica with this number of its directory that this member reaches it at this address.
+    pub fn send_probe(&mut self, at: SocketAddr, directory: u32) {
+        let reply = Packet::GroupReply(GroupReply::Reached { directory });
+        self.outbox.queue_addressed(at.into(), &reply);
+    }
+
+    /// Sets the address of a peer. Until then nothing is sent to it.
+    pub fn set_peer(&mut self, peer: ReplicaId, address: SocketAddr) {
+        self.peers.set_address(peer, address);
+        if let Some(following) = &mut self.following {
+            following.set_address(peer, address);
+        }
+    }
+
+    /// Takes over the measurements of the connection to each peer's address. All timeouts towards peers
+    /// follow from them. Without this call, the peers count as near.
+    pub fn measure_links(&mut self, now: Duration, link: impl Fn(SocketAddr) -> Option<Link>) {
+        self.peers.measure(now, &link);
+        if let Some(following) = &mut self.following {
+            following.measure(now, link);
+        }
+        let longest = self.peers.longest_round_trip();
+        self.timers.set_round_trip(longest);
+        self.lifecycle.set_round_trip(now, longest);
+        let state = self.machine.state();
+        if state.sequencer.phase == Phase::Follower
+            && self.peers.link(state.replica.votes().view.leader).is_busy()
+        {
+            self.timers.extend_leader_timeout(now);
+        }
+        if now >= self.report_links_at {
+            self.report_links_at = now + LINK_REPORT_INTERVAL;
+            let links: Vec<_> = self.peers.links().collect();
+            let leader_changes = self.observer.0.leader_changes();
+            self.observer.links_measured(&links, leader_changes);
+        }
+    }
+
+    /// Changes [`HostConfig::log_records_max`], for tests.
+    pub fn set_log_records_max(&mut self, records: u64) {
+        self.admission.set_log_records_max(records);
+    }
+
+    /// Sets how many datagrams the transport has dropped by itself, for the status.
+    pub fn set_transport_drops(&mut self, count: u64) {
+        self.observer.0.set_transport_drops(count);
+    }
+
+    /// Counts a datagram that the transport lost.
+    pub fn record_drop(&mut self, why: DropReason) {
+        self.observer.dropped(why);
+    }
+
+    /// Records why a message from or to this address did not arrive. Only addresses of peers count.
+    pub fn record_link_error(&mut self, now: Duration, address: SocketAddr, error: LinkError) {
+        self.peers.on_link_error(now, address, error);
+        if let Some(following) = &mut self.following {
+            following.on_link_error(address, error);
+        }
+    }
+
+    // ---- access ----
+
+    /// Returns the state of the replica.
+    pub fn state(&self) -> &ManagerState<S> {
+        self.machine.state()
+    }
+
+    /// Returns the newest group that the replica knows. The caller must look up the addresses of new members,
+    /// and pass them to [`Host::set_peer`].
+    pub fn group(&self) -> &Group {
+        &self.group
+    }
+
+    /// Returns the state of the replica for operators and clients. Whether it takes updates is as of the
+    /// last commit.
+    pub fn status(&self) -> Status {
+        let problem = self.peers.unreadable_data().or(self.journal.snapshot_failure());
+        let membership = self.machine.node().membership;
+        let mut status = self.observer.0.status(membership, self.machine.state());
+        if self.lifecycle.is_restoring() {
+            // The agreed start can be higher. A session that had caught up with this one would then be lost.
+            status.replica_ts = membership.zero();
+            status.value_ts = membership.zero();
+            status.discarded = membership.zero();
+        }
+        Status {
+            durability: self.journal.durability().level(),
+            ack_replicas: self.clients.ack_replicas(),
+            full: self.journal.is_disk_full(),
+            was_full: self.journal.was_disk_full(),
+            log_full: self.admission.is_log_full(),
+            recovering: !self.lifecycle.is_serving(),
+            data_problem: problem
+                .map(|text| text[..text.floor_char_boundary(DATA_PROBLEM_BYTES_MAX)].into()),
+            conflicts: self.peers.conflicts(),
+            links: self.peers.links().take(LAGS_MAX.into()).collect(),
+            divergence: self.audits.divergence(),
+            ..status
+        }
+    }
+
+    /// Returns whether the replica cannot take part yet: it is a reader without its copy, or it was
+    /// restored and has not agreed with its peers.
+    pub fn awaits_data(&self) -> bool {
+        self.lifecycle.awaits_data()
+    }
+
+    /// Returns whether the answer to a query waits for the next commit.
+    pub fn has_queued_answer(&self) -> bool {
+        self.outbox.messages().iter().any(|(_, sent)| matches!(sent, Message::QueryReply { .. }))
+    }
+
+    /// Returns whether further inputs should wait for the next commit, because the write would take long.
+    pub fn has_full_batch(&self) -> bool {
+        self.journal.has_full_batch()
+    }
+
+    /// Returns a handle for subscribers inside this process. A new subscriber calls `waker`, and gets its
+    /// first notification with the next commit.
+    pub fn subscriptions(&self, waker: Waker) -> Subscriptions<S> {
+        self.subscribers.handle(waker)
+    }
+
+    /// Returns the observer.
+    pub fn observer(&self) -> &O {
+        &self.observer.1
+    }
+
+    /// Returns the storage.
+    pub fn storage(&self) -> &D {
+        self.journal.storage()
+    }
+
+    /// Returns the storage, to change its behaviour in tests.
+    pub fn storage_mut(&mut self) -> &mut D {
+        self.journal.storage_mut()
+    }
+
+    /// Ends the host, and returns its storage.
+    pub fn into_storage(self) -> D {
+        self.journal.into_storage()
+    }
+
+    // ---- decode ----
+
+    /// `overtakes` tells whether earlier messages are still deferred.
+    fn on_bytes(
+        &mut self,
+        now: Duration,
+        from: Address,
+        bytes: &[u8],
+        overtakes: bool,
+    ) -> Result<(), HostError> {
+        let dropped = match self.outbox.codec().decode(bytes) {
+            Ok((_, Packet::Message(Message::Update(_) | Message::Gossip(_))))
+                if overtakes || self.journal.is_behind() =>
+            {
+                (!self.deferred.push(from, bytes)).then_some(DropReason::Overloaded)
+            }
+            Ok((sender, packet)) => {
+                self.on_packet(Envelope { now, sender, from, bytes }, packet)?
+            }
+            Err(error) => self.on_undecodable(now, from, bytes, error),
+        };
+        if let Some(why) = dropped {
+            self.observer.dropped(why);
+        }
+        Ok(())
+    }
+
+    /// Handles one batch of the messages that have waited for a checkpoint.
+    fn handle_deferred(&mut self, now: Duration) -> Result<(), HostError> {
+        for _ in 0..BATCH_INPUTS_MAX {
+            if self.journal.is_behind() || self.has_full_batch() {
+                break;
+            }
+            let Some((from, bytes)) = self.deferred.pop() else { break };
+            self.on_bytes(now, from, &bytes, false)?;
+        }
+        Ok(())
+    }
+
+    fn on_undecodable(
+        &mut self,
+        now: Duration,
+        from: Address,
+        bytes: &[u8],
+        error: DecodeError,
+    ) -> Option<DropReason> {
+        if description::is_request(bytes) {
+            self.outbox.queue_bytes(from, "description", description::reply(&self.description()));
+            return None;
+        }
+        if error == DecodeError::Data
+            && let Some(packet) = self.outbox.codec().unreadable::<S>(bytes)
+        {
+            match (packet.sender, packet.request) {
+                (Sender::Replica(peer), None) => {
+                    self.peers.on_unreadable(now, peer, &packet.problem)
+                }
+                (sender @ Sender::FrontEnd(_), Some(id)) => {
+                    self.clients.on_message::<S>(Envelope { now, sender, from, bytes });
+                    self.refuse(id, Refusal::Encoding.into(), None);
+                    return None;
+                }
+                (Sender::Replica(_), Some(_)) | (Sender::FrontEnd(_), None) => {}
+            }
+        }
+        if let Some(error) = LinkError::of_decoding(error).filter(|_| from.channel == 0) {
+            self.record_link_error(now, from.socket, error);
+        }
+        Some(DropReason::Undecodable(error))
+    }
+
+    /// Verifies the sender of a packet, and passes the packet to the part that handles it.
+    fn on_packet(&mut self, envelope: Envelope<'_>, packet: Packet<S>) -> Handled {
+        let Envelope { now, sender, from, bytes } = envelope;
+        // The sender can have the entry of this replica by now.
+        if let (Sender::Replica(peer), &Packet::Removed { to, members, kept, changes }) =
+            (sender, &packet)
+        {
+            let codec = self.outbox.codec();
+            if to != codec.instance || !codec.is_of_same_history(bytes) || self.following.is_some()
+            {
+                return Ok(Some(DropReason::Unexpected));
+            }
+            return self
+                .departure
+                .on_notice(peer, (members, kept, changes), &self.machine)
+                .map(|()| None);
+        }
+        if let Sender::Replica(peer) = sender
+            && let Some(why) = self.verify_membership(envelope, peer, &packet)?
+        {
+            return Ok(Some(why));
+        }
+        if sender == Sender::Replica(self.machine.node().id) {
+            return Ok(Some(DropReason::OwnMessage));
+        }
+        self.observer.packet_received(payload::name(&packet), bytes.len());
+        match sender {
+            Sender::Replica(ReplicaId::READER) => {
+                return self.on_packet_of_reader(envelope, packet);
+            }
+            Sender::Replica(member) if self.following.is_some() => {
+                return self.on_packet_at_reader(envelope, member, packet);
+            }
+            Sender::Replica(_) | Sender::FrontEnd(_) => {}
+        }
+        // The agreement after a restore comes before the verification of peers, because it records them.
+        if let Sender::Replica(peer) = sender
+            && !matches!(packet, Packet::OfferRequest | Packet::Offer { .. })
+            && let Some(why) = self.verify_peer(envelope, peer, &packet)?
+        {
+            return Ok(Some(why));
+        }
+        match (sender, packet) {
+            (_, Packet::Message(message)) => return self.on_message(envelope, message),
+            (Sender::Replica(peer), Packet::Heartbeat { replica_ts }) => {
+                self.peers.on_heartbeat(now, peer, &replica_ts, &self.machine, &mut self.outbox);
+            }
+            (Sender::Replica(peer), Packet::HeartbeatReply(report)) => {
+                self.peers.on_heartbeat_reply(now, peer);
+                self.lifecycle.on_report(peer, report.secret);
+            }
+            // The request changes nothing, so every process gets an answer: also one that was restored alone.
+            (_, Packet::OfferRequest) => {
+                let offer = lifecycle::offer_of(self.machine.replica());
+                self.outbox
+                    .queue_addressed(from, &Packet::Offer { to: InstanceId::of(bytes), offer });
+            }
+            (Sender::Replica(peer), Packet::Offer { to, offer })
+                if self.lifecycle.is_restoring() && to == self.outbox.codec().instance =>
+            {
+                self.on_restore_offer(peer, InstanceId::of(bytes).directory, offer)?;
+            }
+            (_, Packet::RestoresRequest) => {
+                let restores = self.machine.replica().restores().to_vec();
+                self.outbox.queue_addressed(from, &Packet::Restores(restores));
+            }
+            (Sender::FrontEnd(client), Packet::BackupRequest(request)) => {
+                if !self.lifecycle.accepts_updates(now) {
+                    // The data may be old or incomplete.
+                    return Ok(Some(DropReason::Starting));
+                }
+                return Ok(self.on_chunk_request(now, Receiver::Client(client, from), request));
+            }
+            (Sender::Replica(peer), Packet::SnapshotRequest(request)) => {
+                if !self.lifecycle.is_serving() || self.is_installing() {
+                    return Ok(Some(DropReason::Starting));
+                }
+                if self.audits.is_outvoted() && !self.repair.permits(now, peer) {
+                    return Ok(Some(DropReason::Diverged));
+                }
+                let held = self.machine.replica().replica_ts();
+                self.upkeep.on_copy_request(now, peer, request.transfer, held);
+                return Ok(self.on_chunk_request(now, Receiver::Member(from), request));
+            }
+            (Sender::Replica(peer), Packet::SnapshotChunk(chunk)) => {
+                let files = (&mut self.journal, &mut self.outbox);
+                let progress = self.catching_up.on_chunk((peer, now), &chunk, files)?;
+                self.on_copy_progress(now, progress);
+            }
+            (_, Packet::OtherVersion { id, types: client }) => {
+                self.clients.set_address(id.front_end, from, S::version());
+                let reason = Refusal::OtherVersion { client, replica: Schema::of::<S>().types() };
+                self.refuse(id, reason.into(), None);
+            }
+            (_, Packet::Poll(poll)) => {
+                let replica = self.machine.replica();
+                return Ok(self.subscribers.on_poll(
+                    envelope,
+                    &poll,
+                    self.outbox.codec(),
+                    replica,
+                    &self.lifecycle,
+                ));
+            }
+            (_, Packet::StatusRequest { round }) => {
+                self.clients.on_status_request(from, round);
+                // The client may ask its nearest replica for all that this status names.
+                let peers = self.peers.distant_and_behind(now, self.machine.replica().replica_ts());
+                self.timers.start_due(now, peers.into_iter().map(|to| Timer::Gossip { to }));
+            }
+            (_, Packet::ValueRequest { round, at }) => {
+                self.pull_target(at.as_ref());
+                self.audits.on_client_request(from, round, at);
+            }
+            (Sender::Replica(peer), Packet::Audit(message)) => {
+                if let AuditMessage::Request(_, at) = &message {
+                    self.pull_target(at.as_ref());
+                }
+                self.audits.on_message(peer, message);
+            }
+            (
+                _,
+                Packet::Heartbeat { .. }
+                | Packet::HeartbeatReply(_)
+                | Packet::ReaderPoll(_)
+                | Packet::ReaderAnswer(_)
+                | Packet::SnapshotRequest(_)
+                | Packet::SnapshotChunk(_)
+                | Packet::Offer { .. }
+                | Packet::Restores(_)
+                | Packet::GroupRequest(_)
+                | Packet::GroupReply(_)
+                | Packet::Removed { .. }
+                | Packet::Rejected { .. }
+                | Packet::BackupRequest(_)
+                | Packet::BackupChunk(_)
+                | Packet::AnswerTooLarge { .. }
+                | Packet::Declined { .. }
+                | Packet::Status(..)
+                | Packet::ValueReport(..)
+                | Packet::Audit(_)
+                | Packet::PollReply { .. },
+            ) => return Ok(Some(DropReason::Unexpected)),
+        }
+        Ok(None)
+    }
+
+    /// Requests the missing updates up to the target of a comparison, because gossip can be too rare for it.
+    fn pull_target(&mut self, target: Option<&Timestamp>) {
+        if let Some(target) = target {
+            self.peers.on_dependencies(target, self.machine.replica().replica_ts());
+        }
+    }
+
+    // ---- readers ----
+
+    /// Handles the packet of a reader or an operator at a member.
+    fn on_packet_of_reader(&mut self, envelope: Envelope<'_>, packet: Packet<S>) -> Handled {
+        let Envelope { now, from, .. } = envelope;
+        Ok(match packet {
+            Packet::GroupRequest(request @ GroupRequest::Repair(_))
+                if self.lifecycle.is_serving() =>
+            {
+                return self.on_group_request(envelope, request);
+            }
+            // The data may be old or incomplete.
+            _ if !self.lifecycle.is_serving() || self.is_installing() => Some(DropReason::Starting),
+            Packet::GroupRequest(request) => return self.on_group_request(envelope, request),
+            // Its records end here, so its readers must turn to a member.
+            _ if self.machine.node().is_removed(self.machine.replica()) => {
+                Some(DropReason::NoMember)
+            }
+            Packet::ReaderPoll(poll) => self.readers.on_poll(now, from.socket, poll),
+            Packet::SnapshotRequest(_) if self.audits.is_outvoted() => Some(DropReason::Diverged),
+            Packet::SnapshotRequest(request) => {
+                self.on_chunk_request(now, Receiver::Reader(from), request)
+            }
+            _ => Some(DropReason::Unexpected),
+        })
+    }
+
+    /// Handles the packet of a member at a reader.
+    fn on_packet_at_reader(
+        &mut self,
+        envelope: Envelope<'_>,
+        member: ReplicaId,
+        packet: Packet<S>,
+    ) -> Handled {
+        let Self { following: Some(following), machine, journal, outbox, observer, .. } = self
+        else {
+            return Ok(Some(DropReason::Unexpected));
+        };
+        let now = envelope.now;
+        match packet {
+            Packet::ReaderAnswer(answer) => {
+                let gossip = following.on_answer((member, envelope), answer, machine, journal);
+                gossip.map_or(Ok(None), |gossip| self.on_followed_gossip(envelope, gossip))
+            }
+            Packet::SnapshotChunk(chunk) => {
+                let progress = following.on_chunk(
+                    (member, now),
+                    &chunk,
+                    machine,
+                    (journal, outbox),
+                    observer,
+                )?;
+                self.on_copy_progress(now, progress);
+                Ok(None)
+            }
+            Packet::GroupReply(reply) if let Some(joining) = &mut self.joining => {
+                joining.on_group_reply(now, member, reply);
+                Ok(None)
+            }
+            _ => Ok(Some(DropReason::Unexpected)),
+        }
+    }
+
+    fn on_followed_gossip(&mut self, envelope: Envelope<'_>, gossip: Gossip<S>) -> Handled {
+        let before = self.machine.replica().replica_ts().clone();
+        let reply = Gossip { log: Vec::new(), ..gossip.clone() };
+        let handled = self.on_message(envelope, Message::Gossip(gossip));
+        if let Some(joining) = &mut self.joining {
+            joining.on_reply(&reply, &self.machine);
+        }
+        if let Some(following) = &mut self.following {
+            following.on_handled(envelope.now, *self.machine.replica().replica_ts() != before);
+        }
+        handled
+    }
+
+    /// Handles one of the answers that a reader has received during the transfer of its copy.
+    fn handle_spooled(&mut self, now: Duration) -> Result<(), HostError> {
+        let Self { following: Some(following), machine, journal, outbox, .. } = self else {
+            return Ok(());
+        };
+        if let Some((from, bytes)) = following.take_spooled(journal)
+            && let Ok((sender, Packet::ReaderAnswer(answer))) = outbox.codec().decode(&bytes)
+            && let Some(gossip) = following.judge(now, answer, machine, journal)
+        {
+            self.on_followed_gossip(Envelope { now, sender, from, bytes: &bytes }, gossip)?;
+        }
+        Ok(())
+    }
+
+    // ---- changes of the members ----
+
+    /// Handles the request of an operator or of a new replica.
+    fn on_group_request(&mut self, envelope: Envelope<'_>, request: GroupRequest) -> Handled {
+        let Envelope { now, from, .. } = envelope;
+        let command = match request {
+            GroupRequest::Probe { at, directory } => {
+                self.send_probe(at, directory);
+                return Ok(None);
+            }
+            GroupRequest::ProbeName(probe) => {
+                self.name_probe = Some(probe);
+                return Ok(None);
+            }
+            GroupRequest::Repair(request) => {
+                let place = (self.machine.node().id, self.machine.node().membership);
+                let reply = self.repair.on_request(now, request, place, &mut self.catching_up);
+                self.outbox.queue_addressed(from, &Packet::GroupReply(reply));
+                return Ok(None);
+            }
+            GroupRequest::Submit(command) => command,
+        };
+        let answers = |peer| self.peers.answers(peer, now);
+        let objection =
+            changes::objection(&command, &self.machine, self.clients.ack_replicas(), answers);
+        if objection.is_none() {
+            if !self.journal.reserve_for_step(now, self.machine.state(), 2 * GROUP_BYTES_MAX)? {
+                return Ok(Some(DropReason::DiskFull));
+            }
+            self.submit(now, command)?;
+        }
+        let reply = objection.map_or(GroupReply::Submitted, GroupReply::Refused);
+        self.outbox.queue_addressed(from, &Packet::GroupReply(reply));
+        Ok(None)
+    }
+
+    fn submit(&mut self, now: Duration, command: GroupCommand) -> Result<(), HostError> {
+        let me = Sender::Replica(self.machine.node().id);
+        self.step(now, NodeInput::Message(me, Message::Sequencing(Sequencing::Command(command))))
+    }
+
+    /// Trims a long log by one step, and asks for a group record if there is a reason.
+    fn keep_up(&mut self, now: Duration) -> Result<(), HostError> {
+        let Self { upkeep, machine, peers, admission, .. } = self;
+        let is_present = |peer| peers.answers(peer, now) && !peers.is_silent(peer, now);
+        let around = Surroundings { log_room: admission.log_room(), is_present };
+        let trim = upkeep.next_trim(now, machine, &around);
+        let leave = self.departure.next_request(now, machine);
+        let command = leave.or_else(|| upkeep.next_renewal(now, machine, &around));
+        if trim.is_none() && command.is_none() {
+            return Ok(());
+        }
+        if !self.journal.reserve_for_step(now, self.machine.state(), 2 * GROUP_BYTES_MAX)? {
+            self.upkeep.pause();
+            return Ok(());
+        }
+        if let Some(wanted) = trim {
+            self.step(now, NodeInput::Trim(wanted))?;
+        }
+        command.map_or(Ok(()), |command| self.submit(now, command))
+    }
+
+    /// Lets all parts follow the group of the replica. After `is_copy`, its epoch can be an earlier one.
+    fn follow_group(&mut self, now: Duration, is_copy: bool) {
+        let node = self.machine.node();
+        let replica = self.machine.replica();
+        self.outbox.set_group(node.membership, replica);
+        self.lifecycle.on_group(node.membership);
+        self.audits.on_group(node.rules(), node.membership);
+        self.observer.started(node.membership);
+        if let Some(group) = replica.group() {
+            self.peers.set_group(group, now);
+        }
+        if is_copy || replica.epoch() > self.group.epoch {
+            self.group = node.group(replica).into_owned();
+            if let Some(following) = &mut self.following {
+                following.set_group(&self.group, now, &mut self.journal);
+            }
+        }
+    }
+
+    /// Follows the changes of a step that concern the group.
+    fn on_group_changes(&mut self, now: Duration, changes: &[Change<S>]) {
+        for change in changes {
+            match change {
+                Change::Enter { group, .. } => {
+                    let is_change = group.changes != self.group.changes;
+                    info!("{:?}: has entered {group}", self.machine.node().id);
+                    self.follow_group(now, false);
+                    if is_change {
+                        self.subscribers.on_epoch(now);
+                        self.warn_of_too_few_members();
+                    }
+                    let peers = self
+                        .machine
+                        .node()
+                        .membership
+                        .members()
+                        .filter(|to| *to != self.machine.node().id);
+                    self.timers.start_due(now, peers.map(|to| Timer::Gossip { to }));
+                }
+                Change::PassGap { .. } => self.subscribers.on_gap(self.machine.replica()),
+                Change::Leave { .. } => {
+                    info!("{:?}: takes no more updates, because it leaves", self.machine.node().id)
+                }
+                Change::Log { .. }
+                | Change::Discard { .. }
+                | Change::Trim { .. }
+                | Change::Join { .. }
+                | Change::Accept { .. }
+                | Change::RaiseBarrier { .. } => {}
+            }
+        }
+    }
+
+    fn warn_of_too_few_members(&self) {
+        let needed = self.clients.ack_replicas();
+        let members = self.group.members().count();
+        if usize::from(needed) > members && self.following.is_none() {
+            warn!(
+                "{:?}: acknowledges no update, because `ack_replicas` is {needed} and the cluster has \
+                 {members} members. Add members, or lower the setting",
+                self.machine.node().id
+            );
+        }
+    }
+
+    fn description(&self) -> Description {
+        let node = self.machine.node();
+        let replica = self.machine.replica();
+        Description {
+            replica: node.id,
+            settings: self.settings.clone(),
+            timeline: replica.timeline(),
+            group: self.group.clone(),
+            unconfirmed: node
+                .unconfirmed(self.machine.state())
+                .filter(|_| !node.is_reader())
+                .collect(),
+            is_leaving: replica.leave().is_some(),
+        }
+    }
+
+    // ---- verify the peer ----
+
+    /// Drops the packet of a removed member, and tells it so.
+    fn verify_membership(
+        &mut self,
+        envelope: Envelope<'_>,
+        peer: ReplicaId,
+        packet: &Packet<S>,
+    ) -> Handled {
+        let Envelope { now, from, bytes, .. } = envelope;
+        let node = self.machine.node();
+        if peer == ReplicaId::READER || node.is_reader() {
+            return Ok(None);
+        }
+        let codec = *self.outbox.codec();
+        let Evidence { standing, timeline, .. } = codec.evidence_in(bytes);
+        match node.relation(self.machine.replica(), peer, standing) {
+            Relation::Member => {}
+            Relation::Newer | Relation::Removed
+                if standing.epoch > 0 && timeline < codec.timeline =>
+            {
+                if !matches!(packet, Packet::Rejected { .. }) {
+                    let why = Rejection::OtherDirectory;
+                    let rejected = Packet::Rejected {
+                        to: InstanceId::of(bytes),
+                        why,
+                        other: None,
+                        timeline: codec.timeline,
+                    };
+                    self.outbox.queue_addressed(from, &rejected);
+                }
+                return Ok(Some(DropReason::NoMember));
+            }
+            // A sole founder has no peer to ask whether its cluster exists already.
+            Relation::Newer
+                if codec.standing.epoch == 0
+                    && !codec.is_of_same_history(bytes)
+                    && !self.awaits_data() =>
+            {
+                if self.machine.replica().replica_ts().weight() == 0 {
+                    return Err(HostError::OtherDirectory {
+                        peer,
+                        from: from.socket,
+                        accepted: false,
+                    });
+                }
+                return Ok(Some(self.peers.on_other_cluster(
+                    now,
+                    peer,
+                    from.socket,
+                    &mut self.observer,
+                )));
+            }
+            Relation::Newer
+                if codec.is_of_same_history(bytes) && peer != node.id && !self.awaits_data() =>
+            {
+                self.peers.add_newer(peer, standing.generation, now);
+            }
+            Relation::Removed
+                if codec.standing.epoch > 0 && !node.is_removed(self.machine.replica()) =>
+            {
+                let members = node.membership.members().map(|_| 1).sum();
+                if let Some(kept) = changes::kept_of(peer, packet, self.machine.replica()) {
+                    let to = InstanceId::of(bytes);
+                    let changes = self.group.changes;
+                    self.outbox
+                        .queue_addressed(from, &Packet::Removed { to, members, kept, changes });
+                }
+                return Ok(Some(DropReason::NoMember));
+            }
+            Relation::Newer | Relation::Removed => return Ok(Some(DropReason::NoMember)),
+        }
+        Ok((!self.peers.knows(peer, standing.generation)).then_some(DropReason::NoMember))
+    }
+
+    /// Drops the packet unless its sender is the known process of this peer, with the same history.
+    fn verify_peer(
+        &mut self,
+        envelope: Envelope<'_>,
+        peer: ReplicaId,
+        packet: &Packet<S>,
+    ) -> Handled {
+        let Self { peers, machine, lifecycle, journal, outbox, observer, .. } = self;
+        if matches!(packet, Packet::Rejected { to, .. } if *to != outbox.codec().instance) {
+            return Ok(Some(DropReason::Unexpected));
+        }
+        // The message can be from before the restore. If its directory were recorded, the restored peer
+        // would be refused forever.
+        if lifecycle.is_restoring() {
+            return Ok(Some(DropReason::Starting));
+        }
+        let arrival = peers::Arrival::new(envelope, peer, packet);
+        match peers.verify_identity(&arrival, machine.state(), lifecycle, outbox, observer)? {
+            peers::Verdict::Accepted => {}
+            peers::Verdict::FirstContact { directory } => journal.pin(peer, directory)?,
+            peers::Verdict::Dropped(why) => return Ok(Some(why)),
+        }
+        if let Some(why) = peers.verify_history(&arrival, machine, outbox, observer)? {
+            return Ok(Some(why));
+        }
+        peers.on_verified(&arrival, outbox.codec().flow_in(envelope.bytes), lifecycle);
+        Ok(None)
+    }
+
+    // ---- admit ----
+
+    /// Passes a message to the protocol if it is admitted.
+    fn on_message(&mut self, envelope: Envelope<'_>, message: Message<S>) -> Handled {
+        let Envelope { sender, bytes, .. } = envelope;
+        if self.repair.is_running() && matches!(sender, Sender::Replica(_)) {
+            return Ok(Some(DropReason::Repairing));
+        }
+        if let Message::Gossip(gossip) = &message {
+            if changes::may_be_for_successor(gossip, &self.machine) {
+                return Ok(Some(DropReason::NoMember));
+            }
+            // An empty replica takes no gossip until all peers have answered, and a removed one never will.
+            if let Some(group) = gossip.group.record.as_ref().filter(|g| g.epoch > self.group.epoch)
+            {
+                self.lifecycle.on_group(group.membership());
+            }
+        }
+        self.clients.on_message::<S>(envelope);
+        let is_foreign =
+            matches!(sender, Sender::FrontEnd(_)) && self.outbox.codec().names_other_cluster(bytes);
+        let is_installing = self.catching_up.is_installing();
+        let Self { admission, machine, lifecycle, journal, observer, .. } = self;
+        let candidate =
+            admission::Candidate { envelope, message: &message, is_foreign, is_installing };
+        match admission.check(&candidate, machine, lifecycle, journal, observer)? {
+            Decision::Accept => self.accept(envelope, message)?,
+            Decision::Refuse(id, denial) => self.refuse(id, denial, Some(&message)),
+            Decision::Drop(why) => return Ok(Some(why)),
+        }
+        Ok(None)
+    }
+
+    /// Passes an admitted message to the protocol, and notes which records it shows to be missing.
+    fn accept(&mut self, envelope: Envelope<'_>, message: Message<S>) -> Result<(), HostError> {
+        let Envelope { now, sender, .. } = envelope;
+        let held = self.machine.replica().replica_ts();
+        let mut gossip = None;
+        let mut report = None;
+        match (sender, &message) {
+            (Sender::Replica(peer), Message::Gossip(Gossip { ts, complete, group, .. }))
+                if self.following.is_none() =>
+            {
+                gossip = Some((peer, complete.then(|| ts.clone()), held.clone()));
+                report =
+                    (*complete && group.trimmed.is_some()).then(|| (ts.clone(), group.clone()));
+            }
+            (_, Message::Query { prev, .. } | Message::Update(Update { prev, .. })) => {
+                self.peers.on_dependencies(prev, held);
+            }
+            _ => {}
+        }
+        self.step(now, NodeInput::Message(sender, message))?;
+        if let Some((peer, claim, before)) = gossip {
+            if let Some((theirs, report)) = report {
+                self.peers.on_trimmed(peer, report.trimmed.as_ref());
+                let time = (now, self.peers.longest_round_trip());
+                self.catching_up.on_gossip(time, (peer, &theirs, &report), &self.machine);
+            }
+            let held = self.machine.replica().replica_ts();
+            self.peers.on_gossip((peer, envelope), claim, (&before, held));
+            if let Some(at) = self.peers.report_at(peer, held) {
+                self.timers.bring_forward(Timer::Gossip { to: peer }, at.max(now));
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles gossip again that has named records before they arrived. To the protocol, this is a delayed
+    /// duplicate.
+    fn repeat_early_gossip(&mut self, now: Duration) -> Result<(), HostError> {
+        while let Some(early) = self.peers.take_early(self.machine.replica().replica_ts()) {
+            let Ok((sender @ Sender::Replica(peer), packet)) =
+                self.outbox.codec().decode(&early.bytes)
+            else {
+                continue;
+            };
+            let envelope = Envelope { now, sender, from: early.from.into(), bytes: &early.bytes };
+            let Self { peers, machine, outbox, observer, .. } = self;
+            // The digests of these records could not be compared before.
+            let arrival = peers::Arrival::new(envelope, peer, &packet);
+            if peers.verify_history(&arrival, machine, outbox, observer)?.is_none()
+                && let Packet::Message(message) = packet
+            {
+                self.on_message(envelope, message)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The only exit for a request that the host refuses: writes the reply and the metric. `request` is the
+    /// decoded request, if there is one.
+    fn refuse(&mut self, id: RequestId, denial: Denial, request: Option<&Message<S>>) {
+        let Denial { reason, counted_as } = denial;
+        let mut fx = Effects::default();
+        fx.sends.push((Destination::FrontEnd(id.front_end), Message::Refused { id, reason }));
+        // With its dependencies here, a repetition of the update can be accepted.
+        if let (Some(Message::Update(update)), Refusal::Overloaded | Refusal::LogFull) =
+            (request, reason)
+        {
+            self.machine.node().pull_for(self.machine.state(), &update.prev, &mut fx);
+        }
+        self.outbox.messages_mut().append(&mut fx.sends);
+        self.observer.dropped(counted_as);
+    }
+
+    // ---- step ----
+
+    /// Runs a handler of the protocol, and queues its effects.
+    fn step(&mut self, now: Duration, input: NodeInput<S>) -> Result<(), HostError> {
+        let mut fx = mem::take(&mut self.spare_effects);
+        if now >= self.drop_command_at {
+            self.machine.drop_command();
+        }
+        if let NodeInput::Message(_, Message::Sequencing(Sequencing::Command(command))) = &input
+            && !(command.action.is_renewal() && ReplicaManager::keeps_change(self.machine.state()))
+        {
+            self.drop_command_at = now + COMMAND_KEPT_FOR;
+        }
+        self.machine.set_deputies(self.audits.outvoted_by());
+        self.machine.set_window(self.window_for(now, &input));
+        let may_discard = self.upkeep.may_discard(now, &self.machine);
+        self.machine.allow_discarding(may_discard);
+        if let Some(interrupted) = self.machine.step(input, &mut fx, &mut self.observer)? {
+            return self.roll_back(now, interrupted);
+        }
+        self.timers.on_step(now, self.machine.state(), &mut fx);
+        self.send_dependencies(now, &fx);
+        self.readers.on_changes(&fx.journal);
+        self.on_group_changes(now, &fx.journal);
+        self.journal.queue(&mut fx.journal);
+        self.audits.on_processed(&fx.processed);
+        self.subscribers.on_processed(&mut fx.processed);
+        self.outbox.messages_mut().append(&mut fx.sends);
+        self.spare_effects = fx;
+        Ok(())
+    }
+
+    /// Returns the limits for a step that sends gossip to one peer.
+    fn window_for(&self, now: Duration, input: &NodeInput<S>) -> Option<GossipWindow> {
+        let (NodeInput::Timer(Timer::Gossip { to })
+        | NodeInput::Message(Sender::Replica(to), Message::Pull { .. })) = input
+        else {
+            return None;
+        };
+        let held = self.machine.replica().replica_ts();
+        Some(self.peers.window(*to, now, held))
+    }
+
+    /// Lets gossip follow each proposal and forwarded update at once, because they depend on its records.
+    fn send_dependencies(&mut self, now: Duration, fx: &Effects<S>) {
+        for (to, message) in &fx.sends {
+            if let (
+                &Destination::Replica(to),
+                Message::Sequencing(Sequencing::Propose(_) | Sequencing::Forward(_)),
+            ) = (to, message)
+            {
+                // The peer learns of the earlier ordered updates from the vote.
+                let causal = self.machine.replica().replica_ts().with(ReplicaId::SEQUENCER, 0);
+                if self.peers.has_unsent(to, &causal) {
+                    self.timers.start_due(now, [Timer::Gossip { to }]);
+                }
+            }
+        }
+    }
+
+    /// Returns to the state before a step in which the service has panicked.
+    fn roll_back(&mut self, now: Duration, interrupted: InterruptedStep) -> Result<(), HostError> {
+        let rollback = self.machine.roll_back(interrupted, &mut self.journal)?;
+        if let Some(id) = rollback.failed_update {
+            self.refuse(id, Refusal::ServiceFailed.into(), None);
+            if let Some((address, _)) = self.clients.route(id.front_end) {
+                self.admission.on_reload(now, address);
+            }
+        }
+        if let Some(timers) = rollback.restart_timers {
+            self.timers.start_due(now, timers);
+            self.pull_from_all();
+        }
+        Ok(())
+    }
+
+    fn handle_timeout(&mut self, now: Duration) -> Result<(), HostError> {
+        self.finish_copy(now)?;
+        self.handle_spooled(now)?;
+        self.handle_deferred(now)?;
+        self.repeat_early_gossip(now)?;
+        // This replica may have an old copy of its data. Its messages would claim that it still has
+        // everything.
+        let is_recovering = !self.lifecycle.accepts_updates(now);
+        // The journal would replay these steps on the copy.
+        let is_copying = self.following.as_ref().is_some_and(Following::is_copying)
+            || self.is_installing()
+            || self.repair.is_running();
+        for timer in self.timers.due(now) {
+            self.timers.cancel(timer);
+            let is_throttled = match timer {
+                Timer::Gossip { to }
+                    if !self.machine.node().has_records_to_discard(self.machine.state()) =>
+                {
+                    self.peers.is_throttled(to, now, self.machine.replica().replica_ts())
+                }
+                // These steps write to the journal.
+                Timer::Gossip { .. } | Timer::Order | Timer::Retry { .. } => {
+                    !self.journal.reserve_for_step(now, self.machine.state(), 0)?
+                }
+            };
+            if is_recovering || is_copying || is_throttled {
+                self.timers.postpone(now, timer);
+            } else {
+                self.step(now, NodeInput::Timer(timer))?;
+            }
+        }
+        if now >= self.timers.clock_deadline() && self.needs_clock() {
+            // Time that no step gets is lost, which only delays expiry.
+            let elapsed_ms = self.timers.read_clock(now);
+            if !is_recovering
+                && !is_copying
+                && self.journal.reserve_for_step(now, self.machine.state(), 0)?
+            {
+                self.step(now, NodeInput::Clock(elapsed_ms))?;
+            }
+        }
+        if is_recovering || is_copying || self.journal.is_behind() {
+            self.upkeep.pause();
+        } else {
+            self.keep_up(now)?;
+        }
+        self.clients.expire_blocked(now, &mut self.machine, &mut self.observer);
+        self.peers.expire_problems(now);
+        self.journal.retry_full_disk(now)?;
+        self.advance_restore()?;
+        self.snapshots.expire(now);
+        self.ask_peers(now);
+        Ok(())
+    }
+
+    fn needs_clock(&self) -> bool {
+        self.machine.node().needs_clock(self.machine.state())
+    }
+
+    // ---- the start ----
+
+    /// Queues the heartbeats that are due, and the questions of a replica that starts.
+    fn ask_peers(&mut self, now: Duration) {
+        let unconfirmed = self.lifecycle.ask(now, &mut self.outbox);
+        self.peers.send_heartbeats(
+            now,
+            &unconfirmed,
+            self.machine.replica().replica_ts(),
+            &mut self.outbox,
+        );
+    }
+
+    /// Requests missing updates from all peers, so that the replica catches up sooner.
+    fn pull_from_all(&mut self) {
+        if !self.lifecycle.awaits_data() {
+            self.peers
+                .pull_from_all(self.machine.replica().replica_ts(), self.outbox.messages_mut());
+        }
+    }
+
+    /// Stores the secret of the cluster as soon as it is known, and only then uses it.
+    fn store_secret(&mut self, now: Duration) -> Result<(), HostError> {
+        if self.lifecycle.store_secret(
+            now,
+            &mut self.machine,
+            &mut self.journal,
+            &mut self.observer,
+        )? {
+            self.update_issuer();
+            // Otherwise the peers would wait until their next question.
+            self.peers.report_to_all(&self.machine, &mut self.outbox);
+        }
+        Ok(())
+    }
+
+    /// Lets further replies and positions name the secret and the timeline that are stored now.
+    fn update_issuer(&mut self) {
+        // Without its data, a replica does not know the timeline yet.
+        let secret = self.machine.secret().filter(|_| !self.lifecycle.awaits_data());
+        self.outbox.set_issuer(secret, self.machine.replica().timeline());
+        self.subscribers.set_issuer(self.machine.replica());
+    }
+
+    fn on_chunk_request(
+        &mut self,
+        now: Duration,
+        to: Receiver,
+        request: ChunkRequest,
+    ) -> Option<DropReason> {
+        let Self { snapshots, machine, journal, outbox, .. } = self;
+        snapshots.on_request(now, (to, request), machine.replica_mut(), journal, outbox)
+    }
+
+    fn finish_copy(&mut self, now: Duration) -> Result<(), HostError> {
+        let Self { following: Some(following), machine, journal, observer, .. } = self else {
+            return Ok(());
+        };
+        let progress = following.finish_copy(now, machine, journal, observer)?;
+        self.on_copy_progress(now, progress);
+        Ok(())
+    }
+
+    fn on_copy_progress(&mut self, now: Duration, progress: CopyProgress) {
+        match progress {
+            CopyProgress::Pending => {}
+            CopyProgress::Unreadable(peer, why) => self.peers.on_unreadable(now, peer, &why),
+            CopyProgress::Installed(timers) => {
+                if self.repair.is_running() || self.audits.divergence().is_some() {
+                    self.audits.on_repair(now);
+                }
+                self.repair.end(RepairProgress::Installed);
+                self.lifecycle.on_data();
+                self.follow_group(now, true);
+                self.subscribers.follow(self.machine.node().rules(), self.machine.replica());
+                self.update_issuer();
+                self.timers.cancel_all();
+                self.timers.start_due(now, timers);
+            }
+        }
+    }
+
+    /// Handles the offer of a peer, and records its data directory if it has the same backup and start.
+    fn on_restore_offer(
+        &mut self,
+        peer: ReplicaId,
+        directory: u32,
+        offer: RestoreOffer,
+    ) -> Result<(), HostError> {
+        let Self { lifecycle, machine, journal, observer, .. } = self;
+        lifecycle.on_restore_offer(peer, offer, machine, journal, observer)?;
+        if offer.start == machine.replica().timeline() {
+            journal.pin(peer, directory)?;
+            self.peers.set_directory(peer, directory);
+        }
+        self.advance_restore()
+    }
+
+    /// Ends a restore if that is possible now, and follows the start that is stored.
+    fn advance_restore(&mut self) -> Result<(), HostError> {
+        let Self { lifecycle, machine, journal, observer, .. } = self;
+        if !lifecycle.is_restoring() {
+            return Ok(());
+        }
+        lifecycle.conclude_restore(machine, journal, observer)?;
+        self.subscribers.follow(self.machine.node().rules(), self.machine.replica());
+        self.update_issuer();
+        Ok(())
+    }
+
+    // ---- send ----
+
+    /// Releases all output. The journal has all changes, and is synced if any of the output is for a peer.
+    fn send(
+        &mut self,
+        now: Duration,
+        messages: &mut Vec<(Destination, Message<S>)>,
+    ) -> Result<Vec<(Address, Vec<u8>)>, HostError> {
+        for (to, message) in messages.drain(..) {
+            if self.is_due(now, to, &message) {
+                self.release(now, to, message);
+            }
+        }
+        // The gossip above can be older than the last discarded records.
+        self.machine.discard_digests();
+        for (to, reply) in self.clients.take_acknowledged(now, self.machine.state()) {
+            self.release(now, to, reply);
+        }
+        self.subscribers.set_isolated(self.is_isolated(now));
+        if self.may_publish() {
+            let rules = self.machine.node().rules();
+            self.subscribers.publish(
+                now,
+                rules,
+                *self.outbox.codec(),
+                self.machine.replica().value(),
+            );
+        }
+        self.subscribers.release(&mut self.outbox, &mut self.observer);
+        self.lifecycle.advance(now);
+        for (peer, packet) in self.outbox.take_packets() {
+            self.release_to_peer(now, peer, &packet);
+        }
+        let status_requests = self.clients.take_status_requests();
+        if !status_requests.is_empty() {
+            let status = self.status();
+            for (to, round) in status_requests {
+                let packet = Packet::Status(round, status.clone());
+                self.outbox.release_to_client(to, &packet, &mut self.observer);
+            }
+        }
+        Ok(self.outbox.take_released(&mut self.observer))
+    }
+
+    /// Returns whether to send a message of the protocol now. To the protocol, the others are delayed or
+    /// lost.
+    fn is_due(&mut self, now: Duration, to: Destination, message: &Message<S>) -> bool {
+        match (to, message) {
+            (_, Message::UpdateReply { id, ts, .. }) => {
+                !self.clients.hold_reply(now, *id, ts, self.machine.state())
+            }
+            (_, message) if !self.lifecycle.may_send(now, message) => false,
+            // A full batch causes gossip without the timer.
+            (Destination::Replica(peer), Message::Gossip(gossip)) => {
+                !(self.peers.is_silent(peer, now) && self.peers.is_throttled(peer, now, &gossip.ts))
+            }
+            (Destination::Replica(peer), Message::Sequencing(vote)) => {
+                self.peers.admit_vote(peer, vote)
+            }
+            _ => true,
+        }
+    }
+
+    fn release(&mut self, now: Duration, to: Destination, message: Message<S>) {
+        let Self { peers, clients, machine, outbox, observer, .. } = self;
+        match (to, message) {
+            (Destination::Replica(peer), Message::Gossip(gossip)) => {
+                peers.release_gossip(now, (peer, gossip), machine, outbox, observer);
+            }
+            (Destination::Replica(peer), message) if peers.address(now, peer).is_some() => {
+                observer.sent(to, &message, 1);
+                self.release_to_peer(now, peer, &Packet::Message(message));
+            }
+            (Destination::FrontEnd(client), reply) if let Some(route) = clients.route(client) => {
+                observer.sent(to, &reply, 1);
+                outbox.release_reply(route, &reply, observer);
+            }
+            _ => observer.dropped(DropReason::NoAddress),
+        }
+    }
+
+    fn release_to_peer(&mut self, now: Duration, peer: ReplicaId, packet: &Packet<S>) {
+        if let Some(address) = self.peers.address(now, peer) {
+            let flow = || self.peers.flow(peer, self.machine.replica().replica_ts());
+            self.outbox.release_to_peer(address, packet, flow, &mut self.observer);
+        }
+    }
+
+    /// Subscribers get only durable updates, at positions that the replica can sign.
+    fn may_publish(&self) -> bool {
+        self.journal.is_synced()
+            && !self.lifecycle.is_restoring()
+            && !self.lifecycle.cannot_sign(self.machine.replica())
+    }
+
+    /// Returns whether a member has lost contact with a majority, or a reader with all members.
+    fn is_isolated(&self, now: Duration) -> bool {
+        if let Some(following) = &self.following {
+            return following.is_lost();
+        }
+        let node = self.machine.node();
+        let members = || node.membership.members();
+        let answering = members().filter(|id| *id == node.id || self.peers.answers(*id, now));
+        2 * answering.count() <= members().count()
+    }
+
+    fn readiness(&self) -> Readiness {
+        Readiness::of(
+            !self.lifecycle.is_serving() || self.joining.is_some(),
+            self.audits.is_outvoted(),
+            self.journal.is_disk_full(),
+            self.admission.is_log_full(),
+        )
+    }
+
+    /// Returns the earliest time at which any part has work to do.
+    fn next_deadline(&self, now: Duration) -> Duration {
+        let is_busy = self.journal.is_checkpoint_running()
+            || self.snapshots.is_busy()
+            || self.audits.is_busy();
+        let deadlines = [
+            is_busy.then_some(now + BACKGROUND_POLL_INTERVAL),
+            (!self.deferred.is_empty() && !self.journal.is_behind()).then_some(now),
+            self.upkeep.deadline().map(|at| at.max(now)),
+            self.catching_up.deadline(),
+            self.timers.deadline(),
+            self.needs_clock().then(|| self.timers.clock_deadline().max(now)),
+            self.journal.deadline(),
+            self.peers.deadline(),
+            self.readers.deadline(now),
+            self.following.as_ref().map(|following| following.deadline(now, &self.journal)),
+            self.lifecycle.deadline(),
+            self.joining.as_ref().map(Joining::deadline),
+            self.subscribers.deadline(now).filter(|_| self.may_publish()),
+            self.audits.deadline(),
+        ];
+        deadlines.into_iter().flatten().min().unwrap_or(now + self.timers.gossip_interval())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        config::MissingDependencies,
+        storage::Durability,
+        wire::{Codec, Since},
+    };
+    use chinwag_proto::ClientId;
+    use chinwag_services::Counter;
+    use fixtures::{MEMBERS, MS, PEER, Parts, SECOND, TestStorage, address, config, update};
+
+    #[test]
+    fn refusal_has_a_reply_and_a_metric() {
+        let config = HostConfig { missing_dependencies: MissingDependencies::Reject, ..config() };
+        let codec = config.codec;
+        let observer = Counters::default();
+        let mut host: Host<Counter, _, _> =
+            Host::open(config, TestStorage::default(), observer, Duration::ZERO).unwrap();
+        let id = update(1, 1).id;
+        let bytes = codec.encode(
+            Sender::FrontEnd(id.front_end),
+            &Packet::Message(Message::Update(update(1, 1))),
+        );
+
+        let output = host
+            .handle(MS, Input::Message { from: address(9).into(), bytes: &bytes.unwrap() })
+            .unwrap();
+
+        let reply =
+            Packet::<Counter>::Message(Message::Refused { id, reason: Refusal::Overloaded });
+        assert_eq!(codec.decode(&output.messages[0].1).unwrap().1, reply);
+        assert_eq!(host.observer().dropped[&DropReason::MissingDependency], 1);
+    }
+
+    fn open(config: HostConfig, storage: TestStorage) -> Host<Counter, TestStorage> {
+        Host::open(config, storage, (), Duration::ZERO).unwrap()
+    }
+
+    fn deliver(
+        host: &mut Host<Counter, TestStorage>,
+        sender: Sender,
+        packet: &Packet<Counter>,
+    ) -> Result<Output, HostError> {
+        let bytes = config().codec.encode(sender, packet).unwrap();
+        host.handle(MS, Input::Message { from: address(1).into(), bytes: &bytes })
+    }
+
+    #[test]
+    fn subscriber_is_notified_only_after_the_sync() {
+        let config = HostConfig { durability: Durability::Interval(SECOND), ..config() };
+        let mut host = open(config, TestStorage::default());
+        let subscriptions = host.subscriptions(Waker::noop().clone());
+        let mut subscription = subscriptions.subscribe((), Since::Now).unwrap();
+        host.commit(Duration::ZERO).unwrap();
+        let mut next =
+            || subscription.wait(Duration::ZERO).and_then(|notification| notification.answer);
+        assert_eq!(next(), Some(0));
+
+        let update = update(1, 0);
+        deliver(
+            &mut host,
+            Sender::FrontEnd(update.id.front_end),
+            &Packet::Message(Message::Update(update)),
+        )
+        .unwrap();
+        let before = next();
+        host.commit(2 * SECOND).unwrap();
+
+        assert_eq!([before, next()], [None, Some(1)]);
+    }
+
+    #[test]
+    fn updates_wait_for_a_slow_checkpoint_but_queries_do_not() {
+        let mut host =
+            open(HostConfig { checkpoint_bytes_min: 1, ..config() }, TestStorage::default());
+        host.storage_mut().is_slow = true;
+        let mut replies = |message| {
+            deliver(&mut host, Sender::FrontEnd(ClientId(1)), &Packet::Message(message))
+                .unwrap()
+                .messages
+                .len()
+        };
+        let id = |number| RequestId::in_model(1, number);
+        let updates =
+            (0..3).map(|number| Message::Update(Update { id: id(number), ..update(1, 0) }));
+
+        let of_updates: Vec<_> = updates.map(&mut replies).collect();
+        let of_query = replies(Message::Query { id: id(3), prev: MEMBERS.zero(), query: () });
+        host.handle(Duration::ZERO, Input::Tick).unwrap();
+        host.storage_mut().is_slow = false;
+        let wake_at = host.commit(MS).unwrap().wake_at;
+        let later = host.handle(MS, Input::Tick).unwrap().messages;
+
+        assert_eq!((of_updates, of_query, wake_at), (vec![1, 1, 0], 1, MS));
+        assert!(later.iter().any(|(to, _)| *to == address(1).into()));
+        assert_eq!(host.status().value_ts.get(ReplicaId(0)), 3);
+    }
+
+    #[test]
+    fn idle_replica_writes_its_changed_rows_once() {
+        let mut host = open(config(), TestStorage::default());
+        let update = Packet::Message(Message::Update(update(1, 0)));
+        deliver(&mut host, Sender::FrontEnd(ClientId(1)), &update).unwrap();
+
+        let batches = [CHECKPOINT_WHEN_IDLE_FOR, CHECKPOINT_WHEN_IDLE_FOR + MS].map(|now| {
+            host.commit(now).unwrap();
+            host.storage_mut().load().unwrap().batches.len()
+        });
+
+        assert_eq!(batches, [1, 0]);
+    }
+
+    /// Returns a host that was restored from backup 1, and offers the start 1,000.
+    fn restored() -> Host<Counter, TestStorage> {
+        let Parts { mut machine, mut journal, mut observer, .. } = Parts::new(&config());
+        let replica = machine.replica().restored(machine.node().rules(), 2, true, (1, 1_000));
+        machine.install(replica, &mut journal, &mut observer).unwrap();
+        open(config(), journal.into_storage())
+    }
+
+    #[test]
+    fn offer_counts_only_for_the_process_that_has_asked() {
+        let mut host = restored();
+        let earlier = InstanceId { directory: 7, process: 1 };
+        let offer = RestoreOffer { backup: 1, start: 2_000, agreed: false };
+
+        let states = [earlier, host.outbox.codec().instance].map(|to| {
+            deliver(&mut host, Sender::Replica(PEER), &Packet::Offer { to, offer }).unwrap();
+            (host.awaits_data(), host.status().value_ts.get(PEER))
+        });
+
+        assert_eq!(states, [(true, 0), (false, 2_000)]);
+    }
+
+    /// Lets a process with this data directory send a packet as the peer.
+    fn deliver_from(
+        host: &mut Host<Counter, TestStorage>,
+        directory: u32,
+        packet: &Packet<Counter>,
+    ) -> Result<Output, HostError> {
+        let codec = Codec { instance: InstanceId { directory, process: 1 }, ..config().codec };
+        let bytes = codec.encode(Sender::Replica(PEER), packet).unwrap();
+        host.handle(MS, Input::Message { from: address(1).into(), bytes: &bytes })
+    }
+
+    /// Lets the host verify its peer, for which it has recorded this data directory.
+    fn record_peer(host: &mut Host<Counter, TestStorage>, directory: u32) {
+        host.peers = Peers::new(&config(), &[1, directory], Duration::ZERO);
+        host.set_peer(PEER, address(1));
+    }
+
+    #[test]
+    fn only_an_accepted_offer_records_its_directory() {
+        let mut host = restored();
+        record_peer(&mut host, 0);
+        let offer = |backup| Packet::Offer {
+            to: InstanceId::default(),
+            offer: RestoreOffer { backup, start: 1_000, agreed: false },
+        };
+        let pull = Packet::Message(Message::Pull { replica_ts: MEMBERS.zero() });
+
+        assert!(deliver_from(&mut host, 7, &offer(2)).is_err());
+        deliver_from(&mut host, 8, &offer(1)).unwrap();
+
+        let conflicts = [7, 8].map(|directory| {
+            deliver_from(&mut host, directory, &pull).unwrap();
+            host.status().dropped
+        });
+        assert_eq!(conflicts, [1, 1], "only the first directory is refused");
+    }
+
+    #[test]
+    fn directory_from_before_a_restore_stops() {
+        let mut host = open(config(), TestStorage::default());
+        record_peer(&mut host, 7);
+        let update = update(1, 0);
+        deliver(
+            &mut host,
+            Sender::FrontEnd(update.id.front_end),
+            &Packet::Message(Message::Update(update)),
+        )
+        .unwrap();
+
+        let results = [0, 1_000].map(|timeline| {
+            let why = Rejection::OtherDirectory;
+            deliver_from(
+                &mut host,
+                8,
+                &Packet::Rejected { to: InstanceId::default(), why, other: None, timeline },
+            )
+        });
+
+        assert!(matches!(results, [Ok(_), Err(HostError::Superseded { peer: PEER })]));
+    }
+
+    #[test]
+    fn restore_ends_after_the_disk_was_full() {
+        let mut host = restored();
+        let offer = RestoreOffer { backup: 1, start: 1_000, agreed: false };
+        host.storage_mut().is_full = true;
+        deliver(
+            &mut host,
+            Sender::Replica(PEER),
+            &Packet::Offer { to: InstanceId::default(), offer },
+        )
+        .unwrap();
+        assert!(host.awaits_data());
+
+        host.storage_mut().is_full = false;
+        host.handle(SECOND, Input::Tick).unwrap();
+
+        assert!(!host.awaits_data());
+    }
+
+    #[test]
+    fn restoring_replica_takes_no_gossip() {
+        let mut host = restored();
+        let pull = Packet::Message(Message::Pull { replica_ts: MEMBERS.zero() });
+        let envelope = Envelope {
+            now: MS,
+            sender: Sender::Replica(PEER),
+            from: address(1).into(),
+            bytes: &[0; 40],
+        };
+
+        let dropped = host.verify_peer(envelope, PEER, &pull).unwrap();
+
+        assert_eq!(dropped, Some(DropReason::Starting));
+    }
+
+    #[test]
+    fn rejection_counts_only_for_the_process_that_it_names() {
+        let mut host = open(config(), TestStorage::default());
+        host.peers = Peers::new(&config(), &[1, 0], Duration::ZERO);
+        let earlier = InstanceId { directory: 7, process: 1 };
+        let why = Rejection::SecondProcess;
+
+        let stops = [earlier, host.outbox.codec().instance].map(|to| {
+            let rejected = Packet::Rejected { to, why, other: None, timeline: 0 };
+            deliver(&mut host, Sender::Replica(PEER), &rejected).is_err()
+        });
+
+        assert_eq!(stops, [false, true]);
+    }
+}

@@ -1,0 +1,370 @@
+//! The interface for logs and metrics. `Telemetry` implements it.
+
+use crate::{
+    storage::Saved,
+    wire::{Conflict, DecodeError, Divergence, LostPeer, PeerLink, Readiness},
+};
+use chinwag_proto::{
+    Change, Destination, Event, Input, ManagerState, Membership, Message, Refusal, ReplicaId,
+    RequestId, Sender, Service,
+};
+use std::{collections::BTreeMap, net::SocketAddr};
+
+/// Observes a host. All methods do nothing by default, and none can change the host.
+pub trait Observer<S: Service> {
+    /// The replica was recovered from this data.
+    fn recovered(&mut self, saved: &Saved) {
+        let _ = saved;
+    }
+
+    /// A valid message of this kind and size, in bytes, arrived.
+    fn packet_received(&mut self, kind: &'static str, bytes: usize) {
+        let _ = (kind, bytes);
+    }
+
+    /// A message arrived and is about to be handled.
+    fn received(&mut self, from: Sender, message: &Message<S>) {
+        let _ = (from, message);
+    }
+
+    /// A message was dropped.
+    fn dropped(&mut self, why: DropReason) {
+        let _ = why;
+    }
+
+    /// Changes became durable in one batch of this size, in bytes.
+    fn journalled(&mut self, changes: &[Change<S>], bytes: usize) {
+        let _ = (changes, bytes);
+    }
+
+    /// A checkpoint of this size, in bytes, was written.
+    fn checkpointed(&mut self, bytes: usize) {
+        let _ = bytes;
+    }
+
+    /// A message was released as this number of fragments.
+    fn sent(&mut self, to: Destination, message: &Message<S>, fragments: usize) {
+        let _ = (to, message, fragments);
+    }
+
+    /// A message of this kind and size, in bytes, was released.
+    fn packet_sent(&mut self, kind: &'static str, bytes: usize) {
+        let _ = (kind, bytes);
+    }
+
+    /// The host starts with these members, or they have changed.
+    fn started(&mut self, membership: Membership) {
+        let _ = membership;
+    }
+
+    /// These are all peers without contact. Called when that changes, and every second while there are any.
+    fn peers_lost(&mut self, peers: &[LostPeer]) {
+        let _ = peers;
+    }
+
+    /// These are the measurements of the links to the peers, and this is the number of changes of the leader
+    /// since the start. Called about four times a second.
+    fn links_measured(&mut self, links: &[PeerLink], leader_changes: u64) {
+        let _ = (links, leader_changes);
+    }
+
+    /// A peer is not accepted as the replica that it claims to be, or does not accept this one. `at` is the
+    /// address of the process that is refused or refuses.
+    fn conflict(&mut self, peer: ReplicaId, at: SocketAddr, conflict: Conflict) {
+        let _ = (peer, at, conflict);
+    }
+
+    /// An audit has compared the value with those of these peers. `divergence` has all known differences.
+    fn audited(&mut self, peers: &[ReplicaId], divergence: Option<&Divergence>) {
+        let _ = (peers, divergence);
+    }
+
+    /// A query is blocked on missing dependencies.
+    fn query_blocked(&mut self, id: RequestId) {
+        let _ = id;
+    }
+
+    /// All inputs are committed. These are the new state and its readiness.
+    fn committed(&mut self, state: &ManagerState<S>, readiness: Readiness) {
+        let _ = (state, readiness);
+    }
+
+    /// Returns whether the host must call [`Observer::stepped`], for which it has to keep each input.
+    fn wants_steps(&self) -> bool {
+        false
+    }
+
+    /// One atomic step was taken. Nothing of it is durable yet, and nothing has been sent. The host does not
+    /// report the installation of a copy, a rollback after a panic, or the expiry of a command.
+    fn stepped(&mut self, step: &Step<'_, S>) {
+        let _ = step;
+    }
+
+    /// Reports an event that concerns the operator.
+    fn event(&mut self, event: &Event<S>) {
+        let _ = event;
+    }
+}
+
+/// One atomic step of a host, with its results.
+#[derive(Clone, Copy, Debug)]
+pub struct Step<'a, S: Service> {
+    /// The cause of the step.
+    pub input: StepInput<'a, S>,
+    /// Changes of the durable replica.
+    pub journal: &'a [Change<S>],
+    /// The messages to send.
+    pub sends: &'a [(Destination, Message<S>)],
+    /// The state after the step.
+    pub state: &'a ManagerState<S>,
+}
+
+/// The cause of a step.
+#[derive(Clone, Copy, Debug)]
+pub enum StepInput<'a, S: Service> {
+    /// The start, with the recovered data.
+    Started,
+    /// A handler of the protocol ran.
+    Handled(&'a Input<S>),
+    /// Queries and ordered updates that were blocked for too long were dropped.
+    GaveUp(&'a [RequestId]),
+}
+
+/// A pair of observers passes every event to both.
+impl<S: Service, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
+    fn recovered(&mut self, saved: &Saved) {
+        self.0.recovered(saved);
+        self.1.recovered(saved);
+    }
+
+    fn received(&mut self, from: Sender, message: &Message<S>) {
+        self.0.received(from, message);
+        self.1.received(from, message);
+    }
+
+    fn dropped(&mut self, why: DropReason) {
+        self.0.dropped(why);
+        self.1.dropped(why);
+    }
+
+    fn journalled(&mut self, changes: &[Change<S>], bytes: usize) {
+        self.0.journalled(changes, bytes);
+        self.1.journalled(changes, bytes);
+    }
+
+    fn checkpointed(&mut self, bytes: usize) {
+        self.0.checkpointed(bytes);
+        self.1.checkpointed(bytes);
+    }
+
+    fn sent(&mut self, to: Destination, message: &Message<S>, fragments: usize) {
+        self.0.sent(to, message, fragments);
+        self.1.sent(to, message, fragments);
+    }
+
+    fn packet_received(&mut self, kind: &'static str, bytes: usize) {
+        self.0.packet_received(kind, bytes);
+        self.1.packet_received(kind, bytes);
+    }
+
+    fn packet_sent(&mut self, kind: &'static str, bytes: usize) {
+        self.0.packet_sent(kind, bytes);
+        self.1.packet_sent(kind, bytes);
+    }
+
+    fn started(&mut self, membership: Membership) {
+        self.0.started(membership);
+        self.1.started(membership);
+    }
+
+    fn peers_lost(&mut self, peers: &[LostPeer]) {
+        self.0.peers_lost(peers);
+        self.1.peers_lost(peers);
+    }
+
+    fn links_measured(&mut self, links: &[PeerLink], leader_changes: u64) {
+        self.0.links_measured(links, leader_changes);
+        self.1.links_measured(links, leader_changes);
+    }
+
+    fn conflict(&mut self, peer: ReplicaId, at: SocketAddr, conflict: Conflict) {
+        self.0.conflict(peer, at, conflict);
+        self.1.conflict(peer, at, conflict);
+    }
+
+    fn audited(&mut self, peers: &[ReplicaId], divergence: Option<&Divergence>) {
+        self.0.audited(peers, divergence);
+        self.1.audited(peers, divergence);
+    }
+
+    fn query_blocked(&mut self, id: RequestId) {
+        self.0.query_blocked(id);
+        self.1.query_blocked(id);
+    }
+
+    fn committed(&mut self, state: &ManagerState<S>, readiness: Readiness) {
+        self.0.committed(state, readiness);
+        self.1.committed(state, readiness);
+    }
+
+    fn wants_steps(&self) -> bool {
+        self.0.wants_steps() || self.1.wants_steps()
+    }
+
+    fn stepped(&mut self, step: &Step<'_, S>) {
+        self.0.stepped(step);
+        self.1.stepped(step);
+    }
+
+    fn event(&mut self, event: &Event<S>) {
+        self.0.event(event);
+        self.1.event(event);
+    }
+}
+
+/// The observer that ignores all events.
+impl<S: Service> Observer<S> for () {}
+
+/// Why an incoming or outgoing message was dropped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum DropReason {
+    /// The message could not be decoded.
+    Undecodable(DecodeError),
+    /// The message names this replica as its sender.
+    OwnMessage,
+    /// Replicas do not handle this kind of message.
+    Unexpected,
+    /// The sender or the receiver is no member of the cluster any more.
+    NoMember,
+    /// The receiver's address is not known: a peer's name was not resolved yet, or a client has sent nothing
+    /// recently.
+    NoAddress,
+    /// The message cannot be encoded.
+    Unencodable,
+    /// An update arrived before the peers had time to report that this replica lost data.
+    Starting,
+    /// A client asked for a backup while the backup of another client is in progress.
+    BackupInProgress,
+    /// A replica asked for a copy, and a majority of the members has another value than this one.
+    Diverged,
+    /// A message of a peer arrived while a repair replaces the value of this replica.
+    Repairing,
+    /// A request would exceed the share of its address, or its client must pause after a panic of the
+    /// service.
+    Overloaded,
+    /// A request was refused for its content or its session, and its client got the reason.
+    Refused,
+    /// A peer claims that this replica has made more updates than it has.
+    Impossible,
+    /// Dependencies of an update are missing, and such updates are refused or have reached their limit.
+    MissingDependency,
+    /// An update or gossip came that would have to be journalled, and the disk is full.
+    DiskFull,
+    /// An update came, and the log is full of records that an absent peer lacks.
+    LogFull,
+    /// The system reported an error when the replica tried to receive a datagram.
+    NotReceived,
+    /// Two processes claim to be the same replica, and it is not known yet whether the first has ended.
+    Unconfirmed,
+    /// The sender is not the replica that it claims to be, or takes us for another one.
+    Conflict(Conflict),
+}
+
+impl DropReason {
+    /// Returns a short label for counters.
+    pub fn reason(self) -> &'static str {
+        match self {
+            Self::Impossible => "implausible timestamp",
+            Self::BackupInProgress => "backup in progress",
+            Self::Diverged => "diverged",
+            Self::Repairing => "repairing",
+            Self::Overloaded => "overloaded",
+            Self::Refused => "refused_request",
+            Self::MissingDependency => "missing dependencies",
+            Self::Undecodable(error) => error.reason(),
+            Self::OwnMessage => "from itself",
+            Self::Unexpected => "unexpected message",
+            Self::NoMember => "no member",
+            Self::NoAddress => "unknown address",
+            Self::Unencodable => "cannot be encoded",
+            Self::Starting => "recovering",
+            Self::DiskFull => "disk full",
+            Self::LogFull => "log full",
+            Self::NotReceived => "receive failed",
+            Self::Unconfirmed => "unconfirmed_peer",
+            Self::Conflict(conflict) => conflict.reason(),
+        }
+    }
+}
+
+/// The reason under which a refused request is counted.
+impl From<Refusal> for DropReason {
+    fn from(reason: Refusal) -> Self {
+        match reason {
+            Refusal::Overloaded => Self::Overloaded,
+            Refusal::MissingDependency => Self::MissingDependency,
+            Refusal::DiskFull => Self::DiskFull,
+            Refusal::LogFull => Self::LogFull,
+            Refusal::Encoding => Self::Undecodable(DecodeError::Data),
+            Refusal::OtherVersion { .. } => Self::Undecodable(DecodeError::ServiceVersion),
+            Refusal::ReadOnly
+            | Refusal::Restored
+            | Refusal::KeyReused
+            | Refusal::OutsideWindow { .. }
+            | Refusal::UnknownSession
+            | Refusal::Invalid
+            | Refusal::ServiceFailed
+            | Refusal::DecisionFailed
+            | Refusal::DependencyFailed => Self::Refused,
+        }
+    }
+}
+
+/// An observer that only counts events.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Counters {
+    /// Bytes of a torn last batch that recovery dropped.
+    pub torn_bytes: u64,
+    /// Messages dropped, by reason.
+    pub dropped: BTreeMap<DropReason, u64>,
+    /// Messages received, by kind.
+    pub received: BTreeMap<&'static str, u64>,
+    /// Messages sent, by kind of the message.
+    pub sent: BTreeMap<&'static str, u64>,
+    /// Batches made durable.
+    pub batches: u64,
+    /// Changes in these batches.
+    pub changes: u64,
+    /// The total size of these batches, in bytes.
+    pub journal_bytes: u64,
+    /// Checkpoints taken.
+    pub checkpoints: u64,
+}
+
+impl<S: Service> Observer<S> for Counters {
+    fn recovered(&mut self, saved: &Saved) {
+        self.torn_bytes += saved.torn_bytes;
+    }
+
+    fn received(&mut self, _from: Sender, message: &Message<S>) {
+        *self.received.entry(message.kind()).or_default() += 1;
+    }
+
+    fn dropped(&mut self, why: DropReason) {
+        *self.dropped.entry(why).or_default() += 1;
+    }
+
+    fn journalled(&mut self, changes: &[Change<S>], bytes: usize) {
+        self.batches += 1;
+        self.changes += changes.len() as u64;
+        self.journal_bytes += bytes as u64;
+    }
+
+    fn checkpointed(&mut self, _bytes: usize) {
+        self.checkpoints += 1;
+    }
+
+    fn sent(&mut self, _to: Destination, message: &Message<S>, fragments: usize) {
+        *self.sent.entry(message.kind()).or_default() += fragments as u64;
+    }
+}

@@ -1,0 +1,231 @@
+//! Holds all output until the journal is durable, and then encodes it.
+//!
+//! Any part may queue output at any time. The methods `release_*` and `take_released` are only for
+//! [`Host::commit`](super::Host::commit), after it has written the journal.
+
+use super::{DropReason, HostConfig, Observer};
+use crate::{
+    transport::Address,
+    wire::{Codec, EncodeError, Flow, InstanceId, Packet, payload},
+};
+use chinwag_proto::{
+    ClusterSecret, Destination, Digests, Gossip, Membership, Message, Replica, ReplicaId, Sender,
+    Service,
+};
+use std::{mem, net::SocketAddr};
+
+/// The output of a host, from the step that causes it until the end of the next commit.
+#[derive(Debug)]
+pub(super) struct Outbox<S: Service> {
+    me: ReplicaId,
+    codec: Codec,
+    /// Whether gossip carries the digests of records.
+    sends_digests: bool,
+    /// The messages of the protocol.
+    messages: Vec<(Destination, Message<S>)>,
+    /// The packets of the runtime for peers.
+    packets: Vec<(ReplicaId, Packet<S>)>,
+    /// Encoded packets for a certain address, each with the name of its kind.
+    addressed: Vec<(Address, &'static str, Vec<u8>)>,
+    /// The messages that the current commit has released. Empty between commits.
+    released: Vec<(Address, Vec<u8>)>,
+}
+
+impl<S: Service> Outbox<S> {
+    /// Creates an empty outbox. Its messages name this process and its data directory, if `directories` has
+    /// a number for this replica.
+    pub fn new(config: &HostConfig, directories: &[u32]) -> Self {
+        let me = config.node.id;
+        let instance = match directories.get(me.index()) {
+            None | Some(0) => InstanceId::default(),
+            Some(&directory) => InstanceId { directory, process: config.process_id },
+        };
+        Self {
+            me,
+            codec: Codec { instance, ..config.codec.of_service::<S>() },
+            sends_digests: !config.grace.is_zero(),
+            messages: Vec::new(),
+            packets: Vec::new(),
+            addressed: Vec::new(),
+            released: Vec::new(),
+        }
+    }
+
+    pub fn codec(&self) -> &Codec {
+        &self.codec
+    }
+
+    /// Adds the secret and the timeline of the cluster to further replies. Both must be durable.
+    pub fn set_issuer(&mut self, secret: Option<ClusterSecret>, timeline: u64) {
+        self.codec.secret = secret;
+        self.codec.timeline = timeline;
+    }
+
+    /// Writes further messages as this replica, which has these members.
+    pub fn set_group(&mut self, membership: Membership, replica: &Replica<S>) {
+        self.codec.membership = membership;
+        self.codec.standing = replica.standing();
+        self.codec.period = replica.period_of(self.me);
+        self.codec.has_founders = replica.group().is_none_or(|group| group.changes == 0);
+    }
+
+    // ---- queueing ----
+
+    /// Returns the queued messages of the protocol.
+    pub fn messages(&self) -> &[(Destination, Message<S>)] {
+        &self.messages
+    }
+
+    pub fn messages_mut(&mut self) -> &mut Vec<(Destination, Message<S>)> {
+        &mut self.messages
+    }
+
+    /// Queues a packet for a peer.
+    pub fn queue_packet(&mut self, peer: ReplicaId, packet: Packet<S>) {
+        self.packets.push((peer, packet));
+    }
+
+    /// Queues a packet for a certain address.
+    pub fn queue_addressed(&mut self, to: Address, packet: &Packet<S>) {
+        if let Some(bytes) = self.encode(packet) {
+            self.queue_bytes(to, payload::name(packet), bytes);
+        }
+    }
+
+    /// Encodes a packet that several receivers get. Returns `None` if it cannot be encoded.
+    pub fn encode(&self, packet: &Packet<S>) -> Option<Vec<u8>> {
+        self.codec.encode(Sender::Replica(self.me), packet).ok()
+    }
+
+    /// Queues an encoded message of this kind for a certain address.
+    pub fn queue_bytes(&mut self, to: Address, kind: &'static str, bytes: Vec<u8>) {
+        self.addressed.push((to, kind, bytes));
+    }
+
+    /// Returns whether any queued output may reach a peer, so that the journal must be synced first.
+    pub fn addresses_peers(&self) -> bool {
+        let is_for_peer = |(to, _): &(Destination, _)| matches!(to, Destination::Replica(_));
+        self.messages.iter().any(is_for_peer)
+            || !self.packets.is_empty()
+            || !self.addressed.is_empty()
+    }
+
+    // ---- releasing ----
+
+    /// Returns the queued packets for peers.
+    pub fn take_packets(&mut self) -> Vec<(ReplicaId, Packet<S>)> {
+        mem::take(&mut self.packets)
+    }
+
+    /// Releases a fragment of gossip, and returns its size in bytes.
+    pub fn release_gossip(
+        &mut self,
+        to: SocketAddr,
+        fragment: Gossip<S>,
+        flow: Flow,
+        digests: &Digests<'_, S>,
+        observer: &mut impl Observer<S>,
+    ) -> usize {
+        let digests = if self.sends_digests { digests.of_gossip(&fragment) } else { Vec::new() };
+        let packet = Packet::Message(Message::Gossip(fragment));
+        let encoded = self.codec.encode_for_peer(self.me, &packet, || flow, digests);
+        self.release(to.into(), payload::name(&packet), encoded, observer)
+    }
+
+    /// Releases any other packet for a peer.
+    pub fn release_to_peer(
+        &mut self,
+        to: SocketAddr,
+        packet: &Packet<S>,
+        flow: impl FnOnce() -> Flow,
+        observer: &mut impl Observer<S>,
+    ) {
+        let encoded = self.codec.encode_for_peer(self.me, packet, flow, Vec::new());
+        self.release(to.into(), payload::name(packet), encoded, observer);
+    }
+
+    /// Releases a reply of the protocol for a client with this version of the service.
+    pub fn release_reply(
+        &mut self,
+        (to, version): (Address, u32),
+        reply: &Message<S>,
+        observer: &mut impl Observer<S>,
+    ) {
+        let codec = self.codec.for_service_version(version);
+        self.release(
+            to,
+            reply.kind(),
+            codec.encode_message(Sender::Replica(self.me), reply),
+            observer,
+        );
+    }
+
+    /// Releases any other packet for a client.
+    pub fn release_to_client(
+        &mut self,
+        to: Address,
+        packet: &Packet<S>,
+        observer: &mut impl Observer<S>,
+    ) {
+        let encoded = self.codec.encode(Sender::Replica(self.me), packet);
+        self.release(to, payload::name(packet), encoded, observer);
+    }
+
+    /// Ends a commit, and returns all of its messages.
+    pub fn take_released(&mut self, observer: &mut impl Observer<S>) -> Vec<(Address, Vec<u8>)> {
+        for (to, kind, bytes) in mem::take(&mut self.addressed) {
+            self.release(to, kind, Ok(bytes), observer);
+        }
+        mem::take(&mut self.released)
+    }
+
+    /// Returns the size of the released message, in bytes.
+    fn release(
+        &mut self,
+        to: Address,
+        kind: &'static str,
+        encoded: Result<Vec<u8>, EncodeError>,
+        observer: &mut impl Observer<S>,
+    ) -> usize {
+        let Ok(bytes) = encoded else {
+            observer.dropped(DropReason::Unencodable);
+            return 0;
+        };
+        let size = bytes.len();
+        observer.packet_sent(kind, size);
+        self.released.push((to, bytes));
+        size
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::fixtures::{MEMBERS, PEER, Parts, address, config, update};
+    use chinwag_proto::Refusal;
+    use chinwag_services::Counter;
+
+    #[test]
+    fn only_replies_to_clients_need_no_sync() {
+        let needs_sync = |queue: fn(&mut Outbox<Counter>)| {
+            let mut outbox = Parts::new(&config()).outbox;
+            queue(&mut outbox);
+            outbox.addresses_peers()
+        };
+
+        assert!(!needs_sync(|outbox| {
+            let id = update(1, 0).id;
+            let refused = Message::Refused { id, reason: Refusal::DiskFull };
+            outbox.messages_mut().push((Destination::FrontEnd(id.front_end), refused));
+        }));
+        assert!(needs_sync(|outbox| {
+            outbox
+                .messages_mut()
+                .push((Destination::Replica(PEER), Message::Pull { replica_ts: MEMBERS.zero() }));
+        }));
+        assert!(needs_sync(|outbox| outbox.queue_packet(PEER, Packet::OfferRequest)));
+        assert!(needs_sync(
+            |outbox| outbox.queue_addressed(address(1).into(), &Packet::OfferRequest)
+        ));
+    }
+}

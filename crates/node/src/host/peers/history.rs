@@ -1,0 +1,104 @@
+//! Collects the evidence in the packets of a peer that a replica has started from an old copy of its
+//! directory. `storage/digests.rs` compares records, and `protocol/handshake.rs` judges the evidence.
+//!
+//! Only the replica that has lost state stops. Other replicas cannot know which of two histories the operator
+//! wants to keep, so they refuse each other's messages and report the conflict.
+
+use super::Arrival;
+use crate::{
+    host::{HostError, state_machine::StateMachine},
+    wire::{Conflict, InstanceId, Packet, PeerReport},
+};
+use chinwag_proto::{
+    Finding, Loss, Message, PeerEvidence, Promises, RecordKey, Replica, ReplicaId, Service,
+    Timestamp, claims,
+};
+
+/// The evidence about the history of one peer, since the start of this replica.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    /// The process of the peer that has another history. Only a start from another directory changes a
+    /// history.
+    diverged: Option<(InstanceId, Conflict)>,
+    promises: Promises,
+}
+
+impl History {
+    /// Returns the conflict with the sender of a packet, if there is one. `theirs` are the digests that
+    /// accompany gossip. Errors: this replica has lost state and must stop.
+    pub fn check<S: Service>(
+        &mut self,
+        arrival: &Arrival<'_, S>,
+        theirs: &[u64],
+        machine: &StateMachine<S>,
+    ) -> Result<Option<Conflict>, HostError> {
+        let Arrival { peer, instance, packet, .. } = *arrival;
+        let mut expected = None;
+        let differences = match packet {
+            Packet::Message(Message::Gossip(gossip)) => machine
+                .digests()
+                .differences(claims(gossip).zip(theirs.iter().copied()), &gossip.log),
+            Packet::HeartbeatReply(report) if is_foreign(machine.replica(), report) => {
+                self.diverged = Some((instance, Conflict::OtherCluster));
+                Vec::new()
+            }
+            Packet::HeartbeatReply(report) => {
+                expected = Some((&report.replica_ts, report.promises));
+                machine.digests().differences(report.digests.iter().copied(), &[])
+            }
+            Packet::Message(Message::Sequencing(message)) => {
+                self.promises.add(message);
+                Vec::new()
+            }
+            _ => Vec::new(),
+        };
+        #[cfg(feature = "mutants")]
+        let differences = if crate::seeded::SeededBug::ComparesOnlyCounts.is_active() {
+            Vec::new()
+        } else {
+            differences
+        };
+        let evidence = PeerEvidence { peer, expected, differences: &differences };
+        match evidence.judge(machine.node().rules(), machine.node().id, machine.replica()) {
+            Some(Finding::Lost(loss)) => return Err(error_of(loss, peer, machine.replica())),
+            Some(Finding::PeerReusedNumber) => self.diverged = Some((instance, Conflict::OldCopy)),
+            Some(Finding::OtherReusedNumber) => {
+                self.diverged = Some((instance, Conflict::OtherHistory))
+            }
+            None => {}
+        }
+        Ok(self
+            .diverged
+            .filter(|(diverged, _)| *diverged == instance)
+            .map(|(_, conflict)| conflict))
+    }
+
+    /// Returns the report with which the peer, which has the records in `held`, checks its own state.
+    pub fn report<S: Service>(
+        &self,
+        peer: ReplicaId,
+        held: &Timestamp,
+        machine: &StateMachine<S>,
+    ) -> PeerReport {
+        PeerReport {
+            replica_ts: machine.state().expected_at(peer),
+            digests: machine.digests().shared_with(held),
+            promises: self.promises,
+            secret: machine.secret(),
+        }
+    }
+}
+
+fn is_foreign<S: Service>(replica: &Replica<S>, report: &PeerReport) -> bool {
+    replica.lineage.secret.zip(report.secret).is_some_and(|(ours, theirs)| ours != theirs)
+}
+
+fn error_of<S: Service>(loss: Loss, peer: ReplicaId, replica: &Replica<S>) -> HostError {
+    match loss {
+        Loss::Record(RecordKey { origin, seq: known }) => {
+            HostError::StateLost { origin, known, remembered: replica.replica_ts().get(origin) }
+        }
+        Loss::Votes => HostError::VotesLost { peer },
+        Loss::Numbers => HostError::NumbersReused { peer },
+    }
+}

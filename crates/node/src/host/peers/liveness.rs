@@ -1,0 +1,249 @@
+//! The failure detector: finds out whether this replica and a peer hear each other, and the reason if they do
+//! not.
+//!
+//! An idle cluster sends nothing, so silence alone means nothing. A replica therefore sends each peer a
+//! heartbeat every [`HEARTBEAT_INTERVAL`]. A reply proves that messages arrive in both directions. So does
+//! the report that the peer has seen further gossip, which therefore saves a heartbeat. The lost contact of a
+//! peer never stops a replica from serving: it is only reported.
+
+use crate::{
+    transport::canonical,
+    wire::{LinkError, LostPeer},
+};
+use chinwag_proto::ReplicaId;
+use std::{net::SocketAddr, time::Duration};
+
+/// How often a peer that replies gets a heartbeat.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long reports on gossip can take the place of heartbeats. Only the reply to a heartbeat names all state
+/// that the peer expects here.
+const SAVED_FOR_MAX: Duration = Duration::from_secs(30);
+
+/// How often a peer gets a heartbeat if it has not replied to the last one, beside one round trip.
+const HEARTBEAT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a message proves that messages from its sender arrive, beside one round trip. This covers the
+/// heartbeats of a peer that gets no replies, but not the last gossip before a crash.
+const HEARD_FOR: Duration = Duration::from_millis(1_500);
+
+/// How long a peer may leave all heartbeats unanswered before its contact counts as lost, beside two round
+/// trips. This covers a broken connection and its replacement.
+pub const LOST_AFTER: Duration = Duration::from_secs(5);
+
+/// How many heartbeats must be unanswered as well. A process that was suspended for a minute has sent none.
+const UNANSWERED_MIN: u32 = 4;
+
+/// The contact with one peer.
+#[derive(Debug)]
+pub(super) struct Liveness {
+    /// When the peer last replied to a heartbeat or to gossip, and when to a heartbeat.
+    replied_at: Duration,
+    heartbeat_replied_at: Duration,
+    probe_at: Duration,
+    unanswered: u32,
+    /// When a message of the peer arrived last, and from which address.
+    heard: Option<(Duration, SocketAddr)>,
+    last_error: Option<(Duration, LinkError)>,
+    round_trip: Duration,
+}
+
+impl Liveness {
+    pub fn new(now: Duration) -> Self {
+        Self {
+            replied_at: now,
+            heartbeat_replied_at: now,
+            probe_at: now + HEARTBEAT_INTERVAL,
+            unanswered: 0,
+            heard: None,
+            last_error: None,
+            round_trip: Duration::ZERO,
+        }
+    }
+
+    pub fn on_message(&mut self, now: Duration, from: SocketAddr) {
+        self.heard = Some((now, canonical(from)));
+    }
+
+    /// Records a heartbeat of the peer. If the own one is due soon, it shares a datagram with the reply.
+    pub fn on_heartbeat(&mut self, now: Duration) {
+        if self.unanswered == 0 && self.probe_at <= now + HEARTBEAT_INTERVAL / 2 {
+            self.probe_at = self.probe_at.min(now);
+        }
+    }
+
+    /// Records the reply to a heartbeat.
+    pub fn on_reply(&mut self, now: Duration) {
+        self.heartbeat_replied_at = now;
+        self.on_contact(now);
+    }
+
+    /// Records that the peer has seen further gossip.
+    pub fn on_report(&mut self, now: Duration) {
+        if now < self.heartbeat_replied_at + SAVED_FOR_MAX {
+            self.on_contact(now);
+        }
+    }
+
+    fn on_contact(&mut self, now: Duration) {
+        self.replied_at = now;
+        self.probe_at = now + HEARTBEAT_INTERVAL;
+        self.unanswered = 0;
+    }
+
+    /// Records an error that blocked a message from or to this peer.
+    pub fn on_link_error(&mut self, now: Duration, error: LinkError) {
+        self.last_error = Some((now, error));
+    }
+
+    /// Returns whether to send a heartbeat now, and if so, counts it.
+    pub fn probe(&mut self, now: Duration) -> bool {
+        let is_due = now >= self.probe_at;
+        if is_due {
+            self.probe_at = now + HEARTBEAT_RETRY_INTERVAL + self.round_trip;
+            self.unanswered = self.unanswered.saturating_add(1);
+        }
+        is_due
+    }
+
+    /// Returns the time of the next heartbeat.
+    pub fn deadline(&self) -> Duration {
+        self.probe_at
+    }
+
+    pub fn set_round_trip(&mut self, round_trip: Duration) {
+        self.round_trip = round_trip;
+    }
+
+    /// Describes the peer if its contact is lost. `address` is its configured address, if its name has one.
+    pub fn lost(
+        &self,
+        now: Duration,
+        peer: ReplicaId,
+        address: Option<SocketAddr>,
+    ) -> Option<LostPeer> {
+        let seconds =
+            u32::try_from(now.saturating_sub(self.replied_at).as_secs()).unwrap_or(u32::MAX);
+        self.is_lost(now).then(|| LostPeer {
+            peer,
+            seconds,
+            link_error: self.diagnose(now, address),
+        })
+    }
+
+    pub fn is_lost(&self, now: Duration) -> bool {
+        let patience = LOST_AFTER + self.round_trip * 2;
+        now.saturating_sub(self.replied_at) >= patience && self.unanswered >= UNANSWERED_MIN
+    }
+
+    fn diagnose(&self, now: Duration, address: Option<SocketAddr>) -> LinkError {
+        let within = |time, at: Duration| now.saturating_sub(at) < time;
+        let error =
+            self.last_error.filter(|(at, _)| within(LOST_AFTER, *at)).map(|(_, error)| error);
+        let heard = self
+            .heard
+            .filter(|(at, _)| within(HEARD_FOR + self.round_trip, *at))
+            .map(|(_, from)| from);
+        match (address.map(canonical), error, heard) {
+            (_, Some(error), None) => error,
+            (None, ..) => LinkError::NoAddress,
+            (Some(address), _, Some(from)) if from != address => LinkError::OtherAddress(from),
+            (_, Some(error), _) => error,
+            (_, None, Some(_)) => LinkError::OneWay,
+            (_, None, None) => LinkError::Silent,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::fixtures::{SECOND, address};
+
+    /// The reason that is given 60 s after the start, when `event` has happened just before.
+    fn reason(
+        configured: Option<SocketAddr>,
+        event: impl FnOnce(&mut Liveness),
+    ) -> Option<LinkError> {
+        let mut liveness = Liveness::new(Duration::ZERO);
+        for second in 0..60 {
+            liveness.probe(second * SECOND);
+        }
+        event(&mut liveness);
+        liveness.lost(60 * SECOND, ReplicaId(1), configured).map(|lost| lost.link_error)
+    }
+
+    #[test]
+    fn reason_for_lost_contact_is_named() {
+        let now = 59 * SECOND;
+        let at = Some(address(1));
+        assert_eq!(reason(at, |_| {}), Some(LinkError::Silent));
+        assert_eq!(reason(None, |_| {}), Some(LinkError::NoAddress));
+        assert_eq!(reason(at, |peer| peer.on_message(now, address(1))), Some(LinkError::OneWay));
+        let other = LinkError::OtherAddress(address(2));
+        assert_eq!(reason(at, |peer| peer.on_message(now, address(2))), Some(other));
+        let unknown = LinkError::UnknownKey;
+        assert_eq!(reason(at, |peer| peer.on_link_error(now, unknown)), Some(unknown));
+        assert_eq!(
+            reason(at, |peer| peer.on_link_error(SECOND, unknown)),
+            Some(LinkError::Silent),
+            "long ago"
+        );
+        assert_eq!(reason(at, |peer| peer.on_reply(now)), None);
+    }
+
+    #[test]
+    fn suspended_replica_asks_before_it_reports() {
+        let mut liveness = Liveness::new(Duration::ZERO);
+        assert!(!liveness.is_lost(70 * SECOND));
+        assert!(liveness.probe(70 * SECOND));
+    }
+
+    #[test]
+    fn heartbeat_joins_a_reply_only_if_it_is_due_soon() {
+        let joins = |now| {
+            let mut liveness = Liveness::new(Duration::ZERO);
+            liveness.on_heartbeat(now);
+            liveness.probe(now)
+        };
+        assert_eq!([SECOND / 2, SECOND].map(joins), [false, true]);
+    }
+
+    #[test]
+    fn reports_save_most_heartbeats_but_not_all() {
+        let mut liveness = Liveness::new(Duration::ZERO);
+        let is_probed = |second: &u32| {
+            let now = *second * SECOND;
+            liveness.on_report(now);
+            let is_due = liveness.probe(now);
+            if is_due {
+                liveness.on_reply(now);
+            }
+            is_due
+        };
+
+        assert_eq!((0..70).filter(is_probed).collect::<Vec<_>>(), [31, 62]);
+    }
+
+    #[test]
+    fn idle_peer_is_rarely_probed_but_reported_lost() {
+        let mut liveness = Liveness::new(Duration::ZERO);
+        let mut asked = 0;
+        for tick in 0..100 {
+            let now = SECOND / 10 * tick;
+            if liveness.probe(now) {
+                asked += 1;
+                liveness.on_reply(now);
+            }
+            assert!(!liveness.is_lost(now));
+        }
+        assert_eq!(asked, 4, "once every 2 s");
+
+        let reported = (100..300).find(|tick| {
+            let now = SECOND / 10 * *tick;
+            liveness.probe(now);
+            liveness.is_lost(now)
+        });
+        assert_eq!(reported, Some(130), "5 s after the last answer");
+    }
+}

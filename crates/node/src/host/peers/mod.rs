@@ -1,0 +1,931 @@
+//! Everything that a host knows about the other replicas. One [`Peer`] holds all state for one of them, and
+//! each file of this folder has one aspect of that state.
+//!
+//! Of two processes that claim to be one replica, the later one ends while it starts, before it takes any
+//! update. A replica that serves reports a conflict and continues, unless all of its peers have accepted a
+//! copy in its place. Neither side takes in the other's updates.
+
+mod history;
+mod identity;
+mod liveness;
+mod pulls;
+mod replication;
+mod sources;
+
+pub use liveness::{HEARTBEAT_INTERVAL, LOST_AFTER};
+pub use pulls::{PULL_INTERVAL, PULLS_MAX};
+pub use replication::{QUIET_GOSSIP_INTERVAL, SILENT_AFTER, WINDOW_BYTES_MIN};
+
+use super::{
+    DropReason, Envelope, HostConfig, HostError, Observer, lifecycle::Lifecycle, outbox::Outbox,
+    state_machine::StateMachine,
+};
+use crate::{
+    transport::{Link, canonical},
+    wire::{
+        Conflict, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink, Rejection,
+    },
+};
+use chinwag_proto::{
+    Destination, Gossip, GossipWindow, Group, MEMBERS_MAX, ManagerState, Message, ReplicaId,
+    ReplicaManager, Sequencing, Service, Timestamp, View,
+};
+use history::History;
+use identity::{IdentityCheck, IdentityClaim, PeerIdentity};
+use liveness::Liveness;
+use pulls::{Need, Pulls};
+use replication::Replication;
+use sources::Sources;
+use std::{collections::BTreeMap, fmt::Display, net::SocketAddr, time::Duration};
+use tracing::error;
+
+/// How long the status shows a conflict or unreadable data at least, after it was noticed last.
+const PROBLEM_SHOWN_FOR: Duration = Duration::from_secs(60);
+
+/// How often old conflicts are forgotten.
+const CONFLICT_SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How often the duration of a lost contact is reported to the observer.
+const LOST_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Gossip is sent early for a client's sake only to a peer with at least this round trip, and at most once in
+/// this time. A nearer peer can pull as quickly.
+const HURRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A peer gets no further proposal while this many bytes of earlier ones are on their way, so that a slow
+/// voter keeps room on its link for gossip. The leader repeats the proposal if it needs this vote.
+const PROPOSAL_BACKLOG_BYTES_MAX: u64 = 1 << 20;
+
+/// The peers of a replica.
+#[derive(Debug)]
+pub(super) struct Peers {
+    /// By replica number. Only the entries of other members are active.
+    all: Vec<Peer>,
+    me: ReplicaId,
+    is_reader: bool,
+    gossip_interval: Duration,
+    sources: Sources,
+    /// False if this replica has no data directory. It then accepts every process as its peer.
+    verifies_identities: bool,
+    sweep_conflicts_at: Duration,
+    report_lost_at: Option<Duration>,
+    /// Why data of a peer were unreadable, and the time at which to forget it.
+    unreadable: Option<(String, Duration)>,
+}
+
+/// All state for one replica.
+#[derive(Debug)]
+struct Peer {
+    id: ReplicaId,
+    /// The number of earlier members with this entry.
+    generation: u32,
+    /// Whether this replica and the peer are two members of the cluster.
+    is_active: bool,
+    /// Whether the peer is a member only by its own word, in a group that this replica has not entered yet.
+    is_newer: bool,
+    /// The configured address, once its name is resolved.
+    address: Option<SocketAddr>,
+    /// When a verified message of the peer arrived last, and from which address.
+    heard: Option<(Duration, SocketAddr)>,
+    link: Link,
+    identity: PeerIdentity,
+    history: History,
+    liveness: Liveness,
+    /// Whether the last report has named the peer as lost.
+    was_lost: bool,
+    replication: Replication,
+    pulls: Pulls,
+    /// The records that the peer has according to its gossip, and when its last gossip was accepted.
+    reported: Timestamp,
+    reported_at: Option<Duration>,
+    /// The records that the peer cannot send, because it has trimmed them.
+    trimmed: Timestamp,
+    /// Gossip that has taught nothing because it has named records which had not arrived.
+    early: Option<EarlyGossip>,
+    /// The conflicts with the peer, each with the time at which it was noticed last.
+    conflicts: BTreeMap<Conflict, Duration>,
+}
+
+/// Gossip that the protocol gets once more when the records of its timestamp have arrived from other peers.
+///
+/// A replica learns what a peer has only from gossip whose timestamp it covers. If the records of a third
+/// replica always reach the peer first, that is never the case under load, and the log would keep growing.
+#[derive(Debug)]
+pub(super) struct EarlyGossip {
+    ts: Timestamp,
+    pub from: SocketAddr,
+    pub bytes: Vec<u8>,
+}
+
+/// A packet that names a peer as its sender.
+pub(super) struct Arrival<'a, S: Service> {
+    envelope: Envelope<'a>,
+    peer: ReplicaId,
+    instance: InstanceId,
+    packet: &'a Packet<S>,
+}
+
+impl<'a, S: Service> Arrival<'a, S> {
+    pub fn new(envelope: Envelope<'a>, peer: ReplicaId, packet: &'a Packet<S>) -> Self {
+        Self { envelope, peer, instance: InstanceId::of(envelope.bytes), packet }
+    }
+
+    fn time_and_address(&self) -> (Duration, SocketAddr) {
+        (self.envelope.now, self.envelope.from.socket)
+    }
+}
+
+/// Whether a packet is from the peer that it names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Accepted,
+    /// The peer is accepted, and its data directory must be recorded before anything else is done.
+    FirstContact {
+        directory: u32,
+    },
+    Dropped(DropReason),
+}
+
+impl Peers {
+    /// `directories` are the recorded numbers of the data directories, by replica number.
+    pub fn new(config: &HostConfig, directories: &[u32], now: Duration) -> Self {
+        let ReplicaManager { id: me, membership, .. } = config.node;
+        let directory = |id: ReplicaId| directories.get(id.index()).copied().unwrap_or_default();
+        let is_reader = config.node.is_reader();
+        let members = membership.members().map(|_| 1).sum();
+        let peer = |id| Peer {
+            is_active: id != me && membership.is_member(id) && !is_reader,
+            identity: PeerIdentity::new(directory(id)),
+            ..Peer::new(
+                id,
+                now,
+                Replication::new(me, &membership.zero(), members, config.gossip_interval),
+            )
+        };
+        Self {
+            all: (0..membership.replicas.max(MEMBERS_MAX)).map(ReplicaId).map(peer).collect(),
+            me,
+            is_reader,
+            gossip_interval: config.gossip_interval,
+            sources: Sources::new(me, !is_reader, membership.zero(), config.gossip_interval),
+            verifies_identities: directory(me) != 0,
+            sweep_conflicts_at: now + CONFLICT_SWEEP_INTERVAL,
+            report_lost_at: None,
+            unreadable: None,
+        }
+    }
+
+    /// Follows a group record. Each member gets it with the next gossip.
+    pub fn set_group(&mut self, group: &Group, now: Duration) {
+        self.report_lost_at = self.report_lost_at.map(|_| now);
+        let members = group.members().map(|_| 1).sum();
+        for (id, member) in group.places() {
+            if self.all[id.index()].is_newer && self.all[id.index()].generation > member.generation
+            {
+                continue;
+            }
+            let is_active = group.name_of(id).is_some() && id != self.me && !self.is_reader;
+            let peer = self.renewed(id, member.generation, is_active, now);
+            peer.is_newer = false;
+            peer.replication.on_group(members);
+            if member.directory != 0 {
+                peer.identity.expect(member.directory);
+            }
+        }
+    }
+
+    /// Begins to exchange messages with a member that this replica does not know yet.
+    pub fn add_newer(&mut self, id: ReplicaId, generation: u32, now: Duration) {
+        if self.all[id.index()].generation <= generation {
+            self.renewed(id, generation, true, now).is_newer = true;
+        }
+    }
+
+    /// Records that a replica of another cluster with the same name counts this one as its member.
+    pub fn on_other_cluster<S: Service>(
+        &mut self,
+        now: Duration,
+        id: ReplicaId,
+        from: SocketAddr,
+        observer: &mut impl Observer<S>,
+    ) -> DropReason {
+        self.all[id.index()].record_conflict(now, from, Conflict::OtherCluster, observer)
+    }
+
+    /// Returns whether the state for this entry is that for this member, and not for a later one.
+    pub fn knows(&self, id: ReplicaId, generation: u32) -> bool {
+        self.all[id.index()].generation == generation
+    }
+
+    /// Returns the state for an entry, which is new unless the same member stays.
+    fn renewed(
+        &mut self,
+        id: ReplicaId,
+        generation: u32,
+        is_active: bool,
+        now: Duration,
+    ) -> &mut Peer {
+        let peer = &mut self.all[id.index()];
+        if peer.generation == generation && peer.is_active && !is_active {
+            // The address stays, because the member may still get the result of the vote on its removal.
+            peer.is_active = false;
+            peer.conflicts.clear();
+            peer.early = None;
+        } else if peer.generation != generation || peer.is_active != is_active {
+            let replication =
+                Replication::new(self.me, &Timestamp::zero(1), 2, self.gossip_interval);
+            *peer = Peer { generation, is_active, ..Peer::new(id, now, replication) };
+        }
+        peer
+    }
+
+    /// Returns whether the peer has answered in the last seconds, or has had too little time for it.
+    pub fn answers(&self, peer: ReplicaId, now: Duration) -> bool {
+        !self.all[peer.index()].liveness.is_lost(now)
+    }
+
+    pub fn set_address(&mut self, peer: ReplicaId, address: SocketAddr) {
+        self.all[peer.index()].address = Some(address);
+    }
+
+    /// Accepts only this data directory as the peer from now on.
+    pub fn set_directory(&mut self, peer: ReplicaId, directory: u32) {
+        self.all[peer.index()].identity = PeerIdentity::new(directory);
+    }
+
+    pub fn address(&self, now: Duration, peer: ReplicaId) -> Option<SocketAddr> {
+        self.all[peer.index()].route(now)
+    }
+
+    /// Returns the time of the next heartbeat, pull or change of a source.
+    pub fn deadline(&self) -> Option<Duration> {
+        let of_peer =
+            |peer: &Peer| peer.pulls.deadline().into_iter().chain([peer.liveness.deadline()]);
+        self.active().flat_map(of_peer).chain(self.sources.deadline()).min()
+    }
+
+    fn active(&self) -> impl Iterator<Item = &Peer> {
+        self.all.iter().filter(|peer| peer.is_active)
+    }
+
+    fn active_mut(&mut self) -> impl Iterator<Item = &mut Peer> {
+        self.all.iter_mut().filter(|peer| peer.is_active)
+    }
+
+    // ---- verification ----
+
+    /// Checks the data directory and the process that sent a packet. Errors: a peer rejects this replica, and
+    /// it must stop.
+    pub fn verify_identity<S: Service>(
+        &mut self,
+        arrival: &Arrival<'_, S>,
+        state: &ManagerState<S>,
+        lifecycle: &mut Lifecycle,
+        outbox: &mut Outbox<S>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<Verdict, HostError> {
+        let index = arrival.peer.index();
+        let verdict = match *arrival.packet {
+            _ if !self.verifies_identities => Verdict::Accepted,
+            // An empty directory is not older than anything, and is refused as another directory.
+            Packet::Rejected { timeline, .. }
+                if timeline > state.replica.timeline()
+                    && state.replica.replica_ts().weight() > 0 =>
+            {
+                let (dropped, must_stop) =
+                    self.on_displaced(arrival, Conflict::RefusedDirectory, lifecycle, observer);
+                if must_stop {
+                    return Err(HostError::Superseded { peer: arrival.peer });
+                }
+                Verdict::Dropped(dropped)
+            }
+            Packet::Rejected { why, other, .. }
+                if self.all[index].identity.may_be(arrival.instance) =>
+            {
+                Verdict::Dropped(self.on_rejected(arrival, why, other, lifecycle, observer)?)
+            }
+            _ => self.all[index].verify_identity(arrival, state, outbox, observer),
+        };
+        let (now, from) = arrival.time_and_address();
+        if let Verdict::Dropped(DropReason::Conflict(_)) = verdict {
+            self.all[index].liveness.on_link_error(now, LinkError::Refused);
+        } else {
+            self.all[index].liveness.on_message(now, from);
+        }
+        Ok(verdict)
+    }
+
+    /// Returns a reason to drop a packet if the peer has another history than this replica. Errors: this
+    /// replica has lost state and must stop.
+    pub fn verify_history<S: Service>(
+        &mut self,
+        arrival: &Arrival<'_, S>,
+        machine: &StateMachine<S>,
+        outbox: &mut Outbox<S>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<Option<DropReason>, HostError> {
+        let (now, from) = arrival.time_and_address();
+        let peer = &mut self.all[arrival.peer.index()];
+        let digests = outbox.codec().evidence_in(arrival.envelope.bytes).digests;
+        let Some(conflict) = peer.history.check(arrival, &digests, machine)? else {
+            return Ok(None);
+        };
+        // With this report, the peer finds the difference too.
+        match arrival.packet {
+            Packet::Message(Message::Gossip(Gossip { ts: held, .. }))
+            | Packet::Heartbeat { replica_ts: held } => {
+                peer.send_report(held, machine, outbox);
+            }
+            Packet::HeartbeatReply(_) => peer.liveness.on_reply(now),
+            _ => {}
+        }
+        Ok(Some(peer.record_conflict(now, from, conflict, observer)))
+    }
+
+    /// Records that a packet has passed both checks, and handles the state of the flow in it.
+    pub fn on_verified<S: Service>(
+        &mut self,
+        arrival: &Arrival<'_, S>,
+        flow: Option<Flow>,
+        lifecycle: &Lifecycle,
+    ) {
+        let (now, from) = arrival.time_and_address();
+        let peer = &mut self.all[arrival.peer.index()];
+        peer.heard = Some((now, from));
+        peer.early.take_if(|early| InstanceId::of(&early.bytes) != arrival.instance);
+        peer.replication.on_message(
+            matches!(arrival.packet, Packet::Message(Message::Gossip(gossip)) if !gossip.log.is_empty()),
+        );
+        let is_news = flow.is_some_and(|flow| peer.replication.on_flow(now, flow));
+        // The objection of a silent peer can still arrive through another one, in the reply to a heartbeat.
+        if is_news && lifecycle.has_all_answers() {
+            peer.liveness.on_report(now);
+        }
+    }
+
+    /// Handles the notice that a peer does not accept this replica. `other` is the process that it accepts.
+    fn on_rejected<S: Service>(
+        &mut self,
+        arrival: &Arrival<'_, S>,
+        why: Rejection,
+        other: Option<SocketAddr>,
+        lifecycle: &mut Lifecycle,
+        observer: &mut impl Observer<S>,
+    ) -> Result<DropReason, HostError> {
+        let (now, from) = arrival.time_and_address();
+        let peer = &mut self.all[arrival.peer.index()];
+        match why {
+            Rejection::Checking => {
+                lifecycle.on_identity_check(now);
+                Ok(DropReason::Unconfirmed)
+            }
+            Rejection::SecondProcess => {
+                let (dropped, must_stop) =
+                    self.on_displaced(arrival, Conflict::RefusedProcess, lifecycle, observer);
+                if must_stop {
+                    return Err(HostError::SecondProcess { peer: arrival.peer, other });
+                }
+                Ok(dropped)
+            }
+            Rejection::OtherDirectory => {
+                lifecycle.on_directory_refused(now, peer.id, from)?;
+                Ok(peer.record_conflict(now, from, Conflict::RefusedDirectory, observer))
+            }
+        }
+    }
+
+    /// Records that a peer has accepted another process in the place of this one. Also returns whether this
+    /// one must stop: it has not served yet, or its further updates would reach no peer.
+    fn on_displaced<S: Service>(
+        &mut self,
+        arrival: &Arrival<'_, S>,
+        conflict: Conflict,
+        lifecycle: &Lifecycle,
+        observer: &mut impl Observer<S>,
+    ) -> (DropReason, bool) {
+        let (now, from) = arrival.time_and_address();
+        let dropped = self.all[arrival.peer.index()].record_conflict(now, from, conflict, observer);
+        let all_refuse = self.active().all(|peer| peer.conflicts.contains_key(&conflict));
+        (dropped, all_refuse || !lifecycle.is_serving())
+    }
+
+    // ---- heartbeats ----
+
+    /// Queues a heartbeat for each peer whose turn it is, and for the peers in `also`.
+    pub fn send_heartbeats<S: Service>(
+        &mut self,
+        now: Duration,
+        also: &[ReplicaId],
+        held: &Timestamp,
+        outbox: &mut Outbox<S>,
+    ) {
+        for peer in self.active_mut() {
+            if peer.liveness.probe(now) || also.contains(&peer.id) {
+                outbox.queue_packet(peer.id, Packet::Heartbeat { replica_ts: held.clone() });
+            }
+        }
+    }
+
+    /// Answers the heartbeat of a peer that has the records in `held`.
+    pub fn on_heartbeat<S: Service>(
+        &mut self,
+        now: Duration,
+        peer: ReplicaId,
+        held: &Timestamp,
+        machine: &StateMachine<S>,
+        outbox: &mut Outbox<S>,
+    ) {
+        self.all[peer.index()].send_report(held, machine, outbox);
+        self.all[peer.index()].liveness.on_heartbeat(now);
+    }
+
+    pub fn on_heartbeat_reply(&mut self, now: Duration, peer: ReplicaId) {
+        self.all[peer.index()].liveness.on_reply(now);
+    }
+
+    /// Sends each peer the reply to a heartbeat, without being asked.
+    pub fn report_to_all<S: Service>(&self, machine: &StateMachine<S>, outbox: &mut Outbox<S>) {
+        for peer in self.active() {
+            peer.send_report(&machine.node().membership.zero(), machine, outbox);
+        }
+    }
+
+    /// Records why a message from or to this address did not arrive.
+    pub fn on_link_error(&mut self, now: Duration, address: SocketAddr, error: LinkError) {
+        for peer in self.active_mut() {
+            if peer.address.map(canonical) == Some(canonical(address)) {
+                peer.liveness.on_link_error(now, error);
+            }
+        }
+    }
+
+    /// Reports the peers without contact: when a contact is lost or found, and regularly while one is lost.
+    pub fn report_lost<S: Service>(&mut self, now: Duration, observer: &mut impl Observer<S>) {
+        let mut is_due = self.report_lost_at.is_some_and(|at| now >= at);
+        for peer in self.active_mut() {
+            if peer.liveness.is_lost(now) {
+                peer.replication.excuse(now);
+            }
+            let is_lost = peer.lost(now).is_some();
+            is_due |= std::mem::replace(&mut peer.was_lost, is_lost) != is_lost;
+        }
+        if is_due {
+            let lost: Vec<_> = self.active().filter_map(|peer| peer.lost(now)).collect();
+            self.report_lost_at = (!lost.is_empty()).then_some(now + LOST_REPORT_INTERVAL);
+            observer.peers_lost(&lost);
+        }
+    }
+
+    // ---- links ----
+
+    /// Takes over the measurements of the transport.
+    pub fn measure(&mut self, now: Duration, link: impl Fn(SocketAddr) -> Option<Link>) {
+        for peer in self.active_mut() {
+            let idle = Link { round_trip: peer.link.round_trip, ..Link::default() };
+            peer.link = peer.route(now).and_then(&link).unwrap_or(idle);
+            peer.liveness.set_round_trip(peer.link.round_trip);
+        }
+    }
+
+    pub fn link(&self, peer: ReplicaId) -> Link {
+        self.all[peer.index()].link
+    }
+
+    /// Returns the round trip to the most distant peer.
+    pub fn longest_round_trip(&self) -> Duration {
+        self.active().map(|peer| peer.link.round_trip).max().unwrap_or_default()
+    }
+
+    /// Returns the measurements for the peers that were ever connected.
+    pub fn links(&self) -> impl Iterator<Item = PeerLink> {
+        self.active().filter(|peer| !peer.link.round_trip.is_zero()).map(|peer| PeerLink {
+            peer: peer.id,
+            round_trip_us: u32::try_from(peer.link.round_trip.as_micros()).unwrap_or(u32::MAX),
+            in_flight_bytes: peer.replication.in_flight_bytes(),
+            loss_permille: peer.link.loss_permille,
+        })
+    }
+
+    // ---- sending records ----
+
+    /// Returns whether the peer has left gossip unanswered for so long that it is probably absent.
+    pub fn is_silent(&self, peer: ReplicaId, now: Duration) -> bool {
+        let peer = &self.all[peer.index()];
+        peer.replication.is_silent(now, &peer.link)
+    }
+
+    /// Returns whether the timer for gossip to this peer should wait. `held` are the records of this replica.
+    pub fn is_throttled(&self, peer: ReplicaId, now: Duration, held: &Timestamp) -> bool {
+        let peer = &self.all[peer.index()];
+        peer.replication.is_throttled(now, held, &peer.link)
+    }
+
+    /// See [`Replication::window`].
+    pub fn window(&self, peer: ReplicaId, now: Duration, held: &Timestamp) -> GossipWindow {
+        let peer = &self.all[peer.index()];
+        peer.replication.window(now, held, &peer.link)
+    }
+
+    /// Returns whether this peer wants records among `held` that were not sent yet.
+    pub fn has_unsent(&self, peer: ReplicaId, held: &Timestamp) -> bool {
+        self.all[peer.index()].replication.has_unsent(held)
+    }
+
+    /// See [`Replication::report_at`].
+    pub fn report_at(&self, peer: ReplicaId, held: &Timestamp) -> Option<Duration> {
+        self.all[peer.index()].replication.report_at(held)
+    }
+
+    /// Returns the distant peers that should get their gossip now, because a client may turn to them next.
+    pub fn distant_and_behind(&self, now: Duration, held: &Timestamp) -> Vec<ReplicaId> {
+        let is_due = |peer: &&Peer| {
+            peer.link.round_trip >= HURRY_INTERVAL
+                && peer.replication.has_unsent(held)
+                && peer.replication.may_hurry(now, HURRY_INTERVAL)
+        };
+        self.active().filter(is_due).map(|peer| peer.id).collect()
+    }
+
+    /// Sends the part of this gossip that the peer needs now.
+    pub fn release_gossip<S: Service>(
+        &mut self,
+        now: Duration,
+        (to, mut gossip): (ReplicaId, Gossip<S>),
+        machine: &StateMachine<S>,
+        outbox: &mut Outbox<S>,
+        observer: &mut impl Observer<S>,
+    ) {
+        let flow = self.flow(to, machine.replica().replica_ts());
+        let peer = &mut self.all[to.index()];
+        let Some(address) = peer.route(now) else { return observer.dropped(DropReason::NoAddress) };
+        peer.replication.select(now, &mut gossip, &peer.link);
+        let fragments = outbox.codec().fragments(gossip.clone());
+        observer.sent(Destination::Replica(to), &Message::Gossip(gossip), fragments.len());
+        for fragment in fragments {
+            let has_records = !fragment.log.is_empty();
+            let flow = Flow { number: peer.replication.begin_fragment(&fragment), ..flow.clone() };
+            let bytes =
+                outbox.release_gossip(address, fragment, flow, &machine.digests(), observer);
+            peer.replication.end_fragment(now, if has_records { bytes as u64 } else { 0 });
+        }
+    }
+
+    /// Returns whether to send a message of the vote to this peer, and if so, notes it.
+    pub fn admit_vote<S: Service>(&mut self, peer: ReplicaId, message: &Sequencing<S>) -> bool {
+        let peer = &mut self.all[peer.index()];
+        let is_behind = peer.link.sending_bytes > PROPOSAL_BACKLOG_BYTES_MAX;
+        if is_behind && matches!(message, Sequencing::Propose(_)) {
+            return false;
+        }
+        peer.replication.on_vote(message);
+        true
+    }
+
+    // ---- receiving records ----
+
+    /// Returns the state of the flow for a message to this peer. `held` are the records of this replica.
+    pub fn flow(&self, to: ReplicaId, held: &Timestamp) -> Flow {
+        Flow {
+            number: 0,
+            seen: self.all[to.index()].replication.seen(),
+            held: held.clone(),
+            wanted: self.sources.wanted_from(to),
+        }
+    }
+
+    /// Notes that the protocol has handled gossip. `claim` is its timestamp if it is complete, and `held` are
+    /// the records of this replica before and after it.
+    pub fn on_gossip(
+        &mut self,
+        (peer, envelope): (ReplicaId, Envelope<'_>),
+        claim: Option<Timestamp>,
+        (before, held): (&Timestamp, &Timestamp),
+    ) {
+        let peer = &mut self.all[peer.index()];
+        peer.pulls.on_gossip(before != held);
+        let Some(ts) = claim else { return };
+        peer.reported.merge(&ts);
+        peer.reported_at = Some(envelope.now);
+        self.sources.on_report(&ts);
+        if held.covers(&ts) {
+            peer.early.take_if(|early| ts.covers(&early.ts));
+        } else if peer.early.is_none() {
+            let bytes = envelope.bytes.to_vec();
+            peer.early = Some(EarlyGossip { ts, from: envelope.from.socket, bytes });
+        }
+    }
+
+    /// Notes the records that a peer has trimmed, so that they are requested from others.
+    pub fn on_trimmed(&mut self, peer: ReplicaId, trimmed: Option<&Timestamp>) {
+        if let Some(trimmed) = trimmed {
+            self.all[peer.index()].trimmed.merge(trimmed);
+        }
+    }
+
+    /// Returns gossip that came too early, if this replica now has the records of its timestamp.
+    pub fn take_early(&mut self, held: &Timestamp) -> Option<EarlyGossip> {
+        self.all.iter_mut().find_map(|peer| peer.early.take_if(|early| held.covers(&early.ts)))
+    }
+
+    /// Notes the dependencies of a request that are not among the records in `held`.
+    pub fn on_dependencies(&mut self, prev: &Timestamp, held: &Timestamp) {
+        for (origin, count) in prev.entries() {
+            // The leader sends ordered updates without being asked.
+            if origin != ReplicaId::SEQUENCER && count > held.get(origin) {
+                self.all[origin.index()].pulls.on_dependency(count);
+            }
+        }
+    }
+
+    /// Replaces the pulls of the protocol among these messages by the pulls that are due.
+    pub fn pull_missing<S: Service>(
+        &mut self,
+        now: Duration,
+        (held, view): (&Timestamp, View),
+        messages: &mut Vec<(Destination, Message<S>)>,
+    ) {
+        let mut requested = Vec::new();
+        messages.retain(|(to, message)| match (to, message) {
+            (Destination::Replica(peer), Message::Pull { .. }) => {
+                requested.push(*peer);
+                false
+            }
+            _ => true,
+        });
+        self.sources.set_leader(view.has_leader().then_some(view.leader));
+        let changed = self.sources.update(now, held, &self.all);
+        for peer in self.all.iter_mut().filter(|peer| peer.is_active) {
+            let is_behind = !held.covers(&peer.reported) && {
+                let wanted = self.sources.wanted_from(peer.id);
+                let mut reported = peer.reported.entries();
+                reported.any(|(origin, count)| wanted.contains(origin) && count > held.get(origin))
+            };
+            let is_requested = requested.contains(&peer.id);
+            let need = Need { is_behind, is_requested, held: held.get(peer.id) };
+            if peer.pulls.try_pull(now, need, peer.link.round_trip) || changed.contains(&peer.id) {
+                let pull = Message::Pull { replica_ts: held.clone() };
+                messages.push((Destination::Replica(peer.id), pull));
+            }
+        }
+    }
+
+    /// Adds a pull for every peer to these messages.
+    pub fn pull_from_all<S: Service>(
+        &self,
+        held: &Timestamp,
+        messages: &mut Vec<(Destination, Message<S>)>,
+    ) {
+        for peer in self.active() {
+            messages
+                .push((Destination::Replica(peer.id), Message::Pull { replica_ts: held.clone() }));
+        }
+    }
+
+    // ---- problems, for the status ----
+
+    /// Returns the first conflicts among those that were noticed lately.
+    pub fn conflicts(&self) -> Vec<(ReplicaId, Conflict)> {
+        let all = self
+            .all
+            .iter()
+            .flat_map(|peer| peer.conflicts.keys().map(|conflict| (peer.id, *conflict)));
+        all.take(LAGS_MAX.into()).collect()
+    }
+
+    /// Reports that this program cannot decode the data of a peer.
+    pub fn on_unreadable(&mut self, now: Duration, peer: ReplicaId, why: &dyn Display) {
+        let text =
+            format!("it cannot read data from {peer:?}, so both need the same program: {why}");
+        if self.unreadable.is_none() {
+            error!("this replica has a problem: {text}");
+        }
+        self.unreadable = Some((text, now + PROBLEM_SHOWN_FOR));
+    }
+
+    pub fn unreadable_data(&self) -> Option<&str> {
+        self.unreadable.as_ref().map(|(text, _)| text.as_str())
+    }
+
+    /// Forgets the problems that have not recurred.
+    pub fn expire_problems(&mut self, now: Duration) {
+        self.unreadable.take_if(|(_, until)| now >= *until);
+        if now >= self.sweep_conflicts_at {
+            self.sweep_conflicts_at = now + CONFLICT_SWEEP_INTERVAL;
+            for peer in &mut self.all {
+                peer.conflicts.retain(|_, noticed| now < *noticed + PROBLEM_SHOWN_FOR);
+            }
+        }
+    }
+}
+
+impl Peer {
+    /// Returns the state for an entry without a member.
+    fn new(id: ReplicaId, now: Duration, replication: Replication) -> Self {
+        Self {
+            id,
+            generation: 0,
+            is_active: false,
+            is_newer: false,
+            address: None,
+            heard: None,
+            link: Link::default(),
+            identity: PeerIdentity::new(0),
+            history: History::default(),
+            liveness: Liveness::new(now),
+            was_lost: false,
+            replication,
+            pulls: Pulls::default(),
+            reported: Timestamp::zero(1),
+            reported_at: None,
+            trimmed: Timestamp::zero(0),
+            early: None,
+            conflicts: BTreeMap::new(),
+        }
+    }
+
+    /// Returns where to send: to the address from which the peer was heard lately, because a NAT admits only
+    /// replies, and otherwise to the configured one.
+    fn route(&self, now: Duration) -> Option<SocketAddr> {
+        let heard = self.heard.filter(|(at, _)| now < *at + LOST_AFTER);
+        heard.map(|(_, address)| address).or(self.address)
+    }
+
+    /// Returns whether the peer has left gossip or several pulls unanswered.
+    fn is_absent(&self, now: Duration) -> bool {
+        self.replication.is_silent(now, &self.link) || self.pulls.is_unanswered()
+    }
+
+    /// Describes the peer if it does not answer, or if gossip does not reach it.
+    fn lost(&self, now: Duration) -> Option<LostPeer> {
+        self.liveness.lost(now, self.id, self.address).or_else(|| {
+            // A conflict is reported by itself, and explains why gossip has no effect.
+            let waited = self.replication.stalled_for(now).filter(|_| self.conflicts.is_empty())?;
+            let seconds = u32::try_from(waited.as_secs()).unwrap_or(u32::MAX);
+            Some(LostPeer { peer: self.id, seconds, link_error: LinkError::Stalled })
+        })
+    }
+
+    fn verify_identity<S: Service>(
+        &mut self,
+        arrival: &Arrival<'_, S>,
+        state: &ManagerState<S>,
+        outbox: &mut Outbox<S>,
+        observer: &mut impl Observer<S>,
+    ) -> Verdict {
+        let Arrival { instance, packet, .. } = *arrival;
+        let (now, from) = arrival.time_and_address();
+        let takes_part = matches!(packet, Packet::Message(_));
+        if self.identity.is_current(instance, from, takes_part) {
+            if matches!(packet, Packet::HeartbeatReply(_))
+                && let Some((rival, address)) = self.identity.on_reply()
+            {
+                self.reject(rival, address, Rejection::SecondProcess, outbox);
+                self.record_conflict(now, address, Conflict::SecondProcess, observer);
+            }
+            return Verdict::Accepted;
+        }
+        // Each member of a restored cluster holds the backup, also before it has reported anything.
+        let holds_nothing = state.replica.restore().is_none()
+            && state.replica.epoch() == 0
+            && state.expected_at(self.id).weight() == 0;
+        let claim =
+            IdentityClaim { instance, from, configured: self.address, holds_nothing, takes_part };
+        let (rejection, why) = match self.identity.check(now, claim, self.link.round_trip) {
+            IdentityCheck::Accepted => return Verdict::Accepted,
+            IdentityCheck::FirstContact => {
+                return Verdict::FirstContact { directory: instance.directory };
+            }
+            IdentityCheck::Checking => (Rejection::Checking, DropReason::Unconfirmed),
+            IdentityCheck::Refused(conflict) => {
+                let is_copy = conflict == Conflict::SecondProcess;
+                let rejection =
+                    if is_copy { Rejection::SecondProcess } else { Rejection::OtherDirectory };
+                (rejection, self.record_conflict(now, from, conflict, observer))
+            }
+        };
+        // A rejection is never answered, or two replicas could reject each other without end.
+        if self.address.is_some()
+            && !matches!(packet, Packet::Rejected { .. })
+            && self.identity.may_reject(now)
+        {
+            self.reject(instance, from, rejection, outbox);
+            if rejection == Rejection::Checking {
+                self.challenge(from, state.replica.replica_ts(), outbox);
+            }
+        }
+        Verdict::Dropped(why)
+    }
+
+    /// Asks the process that was heard earlier whether it still runs, wherever it may be.
+    fn challenge<S: Service>(&self, rival: SocketAddr, held: &Timestamp, outbox: &mut Outbox<S>) {
+        let heard = self.identity.address();
+        let configured = self.address.filter(|at| Some(*at) != heard);
+        for to in [heard, configured].into_iter().flatten().filter(|at| *at != rival) {
+            outbox.queue_addressed(to.into(), &Packet::Heartbeat { replica_ts: held.clone() });
+        }
+    }
+
+    fn reject<S: Service>(
+        &self,
+        to: InstanceId,
+        address: SocketAddr,
+        why: Rejection,
+        outbox: &mut Outbox<S>,
+    ) {
+        let rejected = Packet::Rejected {
+            to,
+            why,
+            other: self.identity.address(),
+            timeline: outbox.codec().timeline,
+        };
+        outbox.queue_addressed(address.into(), &rejected);
+    }
+
+    /// Tells the peer, which has the records in `held`, which state it must have.
+    fn send_report<S: Service>(
+        &self,
+        held: &Timestamp,
+        machine: &StateMachine<S>,
+        outbox: &mut Outbox<S>,
+    ) {
+        let mut report = self.history.report(self.id, held, machine);
+        if self.is_newer {
+            // The row in the timestamp table belongs to an earlier member.
+            report.replica_ts = Timestamp::zero(1);
+        }
+        outbox.queue_packet(self.id, Packet::HeartbeatReply(report));
+    }
+
+    fn record_conflict<S: Service>(
+        &mut self,
+        now: Duration,
+        at: SocketAddr,
+        conflict: Conflict,
+        observer: &mut impl Observer<S>,
+    ) -> DropReason {
+        self.conflicts.insert(conflict, now);
+        observer.conflict(self.id, at, conflict);
+        DropReason::Conflict(conflict)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::fixtures::{MEMBERS, MS, PEER, Parts, SECOND, address, config};
+    use chinwag_proto::Sender;
+    use chinwag_services::Counter;
+
+    /// The challenge is repeated, because after one lost message a copy would take the place of its
+    /// original.
+    #[test]
+    fn known_process_is_challenged_throughout_the_check() {
+        let Parts { machine, observer, .. } = &mut Parts::new(&config());
+        let mut lifecycle = Lifecycle::start(&config(), Duration::ZERO, machine);
+        let mut parts = Parts::new(&config());
+        let mut peers = Peers::new(&config(), &[1, 7], Duration::ZERO);
+        peers.set_address(PEER, address(1));
+        let packet = Packet::Heartbeat { replica_ts: MEMBERS.zero() };
+        let bytes = &InstanceId { directory: 7, process: 2 }.bytes();
+
+        for ms in 0..1_000 {
+            let envelope = Envelope {
+                now: ms * MS,
+                sender: Sender::Replica(PEER),
+                from: address(2).into(),
+                bytes,
+            };
+            let arrival = Arrival::new(envelope, PEER, &packet);
+            let verdict = peers.verify_identity(
+                &arrival,
+                machine.state(),
+                &mut lifecycle,
+                &mut parts.outbox,
+                observer,
+            );
+            assert_eq!(verdict.unwrap(), Verdict::Dropped(DropReason::Unconfirmed));
+        }
+
+        assert_eq!(parts.sent().iter().filter(|(to, _)| *to == address(1).into()).count(), 10);
+    }
+
+    #[test]
+    fn lost_contact_is_reported_every_second() {
+        struct Reports(Vec<u32>);
+        impl Observer<Counter> for Reports {
+            fn peers_lost(&mut self, peers: &[crate::wire::LostPeer]) {
+                self.0.extend(peers.iter().map(|lost| lost.seconds));
+            }
+        }
+        let mut parts = Parts::new(&config());
+        let mut peers = Peers::new(&config(), &[], Duration::ZERO);
+        let mut reports = Reports(Vec::new());
+
+        for now in (0..80).map(|tick| SECOND / 10 * tick) {
+            peers.send_heartbeats(now, &[], &MEMBERS.zero(), &mut parts.outbox);
+            peers.report_lost(now, &mut reports);
+        }
+
+        assert_eq!(reports.0, [5, 6, 7]);
+    }
+}

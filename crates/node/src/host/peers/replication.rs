@@ -1,0 +1,418 @@
+//! Decides which records go to one peer, and when. `sources.rs` decides which ones to ask a peer for.
+//!
+//! The protocol repeats in every message of gossip all records that the peer has not confirmed. On a reliable
+//! connection, each needs to be sent only once. So this part omits the records that were sent before, those
+//! that the peer gets from another replica, and those beyond the window of the link. The rest looks like a
+//! message whose other fragments were lost. The models contain this case.
+//!
+//! Records are still lost if a connection breaks or the peer drops them. No timeout finds this. Each message
+//! of gossip has a number, and the peer reports the last number that it has seen, with the records that it
+//! holds afterwards. If some are missing, they are sent again, as a follower's log is repaired in Raft.
+
+use super::liveness::HEARTBEAT_INTERVAL;
+use crate::{
+    transport::Link,
+    wire::{Flow, Origins, fields::record_bytes},
+};
+use chinwag_proto::{Gossip, GossipWindow, ReplicaId, Sequencing, Service, Timestamp};
+use std::{collections::VecDeque, time::Duration};
+
+/// How long a peer may leave gossip unanswered before it counts as silent, besides four intervals of gossip
+/// and two round trips.
+pub const SILENT_AFTER: Duration = Duration::from_secs(2);
+
+/// How often a silent peer gets gossip, and a peer for which there is no news, unless the gossip interval is
+/// longer.
+pub const QUIET_GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The bytes of gossip in flight to a peer: this multiple of the window of congestion control, so that the
+/// link stays busy until the next report. It is at least and at most the two sizes below.
+const WINDOW_FACTOR: u64 = 4;
+pub const WINDOW_BYTES_MIN: u64 = 256 << 10;
+const WINDOW_BYTES_MAX: u64 = 16 << 20;
+
+/// The window for a peer that has dropped the same records twice, for example because its disk is full.
+const PROBE_WINDOW_BYTES: u64 = 16 << 10;
+
+/// Maximum number of records that one step reads from a long log. More would delay the clients.
+const STEP_RECORDS_MAX: usize = 4_096;
+
+/// The size of a record with an empty operation, in bytes, as an estimate.
+const RECORD_BYTES_MIN: usize = 32;
+
+/// Maximum number of messages in flight that are kept apart. Further ones count as a part of the last.
+const IN_FLIGHT_MAX: usize = 1_024;
+
+/// Gossip counts as stalled if the peer sees none of it for this time, plus the time that the messages in
+/// flight would take at the rate below, in bytes per second.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
+const STALLED_RATE: u64 = 16 << 10;
+
+/// After this time without gossip, messages count as arrived if the peer has their records.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
+
+/// The gossip to one peer.
+#[derive(Debug)]
+pub(super) struct Replication {
+    gossip_interval: Duration,
+    /// How often gossip without records tells a new timestamp, if the peer does not wait for it.
+    report_interval: Duration,
+    /// The records that the peer has or will get without a further message.
+    sent: Timestamp,
+    /// The messages that the peer has not seen yet, oldest first, and their total size.
+    in_flight: VecDeque<InFlight>,
+    in_flight_bytes: u64,
+    last_number: u64,
+    /// The latest report of the peer. Before the first one, it wants the records of this replica.
+    held: Timestamp,
+    wanted: Origins,
+    /// The records of the peer at the last loss, and whether it had the same ones at the loss before.
+    held_at_loss: Option<Timestamp>,
+    is_probing: bool,
+    /// No records are sent before this time, because the peer has dropped a probe too.
+    paused_until: Duration,
+    /// The first and the last position of the latest proposal that the peer got.
+    proposed: Option<(u64, u64)>,
+    /// The time and the timestamp of the last gossip.
+    told: Option<(Duration, Timestamp)>,
+    /// Whether records have arrived from the peer since the last gossip to it.
+    owes_report: bool,
+    /// When the oldest unanswered gossip was sent.
+    unanswered_since: Option<Duration>,
+    /// When the peer last saw a message, or the oldest one in flight was sent.
+    advanced_at: Duration,
+    /// The number of the last gossip from the peer.
+    seen: u64,
+    /// The number of the last gossip that the peer has reported.
+    seen_by_peer: u64,
+}
+
+#[derive(Debug)]
+struct InFlight {
+    number: u64,
+    /// The records that the peer must have after this message.
+    upto: Timestamp,
+    bytes: u64,
+}
+
+/// Each member would tell each other one, so the interval grows with their number.
+fn report_interval(gossip_interval: Duration, members: u32) -> Duration {
+    (gossip_interval * members.saturating_sub(2)).min(HEARTBEAT_INTERVAL)
+}
+
+impl Replication {
+    /// `zero` is the empty timestamp, and `members` the size of the cluster.
+    pub fn new(me: ReplicaId, zero: &Timestamp, members: u32, gossip_interval: Duration) -> Self {
+        Self {
+            gossip_interval,
+            report_interval: report_interval(gossip_interval, members),
+            sent: zero.clone(),
+            in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
+            last_number: 0,
+            held: zero.clone(),
+            wanted: [me].into_iter().collect(),
+            held_at_loss: None,
+            is_probing: false,
+            paused_until: Duration::ZERO,
+            proposed: None,
+            told: None,
+            owes_report: false,
+            unanswered_since: None,
+            advanced_at: Duration::ZERO,
+            seen: 0,
+            seen_by_peer: 0,
+        }
+    }
+
+    /// Lets the next gossip leave at once, because this replica has entered a group of this size.
+    pub fn on_group(&mut self, members: u32) {
+        self.report_interval = report_interval(self.gossip_interval, members);
+        self.told = None;
+    }
+
+    // ---- sending ----
+
+    /// Returns whether the timer for gossip should wait. `own` are the records of this replica.
+    pub fn is_throttled(&self, now: Duration, own: &Timestamp, link: &Link) -> bool {
+        let Some((told_at, told)) = &self.told else { return false };
+        let interval = if self.is_silent(now, link) {
+            QUIET_GOSSIP_INTERVAL
+        } else if self.has_unsent(own) || self.owes_report || told.ordered() != own.ordered() {
+            // The reply to an immediate update waits until all replicas have reported its position.
+            Duration::ZERO
+        } else if told == own && self.held.covers(own) {
+            QUIET_GOSSIP_INTERVAL
+        } else {
+            self.report_interval
+        };
+        interval > self.gossip_interval && now < *told_at + interval
+    }
+
+    /// Returns whether the peer wants records among `own` that were not sent yet.
+    pub fn has_unsent(&self, own: &Timestamp) -> bool {
+        let is_unsent =
+            |(origin, count)| self.wanted.contains(origin) && count > self.sent.get(origin);
+        own.entries().any(is_unsent)
+    }
+
+    /// Returns whether gossip may leave before its time, at most once in `interval`. A long interval of
+    /// gossip shows that the operator prefers few messages.
+    pub fn may_hurry(&self, now: Duration, interval: Duration) -> bool {
+        self.gossip_interval <= QUIET_GOSSIP_INTERVAL
+            && self.told.as_ref().is_none_or(|(at, _)| now >= *at + interval)
+    }
+
+    /// Returns the earliest time for a report on the records that have arrived, if no own records will carry
+    /// it. A report that follows its records closely shares a datagram with their acknowledgement in QUIC. It
+    /// can be a quarter of an interval early, so that it moves towards the phase of the peer's timer.
+    pub fn report_at(&self, own: &Timestamp) -> Option<Duration> {
+        let (told_at, _) = self.told.as_ref()?;
+        (self.owes_report && !self.has_unsent(own)).then(|| *told_at + self.gossip_interval * 3 / 4)
+    }
+
+    /// Returns the records among `own` that [`Replication::select`] would keep now.
+    pub fn window(&self, now: Duration, own: &Timestamp, link: &Link) -> GossipWindow {
+        let origins = own.entries().map(|(origin, _)| origin);
+        let room = self.window_bytes(now, link).saturating_sub(self.in_flight_bytes);
+        let bytes = usize::try_from(room).unwrap_or(usize::MAX);
+        GossipWindow {
+            sent: self.sent.clone(),
+            origins: origins.filter(|origin| self.wanted.contains(*origin)).collect(),
+            records: bytes.div_ceil(RECORD_BYTES_MIN).min(STEP_RECORDS_MAX),
+            bytes,
+        }
+    }
+
+    /// Removes all from gossip that the peer does not need now.
+    pub fn select<S: Service>(&mut self, now: Duration, gossip: &mut Gossip<S>, link: &Link) {
+        let mut room = self.window_bytes(now, link).saturating_sub(self.in_flight_bytes);
+        gossip.log.retain(|record| {
+            let key = record.key();
+            let is_due =
+                room > 0 && self.wanted.contains(key.origin) && key.seq > self.sent.get(key.origin);
+            if is_due {
+                room = room.saturating_sub(record_bytes(record, true).unwrap_or(0) as u64);
+            }
+            is_due
+        });
+        if gossip.asks {
+            self.unanswered_since.get_or_insert(now);
+        }
+        self.told = Some((now, gossip.ts.clone()));
+        self.owes_report = false;
+    }
+
+    /// Counts the records of a fragment as sent, and returns its number.
+    pub fn begin_fragment<S: Service>(&mut self, fragment: &Gossip<S>) -> u64 {
+        for record in &fragment.log {
+            let key = record.key();
+            self.sent.set(key.origin, key.seq.max(self.sent.get(key.origin)));
+        }
+        self.last_number += 1;
+        self.last_number
+    }
+
+    /// Waits for the report on the last fragment, whose records have made it this long.
+    pub fn end_fragment(&mut self, now: Duration, bytes: u64) {
+        if self.in_flight_bytes == 0 {
+            self.advanced_at = now;
+        }
+        self.in_flight_bytes += bytes;
+        let mut next = InFlight { number: self.last_number, upto: self.sent.clone(), bytes };
+        if bytes == 0 && self.in_flight.back().is_some_and(|last| last.upto == next.upto) {
+            return;
+        }
+        if self.in_flight.len() == IN_FLIGHT_MAX {
+            next.bytes += self.in_flight.pop_back().map_or(0, |last| last.bytes);
+        }
+        self.in_flight.push_back(next);
+    }
+
+    /// Notes a message of the vote for the peer. The updates of a chosen proposal need no gossip.
+    pub fn on_vote<S: Service>(&mut self, message: &Sequencing<S>) {
+        if let Sequencing::Propose(proposal) = message {
+            let first = proposal.records.first().map_or(0, |record| record.key().seq);
+            self.proposed = Some((first, proposal.last()));
+        } else if matches!(message, Sequencing::Chosen { .. })
+            && let Some((first, last)) = self.proposed.take()
+            && (first..=last).contains(&(self.sent.ordered() + 1))
+        {
+            self.sent.set(ReplicaId::SEQUENCER, last);
+        }
+    }
+
+    fn window_bytes(&self, now: Duration, link: &Link) -> u64 {
+        if now < self.paused_until {
+            return 0;
+        }
+        if self.is_probing {
+            return PROBE_WINDOW_BYTES;
+        }
+        link.window_bytes.saturating_mul(WINDOW_FACTOR).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX)
+    }
+
+    // ---- receiving ----
+
+    /// Records that a message has arrived from the peer.
+    pub fn on_message(&mut self, has_records: bool) {
+        self.unanswered_since = None;
+        self.owes_report |= has_records;
+    }
+
+    /// Handles the report in a message of the peer. Returns whether the peer has seen further gossip.
+    pub fn on_flow(&mut self, now: Duration, flow: Flow) -> bool {
+        let Flow { number, seen, held, wanted } = flow;
+        if number != 0 {
+            self.seen = number;
+        }
+        self.wanted = wanted;
+        // A higher number belongs to an earlier process of this replica.
+        let seen = if seen > self.last_number { 0 } else { seen };
+        let mut expected = None;
+        while let Some(message) = self.in_flight.pop_front_if(|message| message.number <= seen) {
+            self.in_flight_bytes -= message.bytes;
+            self.advanced_at = now;
+            expected = Some(message.upto);
+        }
+        if self.held_at_loss.as_ref().is_some_and(|before| !before.covers(&held)) {
+            self.held_at_loss = None;
+            self.is_probing = false;
+            self.paused_until = Duration::ZERO;
+        }
+        if let Some(expected) = expected.filter(|expected| !held.covers(expected)) {
+            if self.is_probing {
+                // A probe has at least one record, which can be long enough to fill the link.
+                self.paused_until = now + QUIET_GOSSIP_INTERVAL;
+            }
+            self.rewind(&expected, &held);
+        }
+        // Records that were lost here can arrive through a hub. Then no further gossip clears them.
+        let is_quiet = self.told.as_ref().is_some_and(|(at, _)| now >= *at + FORGOTTEN_AFTER);
+        if is_quiet && held.covers(&self.sent) {
+            self.in_flight.clear();
+            self.in_flight_bytes = 0;
+        }
+        self.sent.merge(&held);
+        self.held = held;
+        let is_news = seen > self.seen_by_peer;
+        self.seen_by_peer = self.seen_by_peer.max(seen);
+        is_news
+    }
+
+    /// Sends all records again of which the peer lacks some. It accepts none of them after the gap.
+    fn rewind(&mut self, expected: &Timestamp, held: &Timestamp) {
+        for (origin, count) in expected.entries() {
+            if count > held.get(origin) {
+                let later = self.in_flight.iter_mut().map(|message| &mut message.upto);
+                for ts in later.chain([&mut self.sent]) {
+                    ts.set(origin, held.get(origin));
+                }
+            }
+        }
+        self.is_probing = self.held_at_loss.replace(held.clone()).is_some();
+    }
+
+    // ---- measurements ----
+
+    /// Returns the number of the last gossip from the peer.
+    pub fn seen(&self) -> u64 {
+        self.seen
+    }
+
+    pub fn in_flight_bytes(&self) -> u64 {
+        self.in_flight_bytes
+    }
+
+    /// Returns whether the peer has left gossip unanswered for so long that it is probably absent.
+    pub fn is_silent(&self, now: Duration, link: &Link) -> bool {
+        let patience = SILENT_AFTER + self.gossip_interval * 4 + link.round_trip * 2;
+        self.unanswered_since.is_some_and(|since| now >= since + patience)
+    }
+
+    /// Returns for how long the peer has seen no gossip, if that is too long for a working link.
+    pub fn stalled_for(&self, now: Duration) -> Option<Duration> {
+        let patience = STALLED_AFTER + Duration::from_secs(self.in_flight_bytes / STALLED_RATE);
+        let waited = now.saturating_sub(self.advanced_at);
+        (self.in_flight_bytes > 0 && waited >= patience).then_some(waited)
+    }
+
+    /// Notes that the peer does not answer at all, which explains why gossip makes no progress.
+    pub fn excuse(&mut self, now: Duration) {
+        self.advanced_at = now;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::fixtures::{MEMBERS, MS};
+
+    const ME: ReplicaId = ReplicaId(0);
+    const BYTES: u64 = 100;
+
+    /// Returns the state after this number of messages with one record each.
+    fn after_messages(count: u64) -> Replication {
+        let mut replication = Replication::new(ME, &MEMBERS.zero(), 2, MS);
+        for seq in 1..=count {
+            send(&mut replication, seq);
+        }
+        replication
+    }
+
+    /// Sends one message with the records up to this one.
+    fn send(replication: &mut Replication, seq: u64) {
+        replication.sent.set(ME, seq);
+        replication.last_number += 1;
+        replication.end_fragment(MS, BYTES);
+    }
+
+    fn report(seen: u64, held: u64) -> Flow {
+        let held = MEMBERS.zero().with(ME, held);
+        Flow { number: 0, seen, held, wanted: [ME].into_iter().collect() }
+    }
+
+    #[test]
+    fn report_for_an_earlier_process_repeats_nothing() {
+        let mut replication = after_messages(2);
+
+        replication.on_flow(MS, report(1_000, 0));
+
+        assert_eq!((replication.sent.get(ME), replication.in_flight_bytes()), (2, 2 * BYTES));
+    }
+
+    #[test]
+    fn report_is_early_only_without_own_records() {
+        let zero = MEMBERS.zero();
+        let mut replication = Replication::new(ME, &zero, 2, 100 * MS);
+        replication.told = Some((10 * MS, zero.clone()));
+        assert_eq!(replication.report_at(&zero), None);
+
+        replication.on_message(true);
+
+        assert_eq!(replication.report_at(&zero), Some(85 * MS));
+        assert_eq!(replication.report_at(&zero.with(ME, 1)), None);
+    }
+
+    /// A peer that hears nothing from this replica repeats its last report.
+    #[test]
+    fn only_a_new_report_proves_the_contact() {
+        let mut replication = after_messages(2);
+
+        let is_news = [1, 1, 1_000, 1, 2].map(|seen| replication.on_flow(MS, report(seen, 2)));
+
+        assert_eq!(is_news, [true, false, false, false, true]);
+    }
+
+    /// The peer drops the messages after a gap, and reports each of them while the repetition is on its way.
+    #[test]
+    fn one_gap_causes_one_repetition() {
+        let mut replication = after_messages(3);
+        replication.on_flow(MS, report(2, 0));
+        send(&mut replication, 3);
+
+        replication.on_flow(MS, report(3, 0));
+
+        assert_eq!((replication.sent.get(ME), replication.is_probing), (3, false));
+    }
+}

@@ -1,0 +1,185 @@
+//! Chooses for each origin the one peer that sends its records to this replica. `replication.rs` sends them.
+//!
+//! Normally the origin sends its own records, and the leader the ordered ones. If a peer reports records that
+//! do not arrive from there, this peer forwards them, until the usual source is heard again. So a backlog
+//! comes from one peer, and two sites that cannot reach each other are connected through a third.
+
+use super::Peer;
+use crate::wire::Origins;
+use chinwag_proto::{ReplicaId, Timestamp};
+use std::{collections::BTreeMap, time::Duration};
+
+/// How long a source can take beside two intervals of gossip and two round trips.
+const PATIENCE: Duration = Duration::from_millis(50);
+
+/// The two intervals of gossip count with at most this time, because a request may be waiting.
+const INTERVALS_MAX: Duration = Duration::from_secs(1);
+
+/// The peers from which a replica wants records.
+#[derive(Debug)]
+pub(super) struct Sources {
+    me: ReplicaId,
+    /// Whether this replica gets ordered updates from the vote.
+    is_voter: bool,
+    patience: Duration,
+    leader: Option<ReplicaId>,
+    /// All records that any peer has reported.
+    reported: Timestamp,
+    /// The peers that forward records, by origin, each with the time at which it was chosen.
+    forwarders: BTreeMap<ReplicaId, (ReplicaId, Duration)>,
+    /// The origins with missing records: how many have arrived, and when to choose another source.
+    missing: BTreeMap<ReplicaId, (u64, Duration)>,
+}
+
+impl Sources {
+    pub fn new(me: ReplicaId, is_voter: bool, zero: Timestamp, gossip_interval: Duration) -> Self {
+        Self {
+            me,
+            is_voter,
+            patience: PATIENCE + (gossip_interval * 2).min(INTERVALS_MAX),
+            leader: None,
+            reported: zero,
+            forwarders: BTreeMap::new(),
+            missing: BTreeMap::new(),
+        }
+    }
+
+    pub fn set_leader(&mut self, leader: Option<ReplicaId>) {
+        self.leader = leader;
+    }
+
+    /// Notes that a peer has these records.
+    pub fn on_report(&mut self, ts: &Timestamp) {
+        self.reported.merge(ts);
+    }
+
+    /// Returns the origins whose records this peer should send.
+    pub fn wanted_from(&self, peer: ReplicaId) -> Origins {
+        let origins =
+            [peer, ReplicaId::SEQUENCER].into_iter().chain(self.forwarders.keys().copied());
+        origins.filter(|origin| self.source(*origin) == Some(peer)).collect()
+    }
+
+    /// Changes the sources that are late, or not needed any more. Returns the peers that must hear of it.
+    pub fn update(&mut self, now: Duration, held: &Timestamp, peers: &[Peer]) -> Vec<ReplicaId> {
+        let mut changed = Vec::new();
+        if held.covers(&self.reported) && self.forwarders.is_empty() {
+            self.missing.clear();
+            return changed;
+        }
+        for (origin, reported) in self.reported.clone().entries() {
+            let before = self.source(origin);
+            let count = held.get(origin);
+            self.release_forwarder(origin, count, peers);
+            if reported > count {
+                self.replace_if_late(now, (origin, count), peers);
+            } else {
+                self.missing.remove(&origin);
+            }
+            if self.source(origin) != before {
+                changed.extend(before.into_iter().chain(self.source(origin)));
+            }
+        }
+        changed
+    }
+
+    /// Returns when to call [`Sources::update`].
+    pub fn deadline(&self) -> Option<Duration> {
+        self.missing.values().map(|(_, late_at)| *late_at).min()
+    }
+
+    fn source(&self, origin: ReplicaId) -> Option<ReplicaId> {
+        self.forwarders.get(&origin).map(|(peer, _)| *peer).or(self.usual_source(origin))
+    }
+
+    fn usual_source(&self, origin: ReplicaId) -> Option<ReplicaId> {
+        let source = if origin == ReplicaId::SEQUENCER { self.leader } else { Some(origin) };
+        source.filter(|source| *source != self.me)
+    }
+
+    /// Returns to the usual source when it is heard again. The forwarder finishes first, because the rest of
+    /// its backlog is in flight.
+    fn release_forwarder(&mut self, origin: ReplicaId, count: u64, peers: &[Peer]) {
+        let Some(&(forwarder, chosen_at)) = self.forwarders.get(&origin) else { return };
+        let is_back = match self.usual_source(origin) {
+            Some(usual) => peers[usual.index()].reported_at > Some(chosen_at),
+            None => self.is_voter,
+        };
+        if is_back && count >= peers[forwarder.index()].reported.get(origin) {
+            self.forwarders.remove(&origin);
+            self.missing.remove(&origin);
+        }
+    }
+
+    fn replace_if_late(
+        &mut self,
+        now: Duration,
+        (origin, count): (ReplicaId, u64),
+        peers: &[Peer],
+    ) {
+        let source = self.source(origin).map(|source| &peers[source.index()]);
+        let is_waiting = self.missing.get(&origin).filter(|(before, _)| *before == count);
+        let is_late = match (is_waiting, source.filter(|source| source.is_active)) {
+            (Some((_, late_at)), source) => {
+                now >= *late_at && !source.is_some_and(|source| source.link.is_receiving_gossip)
+            }
+            (None, source) => source.is_none_or(|source| source.is_absent(now)),
+        };
+        if is_waiting.is_some_and(|(_, late_at)| now < *late_at) {
+            return;
+        }
+        let source = source.map(|source| source.id);
+        let has_more = |peer: &&Peer| {
+            peer.is_active && (peer.trimmed.get(origin)..peer.reported.get(origin)).contains(&count)
+        };
+        let others = peers.iter().filter(has_more).filter(|peer| Some(peer.id) != source);
+        let others = others.filter(|peer| !peer.is_absent(now));
+        if is_late && let Some(next) = others.max_by_key(|peer| peer.reported_at) {
+            if Some(next.id) == self.usual_source(origin) {
+                self.forwarders.remove(&origin);
+            } else {
+                self.forwarders.insert(origin, (next.id, now));
+            }
+        }
+        let link = self.source(origin).map(|source| peers[source.index()].link);
+        let round_trips = link.unwrap_or_default().round_trip * 2;
+        self.missing.insert(origin, (count, now + self.patience + round_trips));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        host::{
+            HostConfig,
+            fixtures::{MS, SECOND},
+            peers::Peers,
+        },
+        wire::{ClusterId, Codec},
+    };
+    use chinwag_proto::{Membership, ReplicaManager};
+
+    /// Otherwise the origin would send the records again that are on their way from the hub.
+    #[test]
+    fn hub_finishes_its_backlog_before_the_origin_returns() {
+        let members = Membership::of(3);
+        let [me, hub, origin] = [0, 1, 2].map(ReplicaId);
+        let node = ReplicaManager::new(me, members);
+        let config = HostConfig::without_handshake(node, Codec::new(ClusterId(7), members));
+        let Peers { mut all, mut sources, .. } = Peers::new(&config, &[], Duration::ZERO);
+        let records = |count| members.zero().with(origin, count);
+        all[hub.index()].reported = records(10);
+        sources.on_report(&records(10));
+        sources.update(MS, &records(0), &all);
+        sources.update(2 * SECOND, &records(0), &all);
+
+        all[origin.index()].reported_at = Some(3 * SECOND);
+        let chosen = [5, 10].map(|count| {
+            sources.update(3 * SECOND, &records(count), &all);
+            sources.source(origin)
+        });
+
+        assert_eq!(chosen, [Some(hub), Some(origin)]);
+    }
+}

@@ -1,0 +1,332 @@
+//! How a replica receives the snapshot of a member. `host/snapshots.rs` sends it.
+
+use crate::{
+    host::{
+        HostError, Observer,
+        journal::{CheckpointEnd, Journal},
+        state_machine::StateMachine,
+    },
+    storage::{
+        Disk, ReadAt, Storage, StorageError, StreamReader, disk::io_error, file_storage::COPY,
+        migration::recover_rows,
+    },
+    wire::{Chunk, ChunkRequest, IncomingSnapshot, Packet, StateError},
+};
+use chinwag_proto::{Replica, ReplicaId, Service, Timer};
+use std::{mem, sync::Arc, time::Duration};
+
+/// How long to wait after an invalid snapshot before the next member is asked.
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
+
+/// The effect of a chunk of a snapshot.
+pub(in crate::host) enum CopyProgress {
+    Pending,
+    /// The snapshot of this member is complete, but this program cannot read it.
+    Unreadable(ReplicaId, StateError),
+    /// The snapshot is durable and has replaced the state. These timers replace all others.
+    Installed(Vec<Timer>),
+}
+
+/// The state of the transfer.
+#[derive(Debug)]
+pub(in crate::host) struct Copying<S: Service> {
+    /// Selects the member to ask.
+    turn: usize,
+    /// The earliest time to ask the next member after an invalid snapshot.
+    from: Duration,
+    /// A number that tells this process from earlier ones.
+    process: u64,
+    attempts: u64,
+    chunks: IncomingSnapshot,
+    reader: StreamReader,
+    /// The received bytes, if the storage has no place for them.
+    in_memory: Vec<u8>,
+    /// The complete copy, while its checkpoint is written.
+    pub installing: Option<Replica<S>>,
+}
+
+impl<S: Service> Copying<S> {
+    pub fn new(now: Duration, process: u64) -> Self {
+        Self {
+            turn: 0,
+            from: now,
+            process,
+            attempts: 0,
+            chunks: IncomingSnapshot::new(process, 0),
+            reader: StreamReader::default(),
+            in_memory: Vec::new(),
+            installing: None,
+        }
+    }
+
+    pub fn deadline(&self) -> Option<Duration> {
+        self.installing.is_none().then(|| self.chunks.ask_at().max(self.from))
+    }
+
+    /// Returns the next request, until none is due.
+    pub fn ask(&mut self, now: Duration, members: &[ReplicaId]) -> Option<(ReplicaId, Packet<S>)> {
+        if now < self.from || members.is_empty() || self.installing.is_some() {
+            return None;
+        }
+        if self.chunks.has_timed_out(now) {
+            self.restart(now);
+        }
+        let request = self.chunks.ask(now)?;
+        Some((self.source(members), Packet::SnapshotRequest(request)))
+    }
+
+    /// Returns the member that is asked. There is at least one.
+    pub fn source(&self, members: &[ReplicaId]) -> ReplicaId {
+        members[self.turn % members.len()]
+    }
+
+    /// Returns the request that lets the sender free the snapshot.
+    pub fn end(&self) -> ChunkRequest {
+        self.chunks.end()
+    }
+
+    /// Returns whether the first attempt has failed.
+    pub fn has_failed(&self) -> bool {
+        self.attempts > 0
+    }
+
+    /// Begins the checkpoint of the complete copy of `source`.
+    pub fn begin_install(
+        &mut self,
+        (source, now): (ReplicaId, Duration),
+        mut replica: Replica<S>,
+        machine: &mut StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<CopyProgress, HostError> {
+        journal.finish_checkpoint(machine.replica_mut(), true, observer)?;
+        if let Some(end) = journal.begin_checkpoint_of_copy(&mut replica)? {
+            return Ok(self.on_failed_checkpoint(now, source, end, journal));
+        }
+        self.installing = Some(replica);
+        Ok(CopyProgress::Pending)
+    }
+
+    /// Continues with the copy of `source` as soon as it is durable.
+    pub fn finish(
+        &mut self,
+        now: Duration,
+        source: ReplicaId,
+        machine: &mut StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<CopyProgress, HostError> {
+        let Some(replica) = &mut self.installing else { return Ok(CopyProgress::Pending) };
+        let Some(end) = journal.finish_checkpoint(replica, false, observer)? else {
+            return Ok(CopyProgress::Pending);
+        };
+        let replica = self.installing.take().expect("it was just used");
+        if !matches!(end, CheckpointEnd::Durable) {
+            return Ok(self.on_failed_checkpoint(now, source, end, journal));
+        }
+        Ok(CopyProgress::Installed(machine.restart(replica)))
+    }
+
+    /// Begins again, because the copy of `source` has not become durable.
+    fn on_failed_checkpoint(
+        &mut self,
+        now: Duration,
+        source: ReplicaId,
+        end: CheckpointEnd,
+        journal: &mut Journal<S, impl Storage>,
+    ) -> CopyProgress {
+        self.fail(now);
+        journal.set_disk_full(matches!(end, CheckpointEnd::NoSpace(_)));
+        match end {
+            CheckpointEnd::Unencodable(why) => CopyProgress::Unreadable(source, why),
+            CheckpointEnd::Durable | CheckpointEnd::NoSpace(_) => CopyProgress::Pending,
+        }
+    }
+
+    /// Begins again after a pause, with the next member.
+    fn fail(&mut self, now: Duration) {
+        self.restart(now + PAUSE_AFTER_FAILURE);
+    }
+
+    /// Handles a chunk. Decodes the root when the snapshot is complete. Errors: the disk has failed.
+    pub fn on_chunk(
+        &mut self,
+        now: Duration,
+        (from, members): (ReplicaId, &[ReplicaId]),
+        chunk: &Chunk,
+        journal: &mut Journal<S, impl Storage>,
+    ) -> Result<Option<Result<Replica<S>, StateError>>, HostError> {
+        let is_asked = !members.is_empty() && from == self.source(members);
+        if !is_asked || self.installing.is_some() || !self.chunks.take(now, chunk) {
+            return Ok(None);
+        }
+        if chunk.bytes.is_empty() || self.reader.push(&chunk.bytes).is_err() {
+            self.fail(now);
+            return Ok(None);
+        }
+        let copy = self.store(chunk, journal.storage_mut().scratch()).and_then(|file| {
+            let Some(file) = file else { return Ok(None) };
+            let (types, rows) = mem::take(&mut self.reader).into_rows(file, 0, COPY.into());
+            recover_rows(&types, rows).map(Some)
+        });
+        journal.set_disk_full(matches!(copy, Err(StorageError::NoSpace { .. })));
+        if copy.is_err() {
+            // Another member may have a version that this program can read.
+            self.fail(now);
+        }
+        match copy {
+            Ok(replica) => Ok(replica.map(Ok)),
+            Err(StorageError::NoSpace { .. }) => Ok(None),
+            Err(StorageError::State(why)) => Ok(Some(Err(why))),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Keeps the bytes of a chunk. Returns all bytes after the last one.
+    fn store(
+        &mut self,
+        chunk: &Chunk,
+        disk: Option<&mut dyn Disk>,
+    ) -> Result<Option<Arc<dyn ReadAt>>, StorageError> {
+        let is_last = self.reader.is_complete();
+        let Some(disk) = disk else {
+            self.in_memory.extend_from_slice(&chunk.bytes);
+            return Ok(is_last.then(|| Arc::new(mem::take(&mut self.in_memory)) as Arc<dyn ReadAt>));
+        };
+        let mut write = || {
+            if chunk.offset == 0 {
+                disk.create(COPY)?;
+            }
+            disk.write_at(COPY, chunk.offset, &chunk.bytes)?;
+            is_last.then(|| disk.reader(COPY)).transpose()
+        };
+        let result = write();
+        if is_last || result.is_err() {
+            // The next start removes the file otherwise.
+            let _ = disk.remove(COPY);
+        }
+        result.map_err(io_error("write it", &disk.path(COPY)))
+    }
+
+    fn restart(&mut self, at: Duration) {
+        self.turn += 1;
+        self.attempts += 1;
+        self.from = at;
+        self.chunks = IncomingSnapshot::new(self.process, self.attempts);
+        self.reader = StreamReader::default();
+        self.in_memory.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        host::fixtures::{Parts, config},
+        storage::{Saved, StreamWriter, snapshot},
+    };
+    use chinwag_proto::{
+        ClientId, Input, Membership, Message, ReplicaManager, RequestId, Sender, Serial, Update,
+    };
+    use chinwag_services::{Counter, OrSet};
+
+    const MEMBERS: [ReplicaId; 2] = [ReplicaId(1), ReplicaId(2)];
+    const GROUP: Membership = Membership::of(3);
+
+    /// A replica with this number of updates, whose log needs several chunks.
+    fn replica(updates: u64) -> Replica<Counter> {
+        let node = ReplicaManager::new(MEMBERS[0], GROUP);
+        let mut state = node.start(Replica::empty(GROUP.replicas.into()), &mut Default::default());
+        for number in 1..=updates {
+            let front_end = ClientId(number);
+            let serial = Serial { incarnation: 0, number };
+            let id = RequestId { front_end, serial };
+            let update = Update {
+                id,
+                period: 0,
+                acknowledged: serial,
+                prev: GROUP.zero(),
+                op: 1,
+                time_ms: 0,
+            };
+            let input = Input::Message(Sender::FrontEnd(front_end), Message::Update(update));
+            node.handle(&mut state, input, &mut Default::default());
+        }
+        state.replica
+    }
+
+    fn stream<S: Service>(mut replica: Replica<S>) -> Vec<u8> {
+        StreamWriter::new(&mut replica, &Saved::default().rows).unwrap().read(usize::MAX).unwrap()
+    }
+
+    /// Lets the first member answer with this stream and the second one with that, until a copy is complete.
+    /// Both answer every request.
+    fn copy(streams: [&[u8]; 2]) -> Result<Replica<Counter>, StateError> {
+        let mut copying = Copying::<Counter>::new(Duration::ZERO, 7);
+        let mut journal = Parts::new(&config()).journal;
+        for now in (0..100).map(|step| PAUSE_AFTER_FAILURE * step) {
+            let Some((_, Packet::SnapshotRequest(request))) = copying.ask(now, &MEMBERS) else {
+                continue;
+            };
+            for (from, stream) in MEMBERS.into_iter().zip(streams).rev() {
+                let rest = stream.iter().skip(request.offset.try_into().unwrap());
+                let bytes = rest.take(request.length as usize).copied().collect();
+                let chunk = Chunk { bytes, ..Chunk::gone(request) };
+                if let Some(copy) =
+                    copying.on_chunk(now, (from, &MEMBERS), &chunk, &mut journal).unwrap()
+                {
+                    return copy;
+                }
+            }
+        }
+        panic!("no copy was complete");
+    }
+
+    #[test]
+    fn only_the_requested_member_may_send_the_copy() {
+        let streams = [stream(replica(1_000)), stream(replica(1))];
+
+        assert!(copy([&streams[0], &streams[1]]).unwrap() == replica(1_000));
+    }
+
+    #[test]
+    fn copy_with_other_types_is_refused() {
+        let other = stream(Replica::<OrSet>::empty(3));
+
+        assert!(matches!(copy([&other, &other]), Err(StateError::ChangedTypes { .. })));
+    }
+
+    #[test]
+    fn next_member_is_asked_after_an_altered_or_lost_stream() {
+        let whole = stream(replica(300));
+        let mut altered = whole.clone();
+        altered[5_000] ^= 2;
+
+        for broken in [&altered, &whole[..5_000]] {
+            assert!(copy([broken, &stream(replica(2))]).unwrap() == replica(2));
+        }
+    }
+
+    /// An attacker that forges the checksums too has the keys of peers; it still cannot make a new replica
+    /// panic.
+    #[test]
+    fn altered_image_is_rejected_or_well_formed() {
+        let snapshot = snapshot::encode(&replica(3)).unwrap();
+        let mut read = 0;
+        let mut sound = 0;
+        let mut strangers = 0;
+        for (place, byte) in
+            (0..snapshot.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte)))
+        {
+            let mut altered = snapshot.clone();
+            altered[place] = byte;
+            let Ok(replica) = snapshot::decode::<Counter>(&altered) else { continue };
+            let foreign = replica.log().any(|record| record.origin.0 >= GROUP.replicas);
+            assert!(!(foreign && replica.is_sound()), "byte {place} as {byte}");
+            read += 1;
+            sound += usize::from(replica.is_sound());
+            strangers += usize::from(foreign);
+        }
+        assert!(read > sound && sound > 0 && strangers > 0, "{read} {sound} {strangers}");
+    }
+}

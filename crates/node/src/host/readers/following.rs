@@ -1,0 +1,504 @@
+//! Keeps a reader up to date: chooses the member to poll, and takes a copy when records do not suffice.
+//!
+//! The reader polls one member, its *source*. It also probes the others, so that they keep their latest
+//! records and can take over without a copy. During a copy, the reader serves its old state.
+
+use super::{
+    READER_POLL_HELD_FOR,
+    copy::{CopyProgress, Copying},
+    spool::Spool,
+};
+use crate::{
+    host::{
+        Envelope, HostConfig, HostError, LOST_AFTER, Observer, journal::Journal, outbox::Outbox,
+        state_machine::StateMachine,
+    },
+    storage::Storage,
+    transport::{Address, Link, canonical},
+    wire::{Chunk, LinkError, LostPeer, Pace, Packet, ReaderAnswer, ReaderPoll},
+};
+use chinwag_proto::{
+    Gossip, Group, MemberName, ReaderProgress, ReaderReply, ReplicaId, Service, Timestamp,
+};
+use std::{net::SocketAddr, time::Duration};
+use tracing::info;
+
+/// How long the source may take for an answer, beside the time for which it holds a poll and two round trips.
+pub const SOURCE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often a reader probes the members that it does not poll.
+pub const PROBE_MEMBERS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long a reader ignores earlier timelines after an answer from its own. They come from replicas that
+/// were forgotten in a restore. Only if the restore is undone, they are the only ones.
+const TIMELINE_KEPT_FOR: Duration = PROBE_MEMBERS_INTERVAL.saturating_mul(3);
+
+/// The pause after an answer or a copy that the reader could not use, for example because its disk is full.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The state of a reader.
+#[derive(Debug)]
+pub(in crate::host) struct Following<S: Service> {
+    members: Vec<Member>,
+    /// The places in `members` of the member that the operator has named, and of the source.
+    first_choice: usize,
+    source: usize,
+    /// The last poll and its time, until it is answered.
+    asked: Option<(ReaderPoll, Duration)>,
+    poll_from: Duration,
+    probe_at: Duration,
+    /// The records of the source according to its last answer, and the time of that answer.
+    target: Timestamp,
+    answered_at: Duration,
+    has_answer: bool,
+    /// The time of the last answer of any member that was not from an earlier timeline.
+    timeline_heard_at: Duration,
+    /// Whether the last answer had records that the reader should hold by now.
+    expects_progress: bool,
+    /// How often the source has changed since a member has lacked the next records, if one has.
+    changes_since_too_old: Option<usize>,
+    has_data: bool,
+    copy: Option<Box<Copying<S>>>,
+    /// A number for the next copy that this process has not used.
+    next_copy: u64,
+    spool: Option<Spool>,
+    reported_lost: Option<LostPeer>,
+}
+
+#[derive(Debug)]
+struct Member {
+    id: ReplicaId,
+    generation: u32,
+    address: Option<SocketAddr>,
+    link: Link,
+    error: Option<LinkError>,
+    /// The records of the member according to its answer to the last probe, and those of the reader then.
+    probed: Option<(Timestamp, Timestamp)>,
+}
+
+impl<S: Service> Following<S> {
+    /// Returns `None` if the host is no reader.
+    pub fn new(config: &HostConfig, group: &Group, now: Duration, has_data: bool) -> Option<Self> {
+        let membership = config.node.membership;
+        let members: Vec<_> = group.members().map(|(name, _)| Member::new(name)).collect();
+        let first_choice =
+            members.iter().position(|member| member.id == config.first_source).unwrap_or(0);
+        config.node.is_reader().then(|| Self {
+            members,
+            first_choice,
+            source: first_choice,
+            asked: None,
+            poll_from: now,
+            probe_at: now,
+            target: membership.zero(),
+            answered_at: now,
+            has_answer: false,
+            timeline_heard_at: now,
+            expects_progress: false,
+            changes_since_too_old: None,
+            has_data,
+            copy: None,
+            next_copy: u64::from(config.process_id) << 32,
+            spool: None,
+            reported_lost: None,
+        })
+    }
+
+    /// Continues with the members of another group. A copy ends only if its source is gone.
+    pub fn set_group(
+        &mut self,
+        group: &Group,
+        now: Duration,
+        journal: &mut Journal<S, impl Storage>,
+    ) {
+        let [first_choice, source] =
+            [self.first_choice, self.source].map(|place| self.members[place].name());
+        let mut known = std::mem::take(&mut self.members);
+        let mut member = |name| {
+            known.extract_if(.., |old| old.name() == name).next().unwrap_or(Member::new(name))
+        };
+        self.members = group.members().map(|(name, _)| member(name)).collect();
+        let place = |name| self.members.iter().position(|member| member.name() == name);
+        let source = place(source);
+        self.first_choice = place(first_choice).or(source).unwrap_or(0);
+        match source {
+            Some(source) => self.source = source,
+            None => self.turn_to(self.first_choice, now, journal),
+        }
+    }
+
+    // ---- links ----
+
+    pub fn send_to_source(&self, packet: &Packet<S>, outbox: &mut Outbox<S>) {
+        self.members[self.source].send(packet, outbox);
+    }
+
+    pub fn send_to_all(&self, packet: &Packet<S>, outbox: &mut Outbox<S>) {
+        for member in &self.members {
+            member.send(packet, outbox);
+        }
+    }
+
+    pub fn set_address(&mut self, id: ReplicaId, address: SocketAddr) {
+        for member in self.members.iter_mut().filter(|member| member.id == id) {
+            member.address = Some(address);
+        }
+    }
+
+    /// Takes over the measurements of the transport. The wait for an answer does not count while a long
+    /// message arrives.
+    pub fn measure(&mut self, now: Duration, link: impl Fn(SocketAddr) -> Option<Link>) {
+        for member in &mut self.members {
+            member.link = member.address.and_then(&link).unwrap_or_default();
+        }
+        if let Some((_, since)) = &mut self.asked
+            && self.members[self.source].link.is_receiving
+        {
+            *since = now;
+            self.answered_at = now;
+        }
+    }
+
+    pub fn on_link_error(&mut self, address: SocketAddr, error: LinkError) {
+        for member in &mut self.members {
+            if member.address.map(canonical) == Some(canonical(address)) {
+                member.error = Some(error);
+            }
+        }
+    }
+
+    /// Reports the first choice as lost while no member answers a poll.
+    pub fn report_lost(&mut self, now: Duration, observer: &mut impl Observer<S>) {
+        let Member { id, address, error, link, .. } = self.members[self.first_choice];
+        let waited = now.saturating_sub(self.answered_at);
+        let is_lost = waited >= LOST_AFTER + link.round_trip * 2 && !self.is_installing();
+        let silence = if address.is_some() { LinkError::Silent } else { LinkError::NoAddress };
+        let lost = is_lost.then(|| LostPeer {
+            peer: id,
+            seconds: u32::try_from(waited.as_secs()).unwrap_or(u32::MAX),
+            link_error: error.unwrap_or(silence),
+        });
+        if std::mem::replace(&mut self.reported_lost, lost) != lost {
+            observer.peers_lost(lost.as_slice());
+        }
+    }
+
+    /// Returns whether the last report was that no member answers.
+    pub fn is_lost(&self) -> bool {
+        self.reported_lost.is_some()
+    }
+
+    // ---- polls ----
+
+    /// Returns whether a member has answered lately, and had no records then that are not in `held`.
+    pub fn is_current(&self, now: Duration, held: &Timestamp) -> bool {
+        let is_settled = self.has_data && self.copy.is_none() && self.spool.is_none();
+        is_settled
+            && self.has_answer
+            && now < self.answered_at + LOST_AFTER
+            && held.covers(&self.target)
+    }
+
+    /// Queues the polls, probes and requests for chunks that are due.
+    pub fn ask(
+        &mut self,
+        now: Duration,
+        machine: &StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+        outbox: &mut Outbox<S>,
+    ) {
+        let source = self.members[self.source].id;
+        if let Some(copy) = &mut self.copy {
+            if let Some((_, request)) = copy.ask(now, &[source]) {
+                self.members[self.source].send(&request, outbox);
+            }
+            if copy.has_failed() {
+                self.turn_to_next(now + PAUSE, journal);
+            }
+        }
+        if self.answer_due_at().is_some_and(|at| now >= at) {
+            self.turn_to_next(now, journal);
+        }
+        let own = ReaderProgress::of(machine.replica());
+        if now >= self.probe_at {
+            self.probe(now, &own, outbox);
+        }
+        // Records would wait in memory for the running checkpoint.
+        if now < self.poll_from || !self.may_poll() || journal.is_behind() {
+            return;
+        }
+        let progress = self.spool.as_ref().map_or(own, |spool| spool.reached.clone());
+        let is_awaited = self.spool.is_none() && !machine.state().waiting.is_empty();
+        let pace = match () {
+            () if !self.has_data && self.copy.is_none() => Pace::Probe,
+            () if is_awaited || !progress.held.covers(&self.target) => Pace::Urgent,
+            () => Pace::Round,
+        };
+        let must_hurry = |(asked, _): &(ReaderPoll, _)| asked.pace == Pace::Round && is_awaited;
+        if self.asked.as_ref().is_none_or(must_hurry) {
+            let poll = ReaderPoll { progress, pace };
+            self.members[self.source].send(&Packet::ReaderPoll(poll.clone()), outbox);
+            self.asked = Some((poll, self.asked.as_ref().map_or(now, |(_, since)| *since)));
+        }
+    }
+
+    /// Returns when to call [`Following::ask`] and [`Following::take_spooled`].
+    pub fn deadline(&self, now: Duration, journal: &Journal<S, impl Storage>) -> Duration {
+        // The host looks for the end of a running checkpoint by itself.
+        let has_room = !journal.is_behind();
+        let deadlines = [
+            self.answer_due_at(),
+            (self.asked.is_none() && self.may_poll() && has_room).then_some(self.poll_from),
+            self.copy.as_ref().and_then(|copy| copy.deadline()),
+            (self.copy.is_none() && self.spool.is_some() && has_room).then_some(now),
+        ];
+        deadlines.into_iter().flatten().fold(self.probe_at, Duration::min)
+    }
+
+    /// Handles the answer of a member. Returns the gossip for the protocol, unless it must wait for a copy.
+    pub fn on_answer(
+        &mut self,
+        (from, envelope): (ReplicaId, Envelope<'_>),
+        answer: ReaderAnswer<S>,
+        machine: &StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+    ) -> Option<Gossip<S>> {
+        let now = envelope.now;
+        let place = self.members.iter().position(|member| member.id == from)?;
+        let is_same_cluster = answer.secret == machine.secret();
+        if !is_same_cluster || answer.timeline >= machine.replica().timeline() {
+            self.timeline_heard_at = now;
+        } else if now < self.timeline_heard_at + TIMELINE_KEPT_FOR {
+            return None;
+        }
+        self.members[place].error = None;
+        let is_answered = |(poll, _): &mut (ReaderPoll, _)| {
+            poll.progress.held == answer.asked
+                && (poll.pace == Pace::Probe) == answer.reply.is_none()
+        };
+        if place != self.source || self.asked.take_if(is_answered).is_none() {
+            if answer.reply.is_none() {
+                self.members[place].probed = Some((answer.member.held, answer.asked));
+            }
+            return None;
+        }
+        self.answered_at = now;
+        self.has_answer = true;
+        self.target = answer.member.held.clone();
+        match (&answer.reply, &mut self.spool) {
+            (Some(ReaderReply::Records(gossip)), Some(spool)) => {
+                spool.reached.discarded = answer.member.discarded.clone();
+                spool.reached.epoch = answer.member.epoch;
+                for record in &gossip.log {
+                    spool.reached.held.set(record.origin, record.key().seq);
+                }
+                if spool
+                    .push(envelope.from, envelope.bytes, journal.storage_mut().scratch())
+                    .is_err()
+                {
+                    self.turn_to_next(now + PAUSE, journal);
+                }
+            }
+            (Some(ReaderReply::TooOld) | None, Some(_)) => self.turn_to_next(now, journal),
+            (None, None) => self.begin_copy(now, answer.member, "it has no data"),
+            (Some(_), None) => return self.judge(now, answer, machine, journal),
+        }
+        None
+    }
+
+    /// Pauses if the records of an answer have not entered the log, because the next answer would be equal.
+    pub fn on_handled(&mut self, now: Duration, has_advanced: bool) {
+        if std::mem::take(&mut self.expects_progress) && !has_advanced {
+            self.poll_from = now + PAUSE;
+        }
+    }
+
+    /// Returns the gossip in an answer if it continues the history of this reader.
+    pub fn judge(
+        &mut self,
+        now: Duration,
+        answer: ReaderAnswer<S>,
+        machine: &StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+    ) -> Option<Gossip<S>> {
+        let ReaderAnswer { secret, timeline, member, digests, reply, .. } = answer;
+        let reason = match reply? {
+            _ if secret != machine.secret() => "the cluster was created again",
+            _ if timeline > machine.replica().timeline() => "the cluster was restored",
+            _ if timeline < machine.replica().timeline() => "a restore was undone",
+            ReaderReply::Records(gossip)
+                if machine.digests().differences(digests, &gossip.log).is_empty() =>
+            {
+                self.changes_since_too_old = None;
+                self.expects_progress = !gossip.log.is_empty() && self.spool.is_none();
+                return Some(gossip);
+            }
+            ReaderReply::Records(_) => "it has other updates under the same numbers",
+            ReaderReply::TooOld
+                if *self.changes_since_too_old.get_or_insert(0) < self.members.len() =>
+            {
+                self.turn_to_next(now, journal);
+                return None;
+            }
+            ReaderReply::TooOld => "no member has the updates that it lacks",
+        };
+        // An answer from the spool is too old to be the beginning of another one.
+        if self.spool.is_some() {
+            self.turn_to(self.source, now, journal);
+        } else {
+            self.begin_copy(now, member, reason);
+        }
+        None
+    }
+
+    fn may_poll(&self) -> bool {
+        self.copy.is_none() || self.spool.is_some()
+    }
+
+    fn answer_due_at(&self) -> Option<Duration> {
+        let (poll, since) = self.asked.as_ref()?;
+        let held_for = if poll.pace == Pace::Probe { Duration::ZERO } else { READER_POLL_HELD_FOR };
+        Some(*since + held_for + SOURCE_TIMEOUT + self.members[self.source].link.round_trip * 2)
+    }
+
+    // ---- the source ----
+
+    /// Changes to a member whose records of the last probe have still not arrived, because the source is cut
+    /// off from it. Otherwise returns to the first choice if that is up to date. Then probes again.
+    fn probe(&mut self, now: Duration, own: &ReaderProgress, outbox: &mut Outbox<S>) {
+        self.probe_at = now + PROBE_MEMBERS_INTERVAL;
+        let probed: Vec<_> = self.members.iter_mut().map(|member| member.probed.take()).collect();
+        let is_ahead = |probed: &Option<(Timestamp, _)>| {
+            probed.as_ref().is_some_and(|(theirs, _)| !own.held.covers(theirs))
+        };
+        let is_back =
+            probed[self.first_choice].as_ref().is_some_and(|(theirs, ours)| theirs.covers(ours));
+        let better = probed.iter().position(is_ahead).or(is_back.then_some(self.first_choice));
+        let is_settled =
+            self.copy.is_none() && self.spool.is_none() && own.held.covers(&self.target);
+        if let Some(better) = better.filter(|_| is_settled) {
+            self.source = better;
+            self.asked = None;
+        }
+        let probe = Packet::ReaderPoll(ReaderPoll { progress: own.clone(), pace: Pace::Probe });
+        for (_, member) in
+            self.members.iter().enumerate().filter(|(place, _)| *place != self.source)
+        {
+            member.send(&probe, outbox);
+        }
+    }
+
+    fn turn_to_next(&mut self, from: Duration, journal: &mut Journal<S, impl Storage>) {
+        self.changes_since_too_old = self.changes_since_too_old.map(|changes| changes + 1);
+        self.turn_to((self.source + 1) % self.members.len(), from, journal);
+    }
+
+    /// Polls this member from the given time on. A copy that is complete is still installed.
+    fn turn_to(&mut self, source: usize, from: Duration, journal: &mut Journal<S, impl Storage>) {
+        self.source = source;
+        self.asked = None;
+        self.poll_from = from;
+        self.copy.take_if(|copy| copy.installing.is_none());
+        self.end_spool(journal);
+    }
+
+    // ---- copies ----
+
+    /// Returns whether the state will be replaced, so that no change of it may enter the journal.
+    pub fn is_copying(&self) -> bool {
+        self.copy.is_some()
+    }
+
+    /// Returns whether the running checkpoint is that of a copy.
+    pub fn is_installing(&self) -> bool {
+        self.copy.as_ref().is_some_and(|copy| copy.installing.is_some())
+    }
+
+    /// The source makes the copy after it had this progress, so the copy has at least these records.
+    fn begin_copy(&mut self, now: Duration, source: ReaderProgress, reason: &str) {
+        info!("reader: takes a copy of {:?}, because {reason}", self.members[self.source].id);
+        self.next_copy += 1;
+        self.copy = Some(Box::new(Copying::new(now, self.next_copy)));
+        self.spool = Some(Spool::new(source));
+    }
+
+    /// Handles a chunk, and begins the checkpoint of a complete copy.
+    pub fn on_chunk(
+        &mut self,
+        (from, now): (ReplicaId, Duration),
+        chunk: &Chunk,
+        machine: &mut StateMachine<S>,
+        (journal, outbox): (&mut Journal<S, impl Storage>, &mut Outbox<S>),
+        observer: &mut impl Observer<S>,
+    ) -> Result<CopyProgress, HostError> {
+        let Some(copy) = &mut self.copy else { return Ok(CopyProgress::Pending) };
+        let source = &self.members[self.source];
+        let end = Packet::SnapshotRequest(copy.end());
+        let Some(result) = copy.on_chunk(now, (from, &[source.id]), chunk, journal)? else {
+            return Ok(CopyProgress::Pending);
+        };
+        source.send(&end, outbox);
+        let mut replica = match result {
+            Ok(replica) => replica,
+            Err(why) => return Ok(CopyProgress::Unreadable(from, why)),
+        };
+        machine.node().adopt_copy(&mut replica);
+        copy.begin_install((from, now), replica, machine, journal, observer)
+    }
+
+    /// Continues with the copy as soon as it is durable.
+    pub fn finish_copy(
+        &mut self,
+        now: Duration,
+        machine: &mut StateMachine<S>,
+        journal: &mut Journal<S, impl Storage>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<CopyProgress, HostError> {
+        let Some(copy) = &mut self.copy else { return Ok(CopyProgress::Pending) };
+        let progress =
+            copy.finish(now, self.members[self.source].id, machine, journal, observer)?;
+        if matches!(progress, CopyProgress::Installed(_)) {
+            info!("reader: has its copy, with timestamp {:?}", machine.replica().replica_ts());
+            self.copy = None;
+            self.has_data = true;
+            self.changes_since_too_old = None;
+            self.answered_at = now;
+        }
+        Ok(progress)
+    }
+
+    /// Returns the next answer that has waited for the copy, with its sender.
+    pub fn take_spooled(
+        &mut self,
+        journal: &mut Journal<S, impl Storage>,
+    ) -> Option<(Address, Vec<u8>)> {
+        let spool = self.spool.as_mut().filter(|_| self.copy.is_none() && !journal.is_behind())?;
+        let next = spool.pop(journal.storage_mut().scratch());
+        if next.is_none() {
+            self.end_spool(journal);
+        }
+        next
+    }
+
+    fn end_spool(&mut self, journal: &mut Journal<S, impl Storage>) {
+        if let Some(spool) = self.spool.take() {
+            spool.remove(journal.storage_mut().scratch());
+        }
+    }
+}
+
+impl Member {
+    fn new(MemberName { id, generation }: MemberName) -> Self {
+        Self { id, generation, address: None, link: Link::default(), error: None, probed: None }
+    }
+
+    fn name(&self) -> MemberName {
+        MemberName { id: self.id, generation: self.generation }
+    }
+
+    fn send<S: Service>(&self, packet: &Packet<S>, outbox: &mut Outbox<S>) {
+        if let Some(address) = self.address {
+            outbox.queue_addressed(address.into(), packet);
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! Asks for the place of a member, as soon as this reader has the data. `following.rs` keeps it up to date.
+//!
+//! The reader first has the lost member removed that it replaces, if there is one. It then lets the members
+//! send a probe to its address, and asks for the join only when a majority has reached it. Each step follows
+//! from the newest group record, so a reader that restarts continues by itself.
+
+use super::Following;
+use crate::{
+    host::{HostError, outbox::Outbox, state_machine::StateMachine},
+    wire::{GroupReply, GroupRequest, NameProbe, Packet},
+};
+use chinwag_proto::{
+    Gossip, Group, GroupAction, GroupCommand, MemberName, Objection, ReplicaId, Service,
+};
+use std::{collections::BTreeSet, time::Duration};
+use tracing::{info, warn};
+
+/// How often a request is repeated.
+const ASK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a majority may take to reach the address, while the reader itself hears the members.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a majority may take to reach a host name. Name servers can remember for half a minute that a new
+/// name did not exist, as in Kubernetes.
+const NAME_PROBE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a reader waits for the entry of a lost member, before it takes another one.
+const CLOSING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the member to replace may still answer.
+const NOT_LOST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How often a warning about the same obstacle is repeated.
+const WARN_INTERVAL: Duration = Duration::from_secs(30);
+
+/// A reader that wants to become a member.
+#[derive(Clone, Debug)]
+pub struct Applicant {
+    /// The address at which members and clients will reach it: `host:port`.
+    pub address: String,
+    /// The random number of its data directory.
+    pub directory: u32,
+    /// The name or the address of a lost member, which is removed first.
+    pub replacing: Option<String>,
+}
+
+/// The progress of a join.
+#[derive(Debug)]
+pub(in crate::host) struct Joining {
+    applicant: Applicant,
+    ask_at: Duration,
+    /// The members that have reached the address, and the time of the first probe.
+    reached_by: BTreeSet<ReplicaId>,
+    probed_at: Option<Duration>,
+    has_warned_of_name: bool,
+    /// When the reader began to wait for the closing of an entry.
+    open_since: Option<Duration>,
+    /// When a member has said first and last that the member to replace answers.
+    not_lost: Option<(Duration, Duration)>,
+    warned: Option<(Objection, Duration)>,
+    /// The member that this reader becomes when its journal is durable.
+    joined: Option<MemberName>,
+}
+
+impl Joining {
+    pub fn new(applicant: Applicant, now: Duration) -> Self {
+        Self {
+            applicant,
+            ask_at: now,
+            reached_by: BTreeSet::new(),
+            probed_at: None,
+            has_warned_of_name: false,
+            open_since: None,
+            not_lost: None,
+            warned: None,
+            joined: None,
+        }
+    }
+
+    pub fn joined(&self) -> Option<MemberName> {
+        self.joined
+    }
+
+    pub fn deadline(&self) -> Duration {
+        self.ask_at
+    }
+
+    /// Notes that the protocol has handled the reply of a member.
+    pub fn on_reply<S: Service>(&mut self, reply: &Gossip<S>, machine: &StateMachine<S>) {
+        let replica = machine.replica();
+        self.joined =
+            self.joined.or(machine.node().joins_as(replica, reply, self.applicant.directory));
+    }
+
+    /// Queues the requests that are due. Errors: the join cannot succeed.
+    pub fn ask<S: Service>(
+        &mut self,
+        now: Duration,
+        machine: &StateMachine<S>,
+        following: &Following<S>,
+        outbox: &mut Outbox<S>,
+    ) -> Result<(), HostError> {
+        if now < self.ask_at {
+            return Ok(());
+        }
+        self.ask_at = now + ASK_INTERVAL;
+        if !following.is_current(now, machine.replica().replica_ts()) {
+            self.probed_at = None;
+            return Ok(());
+        }
+        let group = machine.node().group(machine.replica());
+        let Applicant { address, directory, .. } = self.applicant.clone();
+        if group.owner_of(directory).is_some() {
+            return Ok(());
+        }
+        let mut submit = |action| {
+            let request = GroupRequest::Submit(GroupCommand { changes: group.changes, action });
+            following.send_to_source(&Packet::GroupRequest(request), outbox);
+        };
+        if let Some(lost) = self.replaced_member(&group)? {
+            // Otherwise a later restart of a healthy member would remove it.
+            if self.not_lost.is_some_and(|(first, last)| last >= first + NOT_LOST_TIMEOUT) {
+                return Err(HostError::NotLost(lost));
+            }
+            submit(GroupAction::RemoveLost { id: lost.id });
+        } else if let Some((name, _)) =
+            group.members().find(|(_, member)| member.address == address)
+        {
+            return Err(HostError::AddressInUse { address, member: name });
+        } else if group.membership().lost != 0
+            && now < *self.open_since.get_or_insert(now) + CLOSING_TIMEOUT
+        {
+            // Otherwise each timestamp would get a further entry.
+        } else if self.is_reached(&group) {
+            submit(GroupAction::Join { address, directory });
+        } else {
+            let probe = self.next_probe(now, &group)?;
+            following.send_to_all(&Packet::GroupRequest(probe), outbox);
+        }
+        Ok(())
+    }
+
+    /// Handles the reply of a member to a request.
+    pub fn on_group_reply(&mut self, now: Duration, from: ReplicaId, reply: GroupReply) {
+        let objection = match reply {
+            GroupReply::Reached { directory } => {
+                if directory == self.applicant.directory && self.reached_by.insert(from) {
+                    info!("new replica: {from:?} reaches {}", self.applicant.address);
+                }
+                return;
+            }
+            // The next group record shows what to do.
+            GroupReply::Submitted | GroupReply::Refused(Objection::Changed) => return,
+            GroupReply::Repair(_) => return,
+            GroupReply::Refused(objection) => objection,
+        };
+        if objection == Objection::NotLost {
+            self.not_lost = Some((self.not_lost.map_or(now, |(first, _)| first), now));
+        }
+        if self.warned.is_none_or(|(last, at)| last != objection || now >= at + WARN_INTERVAL) {
+            self.warned = Some((objection, now));
+            warn!("new replica: waits, because {objection}");
+        }
+    }
+
+    /// Returns the request for a further probe. Errors: the members have had enough time.
+    fn next_probe(&mut self, now: Duration, group: &Group) -> Result<GroupRequest, HostError> {
+        let Applicant { address, directory, .. } = self.applicant.clone();
+        let waited = now.saturating_sub(*self.probed_at.get_or_insert(now));
+        let members = group.members().map(|(name, _)| name);
+        let silent: Vec<_> = members.filter(|name| !self.reached_by.contains(&name.id)).collect();
+        match address.parse() {
+            Ok(at) if waited < PROBE_TIMEOUT => Ok(GroupRequest::Probe { at, directory }),
+            // Each member looks a name up itself, because it can have another meaning there, or none.
+            Err(_) if waited < NAME_PROBE_TIMEOUT => {
+                if waited >= PROBE_TIMEOUT && !self.has_warned_of_name {
+                    self.has_warned_of_name = true;
+                    warn!(
+                        "new replica: waits, because the members {silent:?} do not reach {address}. Check \
+                         the port, and that they can resolve this name"
+                    );
+                }
+                Ok(GroupRequest::ProbeName(NameProbe { name: address, directory }))
+            }
+            Ok(_) | Err(_) => Err(HostError::Unreached { address, by: silent }),
+        }
+    }
+
+    fn is_reached(&self, group: &Group) -> bool {
+        let reached = group.members().filter(|(name, _)| self.reached_by.contains(&name.id));
+        2 * reached.count() > group.members().count()
+    }
+
+    /// Returns the member to remove first. Errors: the cluster never had such a member.
+    fn replaced_member(&self, group: &Group) -> Result<Option<MemberName>, HostError> {
+        let Some(text) = &self.applicant.replacing else { return Ok(None) };
+        let is_known = match text.parse() {
+            Ok(name) => group.has_had(name),
+            // A container names its own address at each start.
+            Err(_) => {
+                *text == self.applicant.address
+                    || group.entries.iter().any(|last| last.address == *text)
+            }
+        };
+        if !is_known {
+            return Err(HostError::NoSuchMember(text.clone()));
+        }
+        Ok(group.find(text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use chinwag_proto::Membership;
+
+    #[test]
+    fn name_is_probed_longer_than_an_address() {
+        let group = Group::founding(Membership::of(1), &["rm0:7400".into()]);
+
+        let seconds = ["10.0.0.1:7400", "new:7400"].map(|address| {
+            let applicant = Applicant { address: address.into(), directory: 1, replacing: None };
+            let mut joining = Joining::new(applicant, Duration::ZERO);
+            (0..100).find(|now| joining.next_probe(Duration::from_secs(*now), &group).is_err())
+        });
+
+        assert_eq!(seconds, [Some(10), Some(60)]);
+    }
+}

@@ -1,0 +1,307 @@
+//! Decides when a replica trims its log, and when a period ends, so that nothing grows with age.
+//! The protocol decides whether such a step is safe: see `protocol/replica_manager/absences.rs` and
+//! `protocol/replica/deduplication.rs`.
+//!
+//! Both need a group record, and so a majority. A small or healthy cluster never asks for one.
+
+use super::state_machine::StateMachine;
+use crate::{config::ReplicaConfig, wire::TransferId};
+use chinwag_proto::{GroupAction, GroupCommand, Period, ReplicaId, Service, Timestamp};
+use std::{collections::BTreeMap, num::NonZeroU64, time::Duration};
+
+/// The size of the operations that a replica keeps for an absent member, in bytes.
+pub const BACKLOG_BYTES_MAX: usize = 1 << 30;
+
+/// A member that answers but lags gets this multiple of the backlog of an absent one.
+const SLOW_FACTOR: u64 = 4;
+
+/// A newer cut must let this part of the log go, or the vote is not worth it.
+const WORTH_A_CUT_ONE_IN: u64 = 4;
+
+/// After a step of trimming, a replica serves its clients for this multiple of the time that the step took.
+const TRIM_REST_FACTOR: u32 = 3;
+
+/// From this length of the log on, a replica discards records in at most half of its time. Otherwise the
+/// return of a member would keep the others from their clients until their logs are empty.
+const PACED_FROM_RECORDS: usize = 32_768;
+
+/// How long a member waits for a renewal before it asks again.
+const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// After the last request for a chunk, the source keeps the records that follow the copy for this time and
+/// twice the time of the transfer. The receiver installs the copy meanwhile.
+const KEPT_AFTER_COPY_FOR: Duration = Duration::from_secs(30);
+
+/// How much a replica remembers for absent members and for repeated updates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Retention {
+    /// The length of the log from which the replica removes records that only absent members lack.
+    pub backlog_records_max: u64,
+    /// The shortest duration of a period. An update can be repeated for so long at least.
+    pub retry_window: Duration,
+    /// A period ends only after the deduplication table has this number of updates from the
+    /// newest window.
+    pub period_updates_min: u64,
+}
+
+impl Retention {
+    /// Returns the settings in a configuration, or their defaults.
+    pub fn of(replica: &ReplicaConfig) -> Self {
+        let or = |setting: Option<NonZeroU64>, default| setting.map_or(default, NonZeroU64::get);
+        Self {
+            backlog_records_max: or(replica.backlog_records_max, 500_000),
+            retry_window: Duration::from_secs(or(replica.retry_window_s, 60)),
+            period_updates_min: or(replica.period_updates_min, 100_000),
+        }
+    }
+}
+
+/// The progress of trimming and of renewals at one replica.
+#[derive(Debug)]
+pub(super) struct Upkeep {
+    retention: Option<Retention>,
+    /// The newest period, and when this process has learnt of it.
+    period: (Period, Duration),
+    /// The records to trim, until they have left the log.
+    target: Option<Timestamp>,
+    /// When the last step of trimming or of paced discarding began, and the factor for the rest after it. A
+    /// host reads no clock, so its next call tells the duration.
+    work: Option<(Duration, u32)>,
+    rests_until: Duration,
+    /// The epoch and the time of the last request for a renewal.
+    asked: Option<(u64, Duration)>,
+    /// The latest copy that each member has got from this replica.
+    copies: BTreeMap<ReplicaId, SentCopy>,
+}
+
+#[derive(Debug)]
+struct SentCopy {
+    id: TransferId,
+    /// The copy has these records. Its receiver needs all later ones from the log.
+    held: Timestamp,
+    began_at: Duration,
+    asked_at: Duration,
+}
+
+/// The facts about a replica that other parts of the host know.
+pub(super) struct Surroundings<F> {
+    /// The length of the log at which updates are refused now.
+    pub log_room: u64,
+    /// Tells whether a peer answers.
+    pub is_present: F,
+}
+
+impl Upkeep {
+    pub fn new(retention: Option<Retention>, period: Period, now: Duration) -> Self {
+        Self {
+            retention,
+            period: (period, now),
+            target: None,
+            work: None,
+            rests_until: now,
+            asked: None,
+            copies: BTreeMap::new(),
+        }
+    }
+
+    /// Notes that a member has asked for a chunk. `held` are the records of this replica.
+    pub fn on_copy_request(
+        &mut self,
+        now: Duration,
+        member: ReplicaId,
+        id: TransferId,
+        held: &Timestamp,
+    ) {
+        match self.copies.get_mut(&member) {
+            Some(copy) if copy.id == id => copy.asked_at = now,
+            _ => {
+                let copy = SentCopy { id, held: held.clone(), began_at: now, asked_at: now };
+                self.copies.insert(member, copy);
+            }
+        }
+    }
+
+    /// Begins the rest after the last step, whose end is now.
+    pub fn on_time(&mut self, now: Duration) {
+        if let Some((began_at, factor)) = self.work.take() {
+            self.rests_until = now + now.saturating_sub(began_at) * factor;
+        }
+    }
+
+    /// Returns whether the next step may discard records.
+    pub fn may_discard<S: Service>(&mut self, now: Duration, machine: &StateMachine<S>) -> bool {
+        if machine.replica().log_len() < PACED_FROM_RECORDS
+            || !machine.node().has_records_to_discard(machine.state())
+        {
+            return true;
+        }
+        let is_rested = now >= self.rests_until;
+        if is_rested {
+            self.work.get_or_insert((now, 1));
+        }
+        is_rested
+    }
+
+    /// Returns when to call [`Upkeep::next_trim`], while the replica trims its log.
+    pub fn deadline(&self) -> Option<Duration> {
+        self.target.as_ref().map(|_| self.rests_until)
+    }
+
+    /// Stops trimming until the next call of [`Upkeep::next_trim`], because no step is possible now.
+    pub fn pause(&mut self) {
+        self.target = None;
+    }
+
+    /// Returns the records to trim in the next step.
+    pub fn next_trim<S: Service>(
+        &mut self,
+        now: Duration,
+        machine: &StateMachine<S>,
+        around: &Surroundings<impl Fn(ReplicaId) -> bool>,
+    ) -> Option<Timestamp> {
+        let replica = machine.replica();
+        let target = self.target.take().or_else(|| self.needless(now, machine, around))?;
+        let target = machine.node().trimmable(replica, &target);
+        self.target = (!replica.discarded().covers(&target)).then_some(target);
+        let due = self.target.clone().filter(|_| now >= self.rests_until)?;
+        self.work = Some((now, TRIM_REST_FACTOR));
+        Some(due)
+    }
+
+    /// Returns the command with which this member asks for a renewal now.
+    pub fn next_renewal<S: Service>(
+        &mut self,
+        now: Duration,
+        machine: &StateMachine<S>,
+        around: &Surroundings<impl Fn(ReplicaId) -> bool>,
+    ) -> Option<GroupCommand> {
+        let retention = self.retention?;
+        let node = machine.node();
+        let replica = machine.replica();
+        let epoch = replica.epoch();
+        if self.period.0 != replica.period() {
+            self.period = (replica.period(), now);
+        }
+        let has_asked =
+            self.asked.is_some_and(|(of, at)| of == epoch && now < at + ASK_AGAIN_AFTER);
+        if has_asked || node.is_reader() || node.is_removed(replica) {
+            return None;
+        }
+        let ends_period = now >= self.period.1.saturating_add(retention.retry_window)
+            && replica.recently_executed_count() as u64 >= retention.period_updates_min;
+        let needs_cut = self.target.is_none()
+            && self.needless(now, machine, around).is_some_and(|needless| {
+                let all = replica.count_beyond(replica.discarded());
+                all.saturating_sub(replica.count_beyond(&needless)) * WORTH_A_CUT_ONE_IN > all
+            });
+        if !ends_period && !needs_cut {
+            return None;
+        }
+        self.asked = Some((epoch, now));
+        let group = node.group(replica);
+        let action = GroupAction::Renew { epoch, ends_period };
+        let risk = group.risk(&action, 1, |id| id == node.id || (around.is_present)(id));
+        risk.is_none().then_some(GroupCommand { changes: group.changes, action })
+    }
+
+    /// Returns the records that no present member needs from this replica, if its log is too long.
+    fn needless<S: Service>(
+        &mut self,
+        now: Duration,
+        machine: &StateMachine<S>,
+        around: &Surroundings<impl Fn(ReplicaId) -> bool>,
+    ) -> Option<Timestamp> {
+        let backlog_max = self.retention?.backlog_records_max;
+        let node = machine.node();
+        let replica = machine.replica();
+        let records = replica.log_len() as u64;
+        let bytes = replica.log_bytes() as u64;
+        let exceeds = |factor: u64| {
+            records >= backlog_max.saturating_mul(factor)
+                || bytes >= BACKLOG_BYTES_MAX as u64 * factor
+        };
+        if !exceeds(1) && records < around.log_room / 2 {
+            return None;
+        }
+        let mut needless = replica.replica_ts().clone();
+        if !exceeds(SLOW_FACTOR) && !node.is_reader() {
+            let peers = node.membership.members().filter(|peer| *peer != node.id);
+            let is_nearly_full = records >= around.log_room - around.log_room / 4;
+            for peer in peers.filter(|peer| (around.is_present)(*peer)) {
+                let known = &machine.state().known_by_peer[peer.index()];
+                // A member that needs a copy anyway must not stop the others, for example by its full disk.
+                if known.covers(replica.discarded()) || !is_nearly_full {
+                    needless.meet(known);
+                }
+            }
+        }
+        self.copies.retain(|_, copy| {
+            now < copy.asked_at + KEPT_AFTER_COPY_FOR + (copy.asked_at - copy.began_at) * 2
+        });
+        for copy in self.copies.values() {
+            needless.meet(&copy.held);
+        }
+        Some(needless)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::fixtures::{MEMBERS, MS, PEER, Parts, SECOND, config, update};
+    use chinwag_services::Counter;
+
+    const ME: ReplicaId = ReplicaId(0);
+    const RETENTION: Retention = Retention {
+        backlog_records_max: 2,
+        retry_window: Duration::from_secs(60),
+        period_updates_min: 2,
+    };
+
+    /// Returns a replica with this number of records, all of which its peer lacks.
+    fn with_records(count: u64) -> (Upkeep, StateMachine<Counter>) {
+        let mut parts = Parts::new(&config());
+        for client in 1..=count {
+            parts.record(update(client, 0));
+        }
+        (Upkeep::new(Some(RETENTION), 0, Duration::ZERO), parts.machine)
+    }
+
+    fn among(present: &[ReplicaId]) -> Surroundings<impl Fn(ReplicaId) -> bool> {
+        Surroundings { log_room: u64::MAX, is_present: move |peer| present.contains(&peer) }
+    }
+
+    #[test]
+    fn records_after_a_copy_stay_for_its_receiver() {
+        let (mut upkeep, machine) = with_records(3);
+
+        for (now, held) in [(Duration::ZERO, 1), (SECOND, 2)] {
+            upkeep.on_copy_request(now, PEER, [1; _], &MEMBERS.zero().with(ME, held));
+        }
+
+        let end = KEPT_AFTER_COPY_FOR + 3 * SECOND;
+        let needless = |now| upkeep.needless(now, &machine, &among(&[])).unwrap().get(ME);
+        assert_eq!([end - MS, end].map(needless), [1, 3]);
+    }
+
+    #[test]
+    fn lagging_member_gets_a_longer_backlog() {
+        let limit = RETENTION.backlog_records_max * SLOW_FACTOR;
+
+        let needless = [limit - 1, limit].map(with_records).map(|(mut upkeep, machine)| {
+            upkeep.needless(MS, &machine, &among(&[PEER])).unwrap().get(ME)
+        });
+
+        assert_eq!(needless, [0, limit]);
+    }
+
+    #[test]
+    fn period_lasts_for_the_retry_window() {
+        let (mut upkeep, machine) = with_records(RETENTION.period_updates_min);
+
+        let actions = [RETENTION.retry_window - MS, RETENTION.retry_window]
+            .map(|now| Some(upkeep.next_renewal(now, &machine, &among(&[PEER]))?.action));
+
+        assert_eq!(actions, [None, Some(GroupAction::Renew { epoch: 0, ends_period: true })]);
+    }
+}

@@ -1,0 +1,279 @@
+//! Owns the state of the protocol, and runs its handlers. `journal.rs` makes their changes durable.
+//!
+//! If the service panics while it changes the value, the effects of that step are dropped, and the replica is
+//! recovered from its storage. To the protocol, this is a crash and a lost message. The handlers themselves
+//! deal with panics in the methods that only read the value.
+
+use super::{HostError, Observer, Step, StepInput, journal::Journal};
+use crate::storage::{
+    Saved, Storage,
+    recovery::{catch_interruption, replay},
+};
+use chinwag_proto::{
+    ClusterSecret, Digests, Effects, Event, Feed, GossipWindow, Input, Interruption, ManagerState,
+    Membership, Message, Replica, ReplicaId, ReplicaManager, RequestId, Sender, Service, Timer,
+};
+use std::mem;
+
+/// The replica of the protocol: its constants and its variables.
+#[derive(Debug)]
+pub(super) struct StateMachine<S: Service> {
+    /// Its `membership` follows the newest group record, for the other parts of the host.
+    node: ReplicaManager,
+    founders: Membership,
+    /// The configured number of records that one step discards.
+    discard_records: u64,
+    state: ManagerState<S>,
+    replacements: u64,
+}
+
+/// A step that a panic of the service has ended. The state is invalid until [`StateMachine::roll_back`].
+pub(super) struct InterruptedStep {
+    interruption: Interruption,
+    /// The input of the step, if it was the update of a client.
+    update: Option<RequestId>,
+}
+
+/// The consequences of a rollback.
+pub(super) struct Rollback {
+    /// The update that caused the panic, if nobody knows of it, so that it can still be refused.
+    pub failed_update: Option<RequestId>,
+    /// The timers to start, if the replica has lost its volatile state as in a crash.
+    pub restart_timers: Option<Vec<Timer>>,
+}
+
+impl<S: Service> StateMachine<S> {
+    /// Replays the saved data. Also returns the updates in the journal, and the timers to start.
+    pub fn recover(
+        mut node: ReplicaManager,
+        saved: Saved,
+        observer: &mut impl Observer<S>,
+    ) -> Result<(Self, Feed<S>, Vec<Timer>), HostError> {
+        let (replica, feed) = replay(&node, &saved, &[], Vec::new())?;
+        let founders = node.membership;
+        node.membership = node.members(&replica);
+        observer.started(node.membership);
+        for failure in replica.failures() {
+            observer.event(&Event::Panicked(failure.panic.clone()));
+        }
+        let mut fx = Effects::default();
+        let state = node.start(replica, &mut fx);
+        Ok((
+            Self {
+                discard_records: node.limits.discard_records,
+                node,
+                founders,
+                state,
+                replacements: 0,
+            },
+            feed,
+            fx.start_timers,
+        ))
+    }
+
+    pub fn node(&self) -> &ReplicaManager {
+        &self.node
+    }
+
+    pub fn state(&self) -> &ManagerState<S> {
+        &self.state
+    }
+
+    pub fn replica(&self) -> &Replica<S> {
+        &self.state.replica
+    }
+
+    /// Returns the replica for checkpoints, which move the rows of its tables but change none.
+    pub fn replica_mut(&mut self) -> &mut Replica<S> {
+        &mut self.state.replica
+    }
+
+    /// Returns how often the replica has been replaced, so that its value has changed without a step.
+    pub fn replacements(&self) -> u64 {
+        self.replacements
+    }
+
+    pub fn digests(&self) -> Digests<'_, S> {
+        Digests::of(&self.state.replica)
+    }
+
+    /// Returns the secret of the cluster, if the replica has stored it.
+    pub fn secret(&self) -> Option<ClusterSecret> {
+        self.state.replica.lineage.secret
+    }
+
+    /// Limits the gossip of the following steps, or removes these limits.
+    pub fn set_window(&mut self, window: Option<GossipWindow>) {
+        self.node.window = window;
+    }
+
+    /// Lets these members lead in the place of this one. With none, it can lead again.
+    pub fn set_deputies(&mut self, deputies: &[ReplicaId]) {
+        deputies.clone_into(&mut self.node.deputies);
+    }
+
+    /// Lets the following steps discard records, or postpones that.
+    pub fn allow_discarding(&mut self, is_allowed: bool) {
+        self.node.limits.discard_records = if is_allowed { self.discard_records } else { 0 };
+    }
+
+    /// Runs one handler, and passes its events to the observer. Errors: a peer has shown that this replica
+    /// has lost data, or code outside the service has panicked.
+    pub fn step(
+        &mut self,
+        input: Input<S>,
+        fx: &mut Effects<S>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<Option<InterruptedStep>, HostError> {
+        let is_from_peer = matches!(input, Input::Message(Sender::Replica(_), _));
+        let (query, update) = match &input {
+            Input::Message(_, Message::Query { id, .. }) => (Some(*id), None),
+            Input::Message(_, Message::Update(update)) => (None, Some(update.id)),
+            _ => (None, None),
+        };
+        let traced = observer.wants_steps().then(|| input.clone());
+        if let Err(interruption) =
+            catch_interruption(|| self.node.handle(&mut self.state, input, fx))?
+        {
+            observer.event(&Event::Panicked(interruption.panic.clone()));
+            return Ok(Some(InterruptedStep { interruption, update }));
+        }
+        self.node.membership = self.node.members(&self.state.replica);
+        Digests::add(&mut self.state.replica, &fx.journal);
+        if let Some(input) = &traced {
+            self.trace(StepInput::Handled(input), fx, observer);
+        }
+        if let Some(id) = query.filter(|id| self.state.waiting.contains_key(id)) {
+            observer.query_blocked(id);
+        }
+        for event in fx.events.drain(..) {
+            observer.event(&event);
+            // Only a peer's report of lost data counts. A client can be wrong, and must not be able to stop a
+            // replica.
+            if is_from_peer && let Event::StateLost { known, remembered } = event {
+                return Err(HostError::StateLost { origin: self.node.id, known, remembered });
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reports a step with these effects, which has led to the current state.
+    pub fn trace(&self, input: StepInput<'_, S>, fx: &Effects<S>, observer: &mut impl Observer<S>) {
+        observer.stepped(&Step {
+            input,
+            journal: &fx.journal,
+            sends: &fx.sends,
+            state: &self.state,
+        });
+    }
+
+    /// Drops blocked requests, as if they had been lost.
+    pub fn give_up(&mut self, requests: &[RequestId], observer: &mut impl Observer<S>) {
+        for id in requests {
+            self.state.give_up(*id);
+        }
+        self.trace(StepInput::GaveUp(requests), &Effects::default(), observer);
+    }
+
+    /// Drops the kept command to change the members, as if it had been lost.
+    pub fn drop_command(&mut self) {
+        self.state.sequencer.command = None;
+    }
+
+    /// Forgets the digests of discarded records.
+    pub fn discard_digests(&mut self) {
+        Digests::discard(&mut self.state.replica);
+    }
+
+    /// Replaces the replica by the stored one, with the changes that wait for the next commit.
+    pub fn roll_back(
+        &mut self,
+        step: InterruptedStep,
+        journal: &mut Journal<S, impl Storage>,
+    ) -> Result<Rollback, HostError> {
+        // A record that the step itself has made is known to nobody, so its update can still be refused.
+        // The handler of a known update applies nothing.
+        let new = step.interruption.record.filter(|(_, id)| Some(*id) == step.update);
+        let mut failures = self.state.replica.failures().to_vec();
+        if new.is_none() {
+            failures.push(step.interruption);
+        }
+        // The damaged value is dropped first, so that both need not fit into memory.
+        let empty = Replica::empty(self.node.membership.replicas.into());
+        drop(mem::replace(&mut self.state.replica, empty));
+        let saved = journal.reload()?;
+        let (replica, _) = replay(&self.node, &saved, journal.queued(), failures)?;
+
+        let failed_update = new.map(|(_, id)| id);
+        // A causal update is applied before its handler changes any other variable. Keeping them spares the
+        // other clients a new vote and lost queries.
+        if new.is_some_and(|(key, _)| key.origin != ReplicaId::SEQUENCER) {
+            // The value is the same as before the step, so this is no replacement.
+            self.state.replica = replica;
+            return Ok(Rollback { failed_update, restart_timers: None });
+        }
+        Ok(Rollback { failed_update, restart_timers: Some(self.restart(replica)) })
+    }
+
+    /// Makes another replica durable, and then continues with it. Returns the timers to start, or `None` if
+    /// the disk is full and nothing has changed.
+    pub fn install(
+        &mut self,
+        mut replica: Replica<S>,
+        journal: &mut Journal<S, impl Storage>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<Option<Vec<Timer>>, HostError> {
+        journal.finish_checkpoint(&mut self.state.replica, true, observer)?;
+        if !journal.try_checkpoint(&mut replica, observer)? {
+            return Ok(None);
+        }
+        Ok(Some(self.restart(replica)))
+    }
+
+    /// Makes the secret of the cluster durable. Returns false if the disk is full and nothing has changed.
+    pub fn store_secret(
+        &mut self,
+        secret: ClusterSecret,
+        journal: &mut Journal<S, impl Storage>,
+        observer: &mut impl Observer<S>,
+    ) -> Result<bool, HostError> {
+        self.state.replica.lineage.secret = Some(secret);
+        let is_stored = journal.try_checkpoint(&mut self.state.replica, observer)?;
+        if !is_stored {
+            self.state.replica.lineage.secret = None;
+        }
+        Ok(is_stored)
+    }
+
+    /// Continues with a replica that is durable. Returns the timers to start.
+    pub fn restart(&mut self, replica: Replica<S>) -> Vec<Timer> {
+        let mut fx = Effects::default();
+        self.node.membership = replica.group().map_or(self.founders, |group| group.membership());
+        self.state = self.node.start(replica, &mut fx);
+        self.replacements += 1;
+        fx.start_timers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::fixtures::{Parts, config, update};
+
+    #[test]
+    fn full_disk_leaves_the_state_unchanged() {
+        let mut other = Parts::new(&config());
+        other.record(update(1, 0));
+        let Parts { mut machine, mut journal, mut observer, .. } = Parts::new(&config());
+        let before = machine.state().clone();
+        journal.storage_mut().is_full = true;
+
+        let timers =
+            machine.install(other.machine.replica().clone(), &mut journal, &mut observer).unwrap();
+        let is_stored =
+            machine.store_secret(ClusterSecret::new([7; 24]), &mut journal, &mut observer).unwrap();
+
+        assert_eq!((timers, machine.state()), (None, &before));
+        assert_eq!((is_stored, machine.secret()), (false, None));
+    }
+}

@@ -1,0 +1,163 @@
+//! Collects the figures in the status of a replica. The layer `telemetry` has the metrics and the log.
+
+use super::{DropReason, Observer};
+use crate::wire::{
+    DecodeError, DurabilityLevel, LAGS_MAX, LOST_PEERS_MAX, LostPeer, PanicReport, Readiness,
+    Status,
+};
+use chinwag_proto::{
+    Change, Destination, Event, ManagerState, Membership, Message, Phase, Replica, ReplicaId,
+    Service, ServicePanic, Timestamp, View,
+};
+
+/// The observer that every host has: it keeps the events that the status reports.
+#[derive(Debug)]
+pub(super) struct Statistics {
+    me: ReplicaId,
+    dropped: u64,
+    /// Datagrams that the transport dropped before they came here.
+    transport_drops: u64,
+    other_versions: u64,
+    updates: u64,
+    queries: u64,
+    last_panic: Option<ServicePanic>,
+    /// The peers without contact, as of the last report.
+    lost: Vec<LostPeer>,
+    /// The view of the vote at the last commit, and how often it has changed.
+    view: Option<View>,
+    leader_changes: u64,
+}
+
+impl Statistics {
+    pub fn new(me: ReplicaId) -> Self {
+        Self {
+            me,
+            dropped: 0,
+            transport_drops: 0,
+            other_versions: 0,
+            updates: 0,
+            queries: 0,
+            last_panic: None,
+            lost: Vec::new(),
+            view: None,
+            leader_changes: 0,
+        }
+    }
+
+    pub fn leader_changes(&self) -> u64 {
+        self.leader_changes
+    }
+
+    pub fn set_transport_drops(&mut self, count: u64) {
+        self.transport_drops = count;
+    }
+
+    /// Returns a status with these figures and those of the protocol. The fields of the other parts are those
+    /// of a healthy replica with default settings.
+    pub fn status<S: Service>(&self, membership: Membership, state: &ManagerState<S>) -> Status {
+        let ManagerState { replica, waiting, sequencer, .. } = state;
+        let lags = lags(self.me, membership, state).take(LAGS_MAX.into());
+        Status {
+            replica_ts: replica.replica_ts().clone(),
+            value_ts: replica.value_ts().clone(),
+            discarded: replica.everywhere().clone(),
+            log: replica.log_len() as u64,
+            pending: replica.pending_count() as u64,
+            waiting: waiting.len() as u64,
+            dedup_entries: replica.executed_count() as u64,
+            leads: matches!(sequencer.phase, Phase::Leader { .. }),
+            lag: lags.map(|lag| u32::try_from(lag).unwrap_or(u32::MAX)).collect(),
+            service_version: S::version(),
+            dropped: self.dropped + self.transport_drops,
+            other_versions: self.other_versions,
+            updates: self.updates,
+            queries: self.queries,
+            panic: self.worst_panic(replica).map(Box::new),
+            lost: self.lost.iter().copied().take(LOST_PEERS_MAX.into()).collect(),
+            durability: DurabilityLevel::default(),
+            ack_replicas: 1,
+            full: false,
+            was_full: false,
+            log_full: false,
+            recovering: false,
+            data_problem: None,
+            conflicts: Vec::new(),
+            links: Vec::new(),
+            leader_changes: self.leader_changes,
+            divergence: None,
+        }
+    }
+
+    fn worst_panic<S: Service>(&self, replica: &Replica<S>) -> Option<PanicReport> {
+        if let Some((record, panic)) = replica.failed_records().next() {
+            return Some(PanicReport::Blocked { record: record.key(), panic: panic.clone() });
+        }
+        let settling = replica.failed_settling().cloned().map(PanicReport::Settling);
+        settling.or_else(|| self.last_panic.clone().map(PanicReport::Request))
+    }
+}
+
+impl<S: Service> Observer<S> for Statistics {
+    fn dropped(&mut self, why: DropReason) {
+        self.dropped += 1;
+        if let DropReason::Undecodable(
+            DecodeError::Version | DecodeError::ServiceVersion | DecodeError::Types { .. },
+        ) = why
+        {
+            self.other_versions += 1;
+        }
+    }
+
+    fn journalled(&mut self, changes: &[Change<S>], _bytes: usize) {
+        self.updates += recorded_by(self.me, changes);
+    }
+
+    fn sent(&mut self, _to: Destination, message: &Message<S>, _fragments: usize) {
+        self.queries += u64::from(matches!(message, Message::QueryReply { .. }));
+    }
+
+    fn committed(&mut self, state: &ManagerState<S>, _readiness: Readiness) {
+        let view = state.replica.votes().view;
+        self.leader_changes += u64::from(self.view.replace(view).is_some_and(|last| last != view));
+    }
+
+    fn peers_lost(&mut self, peers: &[LostPeer]) {
+        self.lost = peers.to_vec();
+    }
+
+    fn event(&mut self, event: &Event<S>) {
+        if let Event::Panicked(panic) = event {
+            self.last_panic = Some(panic.clone());
+        }
+    }
+}
+
+/// Counts the records among the changes that this replica made itself.
+pub fn recorded_by<S: Service>(me: ReplicaId, changes: &[Change<S>]) -> u64 {
+    let own = changes.iter().map(|change| match change {
+        Change::Log { records, .. } => records.iter().filter(|r| r.key().origin == me).count(),
+        _ => 0,
+    });
+    own.sum::<usize>() as u64
+}
+
+/// Returns the replicas that keep the log long. These are the ones that lack at least half as many updates
+/// as the replica that lacks most.
+pub fn lagging_replicas(lags: &[u64]) -> Vec<ReplicaId> {
+    let most = lags.iter().copied().max().unwrap_or_default();
+    let lacks = |(lag, replica): (&u64, u16)| (*lag > most / 2).then_some(ReplicaId(replica));
+    lags.iter().zip(0..).filter_map(lacks).collect()
+}
+
+/// Returns for each replica how many updates it is not known to hold, of those that `me` holds. Zero for `me`
+/// and for entries without a member.
+pub fn lags<S: Service>(
+    me: ReplicaId,
+    membership: Membership,
+    state: &ManagerState<S>,
+) -> impl Iterator<Item = u64> + '_ {
+    let lag = move |row: &Timestamp| state.replica.count_beyond(row);
+    let counts = move |place: ReplicaId| place != me && membership.is_member(place);
+    let rows = (0..).map(ReplicaId).zip(&state.known_by_peer);
+    rows.map(move |(place, row)| if counts(place) { lag(row) } else { 0 })
+}

@@ -1,0 +1,227 @@
+//! Finds the changes that a subscriber must get, and writes the notification.
+
+use super::local::SubscriberQueue;
+use crate::wire::{
+    Codec, Cursor, Notification, NotificationKind, Position, ResumePoint, SeenUpdate, digest,
+};
+use chinwag_proto::{Feed, Refusal, Rules, Service, ServicePanic, Timestamp, Unseen};
+use std::{rc::Rc, sync::Arc};
+
+/// Maximum number of queries that are answered for subscribers before the replica handles further requests.
+const ANSWERS_AT_ONCE: usize = 1_000;
+
+/// The replica also handles further requests after it has processed this number of bytes for subscribers.
+const BYTES_AT_ONCE: usize = 1 << 20;
+
+/// The size of a notification without its updates and its answer, at most, in bytes.
+const NOTIFICATION_BYTES: usize = 512;
+
+/// The size of an update in a notification without its operation, in bytes.
+const UPDATE_BYTES: usize = 24;
+
+/// Writes notifications in one state of the replica.
+pub(super) struct NotificationBuilder<'a, S: Service> {
+    pub feed: &'a Feed<S>,
+    queue: &'a SubscriberQueue<S>,
+    rules: &'a Rules,
+    pub codec: Codec,
+    value: &'a S,
+    /// The number of queries that it has answered.
+    answers: usize,
+    /// The number of bytes that it has processed.
+    work: usize,
+    /// The updates after the last position that was asked for, because most subscribers have the same one.
+    after: Option<(Timestamp, Rc<After<S>>)>,
+    /// The panics of the service so far.
+    pub panics: Vec<ServicePanic>,
+}
+
+/// The changes after a position.
+enum After<S: Service> {
+    NotYet,
+    TooOld,
+    /// The updates, each with its size in bytes.
+    Updates(Vec<(SeenUpdate<S>, usize)>),
+}
+
+/// A notification with its approximate encoded size.
+pub(super) struct SizedNotification<S: Service> {
+    pub notification: Arc<Notification<S>>,
+    pub bytes: usize,
+}
+
+/// The notification for a subscriber, and its position afterwards.
+pub(super) enum Due<S: Service> {
+    /// Nothing before the replica has applied more updates.
+    Wait,
+    /// Nothing, because no later update concerns the query.
+    Nothing(ResumePoint),
+    /// This notification.
+    Notify(SizedNotification<S>, ResumePoint),
+    /// The subscription ends for this reason.
+    Failed(Refusal),
+}
+
+impl<'a, S: Service> NotificationBuilder<'a, S> {
+    pub fn new(
+        feed: &'a Feed<S>,
+        queue: &'a SubscriberQueue<S>,
+        rules: &'a Rules,
+        codec: Codec,
+        value: &'a S,
+    ) -> Self {
+        Self {
+            feed,
+            queue,
+            rules,
+            codec,
+            value,
+            answers: 0,
+            work: 0,
+            after: None,
+            panics: Vec::new(),
+        }
+    }
+
+    /// Returns whether the replica must handle requests before it writes further notifications.
+    pub fn must_pause(&self) -> bool {
+        self.answers >= ANSWERS_AT_ONCE || self.work >= BYTES_AT_ONCE
+    }
+
+    /// Returns the notification for a subscriber.
+    pub fn due(&mut self, query: &S::Query, from: &Cursor) -> Due<S> {
+        // The service only reads its value here, mostly in `answer`.
+        ServicePanic::catch("answer", query, || self.find_due(query, from)).unwrap_or_else(
+            |panic| {
+                self.answers += 1;
+                self.panics.push(panic);
+                Due::Failed(Refusal::ServiceFailed)
+            },
+        )
+    }
+
+    fn find_due(&mut self, query: &S::Query, from: &Cursor) -> Due<S> {
+        let place = match from {
+            // The update can have been lost after the subscriber began to wait for it.
+            Cursor::Session(ts) if self.queue.has_lost(ts) => {
+                return Due::Failed(Refusal::Restored);
+            }
+            Cursor::Session(ts) if !self.rules.may_continue(ts, self.feed.reached()) => {
+                return Due::Wait;
+            }
+            Cursor::Session(_) => return self.state(NotificationKind::Started, query),
+            Cursor::ResumePoint(place) => place,
+        };
+        let after = self.after(&place.ts);
+        let all = match &*after {
+            // The replica never reaches an entry that only the members before a recovery knew.
+            After::NotYet if self.rules.must_start_over(self.queue.has_lost(&place.ts)) => {
+                return self.state(NotificationKind::TooOld, query);
+            }
+            After::NotYet => return Due::Wait,
+            After::TooOld => return self.state(NotificationKind::TooOld, query),
+            After::Updates(all) => all,
+        };
+        let mut updates = Vec::new();
+        let mut is_certain = false;
+        let mut bytes = 0;
+        self.work += all.len();
+        for (update, size) in all {
+            let concerns = S::concerns(&update.op, query);
+            is_certain |= concerns == Some(true);
+            if concerns != Some(false) {
+                let part = S::narrow(&update.op, query);
+                bytes += part.as_ref().map_or(*size, |op| UPDATE_BYTES + encoded_bytes::<S>(op));
+                let op = part.map_or_else(|| Arc::clone(&update.op), Arc::new);
+                updates.push(SeenUpdate { id: update.id, op });
+            }
+            if bytes > self.codec.answer_bytes_max() {
+                self.work += bytes;
+                return self.state(NotificationKind::TooOld, query);
+            }
+        }
+        let reached = || self.feed.reached().clone();
+        if updates.is_empty() {
+            return Due::Nothing(ResumePoint { ts: reached(), answer: place.answer });
+        }
+        let (answer, answer_bytes) = self.answer(query);
+        self.work += bytes;
+        let now = ResumePoint { ts: self.feed.reached().clone(), answer: digest::<S>(&answer) };
+        if !is_certain && now.answer == place.answer {
+            return Due::Nothing(now);
+        }
+        self.notify(NotificationKind::Changed, updates, Some(answer), now, bytes + answer_bytes)
+    }
+
+    /// Returns the notification of a new position.
+    pub fn progress(&self, place: &ResumePoint) -> SizedNotification<S> {
+        let kind = NotificationKind::Progress;
+        let position = Position::new(self.codec, place);
+        let notification =
+            Arc::new(Notification { kind, updates: Vec::new(), answer: None, position });
+        SizedNotification { notification, bytes: NOTIFICATION_BYTES }
+    }
+
+    fn state(&mut self, kind: NotificationKind, query: &S::Query) -> Due<S> {
+        let (answer, bytes) = self.answer(query);
+        let place = ResumePoint { ts: self.feed.reached().clone(), answer: digest::<S>(&answer) };
+        self.notify(kind, Vec::new(), Some(answer), place, bytes)
+    }
+
+    fn notify(
+        &self,
+        kind: NotificationKind,
+        updates: Vec<SeenUpdate<S>>,
+        answer: Option<S::Answer>,
+        place: ResumePoint,
+        bytes: usize,
+    ) -> Due<S> {
+        let position = Position::new(self.codec, &place);
+        let notification = Arc::new(Notification { kind, updates, answer, position });
+        Due::Notify(SizedNotification { notification, bytes: NOTIFICATION_BYTES + bytes }, place)
+    }
+
+    /// Returns the answer with its size in bytes.
+    fn answer(&mut self, query: &S::Query) -> (S::Answer, usize) {
+        self.answers += 1;
+        let answer = self.value.answer(query);
+        let bytes = encoded_bytes::<S>(&answer);
+        self.work += bytes;
+        if NOTIFICATION_BYTES + bytes > self.codec.answer_bytes_max()
+            && let Some(short) = S::shortened(&answer)
+        {
+            let bytes = encoded_bytes::<S>(&short);
+            return (short, bytes);
+        }
+        (answer, bytes)
+    }
+
+    fn after(&mut self, position: &Timestamp) -> Rc<After<S>> {
+        if let Some((last, after)) = &self.after
+            && last == position
+        {
+            return Rc::clone(after);
+        }
+        // Only a change of the position counts as work, so that subscribers at one position share the cost.
+        if let Some((_, last)) = self.after.take()
+            && let After::Updates(all) = &*last
+        {
+            self.work += all.iter().map(|(_, bytes)| bytes).sum::<usize>();
+        }
+        let seen = |(id, op)| {
+            let bytes = UPDATE_BYTES + encoded_bytes::<S>(&op);
+            (SeenUpdate { id, op: Arc::new(op) }, bytes)
+        };
+        let after = Rc::new(match self.feed.unseen(self.rules, position) {
+            Unseen::NotYet => After::NotYet,
+            Unseen::TooOld => After::TooOld,
+            Unseen::Updates(all) => After::Updates(all.into_iter().map(seen).collect()),
+        });
+        self.after = Some((position.clone(), Rc::clone(&after)));
+        after
+    }
+}
+
+fn encoded_bytes<S: Service>(value: &impl chinwag_proto::Datum) -> usize {
+    chinwag_proto::encoding::size::<S, _>(value).unwrap_or(0)
+}

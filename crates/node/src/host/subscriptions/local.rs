@@ -1,0 +1,468 @@
+//! Subscribers inside the process of a replica, such as the connections of an HTTP API. `polls.rs` has
+//! the subscribers in other processes.
+
+use crate::wire::{
+    Claim, Codec, Cursor, Notification, Position, SUBSCRIBERS_MAX, SessionError, Since,
+    SubscribeError,
+};
+use chinwag_proto::{
+    ClusterSecret, Gap, Group, Refusal, Replica, Restore, Service, Timestamp,
+    encoding::encode_checked,
+};
+use std::{
+    collections::VecDeque,
+    future::poll_fn,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    task::{Context, Poll, Wake, Waker},
+    thread::{self, Thread},
+    time::{Duration, Instant},
+};
+
+/// Notifications that wait for a slow subscriber. Later updates are reported together when there is room
+/// again.
+pub const MAILBOX_MAX: usize = 8;
+
+/// The size of all notifications that wait for subscribers, in encoded bytes. Beyond it, the oldest are
+/// dropped, and their subscribers get the updates from the feed when they continue.
+const UNREAD_BYTES_MAX: usize = 16 << 20;
+
+/// The number of departed subscribers that may always remain before a clean-up.
+const LEFT_MAX: usize = 256;
+
+/// Accepts subscribers inside the process of a replica.
+/// `Server::subscriptions` returns it.
+///
+/// ```no_run
+/// use chinwag::{Server, services::Counter, subscription::Since};
+/// use std::time::Duration;
+///
+/// fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let server = Server::<Counter>::open("rm0.toml")?;
+///     let subscriptions = server.subscriptions();
+///     std::thread::spawn(|| server.run());
+///
+///     let mut totals = subscriptions.subscribe((), Since::Now)?;
+///     while let Some(notification) = totals.wait(Duration::MAX) {
+///         println!("{:?} at {}", notification.answer, notification.position);
+///     }
+///     Ok(())
+/// }
+/// ```
+pub struct Subscriptions<S: Service> {
+    pub(super) queue: Arc<SubscriberQueue<S>>,
+    /// Wakes the thread of the replica.
+    pub(super) waker: Waker,
+}
+
+impl<S: Service> Clone for Subscriptions<S> {
+    fn clone(&self) -> Self {
+        Self { queue: Arc::clone(&self.queue), waker: self.waker.clone() }
+    }
+}
+
+/// A subscriber's end of a subscription. Dropping it ends the subscription.
+pub struct Subscription<S: Service> {
+    query: S::Query,
+    mailbox: Arc<Mailbox<S>>,
+    source: Subscriptions<S>,
+    /// The position of the last notification, or the one from which the subscriber has resumed.
+    position: Option<Position>,
+    /// Whether the subscriber was last told that the replica is isolated.
+    is_isolated: bool,
+}
+
+/// The queue in which new subscribers wait for the thread of the replica.
+pub(super) struct SubscriberQueue<S: Service> {
+    codec: Codec,
+    issuer: Mutex<Issuer>,
+    /// `None` after the replica has stopped.
+    arrived: Mutex<Option<Vec<PendingSubscriber<S>>>>,
+    unread: Mutex<Unread<S>>,
+    count: AtomicUsize,
+    /// The number of departed subscribers that the replica has not removed yet.
+    left: AtomicUsize,
+    /// Whether the replica lacks contact with a majority of the members.
+    is_isolated: AtomicBool,
+}
+
+/// Owns the notifications to which mailboxes refer, so that a slow subscriber holds no memory.
+struct Unread<S: Service> {
+    /// The notifications with their sizes, oldest first.
+    queue: VecDeque<(Arc<Notification<S>>, usize)>,
+    bytes: usize,
+}
+
+/// A subscriber that is new, or that continues after it fell behind.
+pub(super) struct PendingSubscriber<S: Service> {
+    pub query: S::Query,
+    pub from: Cursor,
+    pub mailbox: Arc<Mailbox<S>>,
+}
+
+impl<S: Service> SubscriberQueue<S> {
+    pub fn new(codec: Codec) -> Self {
+        let arrived = Mutex::new(Some(Vec::new()));
+        Self {
+            codec,
+            issuer: Mutex::default(),
+            arrived,
+            unread: Mutex::new(Unread { queue: VecDeque::new(), bytes: 0 }),
+            count: AtomicUsize::new(0),
+            left: AtomicUsize::new(0),
+            is_isolated: AtomicBool::new(false),
+        }
+    }
+
+    pub fn is_isolated(&self) -> bool {
+        self.is_isolated.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the value has changed. Then the caller must wake all mailboxes.
+    pub fn set_isolated(&self, is_isolated: bool) -> bool {
+        self.is_isolated.swap(is_isolated, Ordering::Relaxed) != is_isolated
+    }
+
+    /// Checks further tokens and positions against the secret and the restores of this replica.
+    pub fn set_issuer(&self, replica: &Replica<S>) {
+        *self.issuer.lock().unwrap_or_else(PoisonError::into_inner) = Issuer::of(replica);
+    }
+
+    /// Returns whether a timestamp counts an update that a restore or the loss of a member has removed.
+    pub fn has_lost(&self, ts: &Timestamp) -> bool {
+        self.issuer.lock().unwrap_or_else(PoisonError::into_inner).check_kept(ts).is_err()
+    }
+
+    fn arrived(&self) -> MutexGuard<'_, Option<Vec<PendingSubscriber<S>>>> {
+        self.arrived.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the subscribers that have arrived since the last call.
+    pub fn take(&self) -> Vec<PendingSubscriber<S>> {
+        self.arrived().as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Returns whether any subscription exists, including those that have just arrived.
+    pub fn has_subscribers(&self) -> bool {
+        self.count.load(Ordering::Relaxed) > 0
+    }
+
+    /// Accepts no further subscribers, and returns those that have arrived since the last call.
+    pub fn close(&self) -> Vec<PendingSubscriber<S>> {
+        self.arrived().take().unwrap_or_default()
+    }
+
+    /// Returns whether it is worth while to look for subscribers that have left. Then the next call
+    /// returns false.
+    pub fn must_sweep(&self) -> bool {
+        let many = LEFT_MAX.max(self.count.load(Ordering::Relaxed) / 4);
+        let is_due = self.left.load(Ordering::Relaxed) > many;
+        if is_due {
+            self.left.store(0, Ordering::Relaxed);
+        }
+        is_due
+    }
+
+    /// Keeps a notification that was offered to mailboxes, and frees those that were read or are too old.
+    pub fn keep(&self, notification: Arc<Notification<S>>, bytes: usize) {
+        let mut unread = self.unread.lock().unwrap_or_else(PoisonError::into_inner);
+        unread.queue.push_back((notification, bytes));
+        unread.bytes += bytes;
+        // The oldest one does not count, so that a notification of any size can be delivered.
+        while let Some(&(ref oldest, bytes)) = unread.queue.front()
+            && (Arc::weak_count(oldest) == 0 || unread.bytes - bytes > UNREAD_BYTES_MAX)
+        {
+            unread.queue.pop_front();
+            unread.bytes -= bytes;
+        }
+    }
+
+    /// Asks the replica for the notifications after `from`, and returns their mailbox.
+    fn register(&self, query: S::Query, from: Cursor) -> Arc<Mailbox<S>> {
+        let mailbox = Arc::new(Mailbox::default());
+        let subscriber = PendingSubscriber { query, from, mailbox: Arc::clone(&mailbox) };
+        match self.arrived().as_mut() {
+            Some(arrived) => arrived.push(subscriber),
+            None => mailbox.close(),
+        }
+        mailbox
+    }
+
+    fn deregister(&self, mailbox: &Mailbox<S>) {
+        let mut inner = mailbox.lock();
+        inner.is_closed = true;
+        inner.entries.clear();
+        inner.waker = None;
+        self.left.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl<S: Service> Subscriptions<S> {
+    /// Subscribes to the answer of a query.
+    ///
+    /// The first notification comes as soon as the replica has applied everything that `since` refers to.
+    pub fn subscribe(
+        &self,
+        query: S::Query,
+        since: Since,
+    ) -> Result<Subscription<S>, SubscribeError> {
+        // The replica groups its subscribers by their encoded queries.
+        encode_checked::<S, _>(&query).map_err(SubscribeError::Encoding)?;
+        let SubscriberQueue { codec, issuer, .. } = &*self.queue;
+        let from = issuer.lock().unwrap_or_else(PoisonError::into_inner).open(&since, *codec);
+        let from = from.map_err(SubscribeError::Token)?;
+        if self.queue.count.fetch_add(1, Ordering::Relaxed) >= SUBSCRIBERS_MAX {
+            self.queue.count.fetch_sub(1, Ordering::Relaxed);
+            return Err(SubscribeError::TooMany);
+        }
+        let mailbox = self.register(query.clone(), from);
+        let position = match since {
+            Since::Now | Since::Session(_) => None,
+            Since::Position(position) => Some(position),
+        };
+        Ok(Subscription { query, mailbox, source: self.clone(), position, is_isolated: false })
+    }
+
+    fn register(&self, query: S::Query, from: Cursor) -> Arc<Mailbox<S>> {
+        let mailbox = self.queue.register(query, from);
+        self.waker.wake_by_ref();
+        mailbox
+    }
+}
+
+impl<S: Service> Subscription<S> {
+    /// Waits for the next notification. Returns `None` when the replica has stopped or the subscription
+    /// [has failed](Subscription::failure). Works with every asynchronous runtime.
+    pub async fn next(&mut self) -> Option<Arc<Notification<S>>> {
+        poll_fn(|context| self.poll_next(context)).await
+    }
+
+    /// Returns the reason if the replica has ended the subscription: [`Refusal::ServiceFailed`] after a panic
+    /// of the service on its query, or [`Refusal::Restored`] if its session has waited for a lost update.
+    pub fn failure(&self) -> Option<Refusal> {
+        self.mailbox.lock().failure
+    }
+
+    /// Returns the next notification, or arranges that the task is woken when there is one.
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Arc<Notification<S>>>> {
+        loop {
+            let mut inner = self.mailbox.lock();
+            // Under the lock, so that a change cannot fall between this check and the storing of the waker.
+            if let Some(position) = &self.position
+                && self.is_isolated != self.source.queue.is_isolated()
+            {
+                self.is_isolated = !self.is_isolated;
+                let notification = Notification::of_contact(self.is_isolated, position.clone());
+                return Poll::Ready(Some(Arc::new(notification)));
+            }
+            let Some(Entry { notification, from }) = inner.entries.pop_front() else {
+                if inner.is_closed {
+                    return Poll::Ready(None);
+                }
+                inner.waker = Some(context.waker().clone());
+                return Poll::Pending;
+            };
+            drop(inner);
+            if let Some(notification) = notification.upgrade() {
+                self.position = Some(notification.position.clone());
+                return Poll::Ready(Some(notification));
+            }
+            // Later entries would leave a gap, so the subscriber resumes with an empty mailbox.
+            self.source.queue.deregister(&self.mailbox);
+            self.mailbox = self.source.register(self.query.clone(), Arc::unwrap_or_clone(from));
+        }
+    }
+
+    /// Blocks until the next notification. Returns `None` after this time, and when the replica has stopped.
+    pub fn wait(&mut self, at_most: Duration) -> Option<Arc<Notification<S>>> {
+        let end = Instant::now().checked_add(at_most);
+        let waker = Waker::from(Arc::new(Parked(thread::current())));
+        loop {
+            if let Poll::Ready(next) = self.poll_next(&mut Context::from_waker(&waker)) {
+                return next;
+            }
+            match end.map(|end| end.saturating_duration_since(Instant::now())) {
+                Some(Duration::ZERO) => return None,
+                Some(left) => thread::park_timeout(left),
+                None => thread::park(),
+            }
+        }
+    }
+}
+
+/// A thread that waits for a notification.
+struct Parked(Thread);
+
+impl Wake for Parked {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+impl<S: Service> Drop for Subscription<S> {
+    fn drop(&mut self) {
+        self.source.queue.deregister(&self.mailbox);
+        self.source.queue.count.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// The notifications that a subscriber has not taken yet.
+pub(super) struct Mailbox<S: Service>(Mutex<Inner<S>>);
+
+struct Entry<S: Service> {
+    /// Gone if the mailbox was full, or if [`SubscriberQueue::keep`] needed the memory.
+    notification: Weak<Notification<S>>,
+    /// The place of the subscriber before this notification.
+    from: Arc<Cursor>,
+}
+
+struct Inner<S: Service> {
+    entries: VecDeque<Entry<S>>,
+    waker: Option<Waker>,
+    /// The subscriber or the replica is gone.
+    is_closed: bool,
+    failure: Option<Refusal>,
+}
+
+impl<S: Service> Default for Mailbox<S> {
+    fn default() -> Self {
+        Self(Mutex::new(Inner {
+            entries: VecDeque::new(),
+            waker: None,
+            is_closed: false,
+            failure: None,
+        }))
+    }
+}
+
+impl<S: Service> Mailbox<S> {
+    fn lock(&self) -> MutexGuard<'_, Inner<S>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether the subscription has ended.
+    pub fn is_closed(&self) -> bool {
+        self.lock().is_closed
+    }
+
+    /// Delivers the notification that follows `from`. Returns false if the replica must forget the mailbox:
+    /// its subscriber has left, or is too slow and registers again when it has read the rest.
+    pub fn offer(&self, notification: &Arc<Notification<S>>, from: &Arc<Cursor>) -> bool {
+        let mut inner = self.lock();
+        if inner.is_closed {
+            return false;
+        }
+        let has_room = inner.entries.len() < MAILBOX_MAX;
+        let notification = if has_room { Arc::downgrade(notification) } else { Weak::new() };
+        inner.entries.push_back(Entry { notification, from: Arc::clone(from) });
+        let waker = inner.waker.take();
+        // Outside the lock, because the woken thread needs it at once.
+        drop(inner);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+        has_room
+    }
+
+    /// Makes a waiting subscriber look for a notification again.
+    pub fn wake(&self) {
+        let waker = self.lock().waker.take();
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
+    /// Ends the subscription for this reason.
+    pub fn fail(&self, reason: Refusal) {
+        self.lock().failure = Some(reason);
+        self.close();
+    }
+
+    /// Tells the subscriber that the replica has stopped.
+    pub fn close(&self) {
+        let mut inner = self.lock();
+        inner.is_closed = true;
+        if let Some(waker) = inner.waker.take() {
+            waker.wake();
+        }
+    }
+}
+
+/// The parts of a replica that decide whether a token or position is valid.
+#[derive(Default)]
+struct Issuer {
+    secret: Option<ClusterSecret>,
+    restores: Vec<Restore>,
+    gaps: Vec<Gap>,
+    group: Option<Arc<Group>>,
+}
+
+impl Issuer {
+    fn of<S: Service>(replica: &Replica<S>) -> Self {
+        Self {
+            secret: replica.lineage.secret,
+            restores: replica.restores().to_vec(),
+            gaps: replica.gaps().to_vec(),
+            group: replica.group().cloned(),
+        }
+    }
+
+    /// Returns the start of a subscription, if this cluster has issued it and still has its updates.
+    fn open(&self, since: &Since, codec: Codec) -> Result<Cursor, SessionError> {
+        match since {
+            Since::Now => Ok(Cursor::Session(codec.membership.zero())),
+            Since::Session(token) => {
+                let claims = token.claims(codec)?;
+                for claim in &claims {
+                    claim.verify(self.secret.ok_or(SessionError::Unverified)?)?;
+                    self.check_kept(claim.ts())?;
+                }
+                Ok(Cursor::Session(Claim::merged(&claims, codec.membership.replicas.into())))
+            }
+            Since::Position(position) => {
+                let (place, proof) = position.open(codec)?;
+                if !place.is_issued_with(self.secret, proof) {
+                    return Err(self
+                        .secret
+                        .map_or(SessionError::Unverified, |_| SessionError::NotIssued));
+                }
+                self.check_kept(&place.ts)?;
+                Ok(Cursor::ResumePoint(place))
+            }
+        }
+    }
+
+    fn check_kept(&self, ts: &Timestamp) -> Result<(), SessionError> {
+        if self.restores.iter().any(|restore| restore.lacks(ts))
+            || self.gaps.iter().any(|gap| gap.has_lost(ts))
+            || self.group.as_ref().is_some_and(|group| group.has_lost_entry(ts))
+        {
+            Err(SessionError::Lost)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::{ClusterId, SessionToken};
+    use chinwag_proto::Membership;
+
+    #[test]
+    fn newer_claim_does_not_hide_a_lost_one() {
+        let codec = Codec::new(ClusterId(7), Membership::of(1));
+        let secret = Some(ClusterSecret::new([1; 24]));
+        let kept = Timestamp::from_iter([5]);
+        let restores = vec![Restore { backup: 1, kept, start: 1_000, agreed: true }];
+        let claims = [6, 1_001].map(|count| Claim::new(secret, &Timestamp::from_iter([count])));
+        let since = Since::Session(SessionToken::of(codec.cluster, &claims));
+
+        let opened = Issuer { secret, restores, ..Issuer::default() }.open(&since, codec);
+
+        assert!(matches!(opened, Err(SessionError::Lost)));
+    }
+}

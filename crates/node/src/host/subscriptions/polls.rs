@@ -1,0 +1,361 @@
+//! Holds the polls of subscribers in other processes until there is a notification for them. `builder.rs`
+//! makes the notifications, and `mod.rs` serves the subscribers in this process.
+
+use super::{
+    builder::{Due, NotificationBuilder},
+    schedule::{Prefix, Schedule, State},
+};
+use crate::{
+    host::{DropReason, Envelope, Observer, lifecycle::Lifecycle, outbox::Outbox},
+    transport::{Address, Shares},
+    wire::{
+        Codec, Cursor, Notification, NotificationKind, POLL_HELD_FOR, Packet, Poll, PollError,
+        PollResult, Reader,
+    },
+};
+use chinwag_proto::{
+    ClientId, Keys, Refusal, Replica, RequestId, Service, ServicePanic, ServiceTypes, Timestamp,
+    encoding,
+};
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+
+/// Maximum number of subscribers in other processes.
+pub const POLLS_MAX: usize = 12_000;
+
+/// Room for the header of a reply and the identifier of its poll, in bytes.
+const REPLY_OVERHEAD: usize = 88;
+
+/// An IP address can hold this multiple of the free places, which is seven eighths of all. A gateway has many
+/// subscribers at one address.
+const ADDRESS_FACTOR: usize = 7;
+
+/// How often an idle replica looks for polls that it has held long enough.
+const EXPIRE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The polls that a replica holds, one for each client.
+pub(super) struct Polls<S: Service> {
+    held: Schedule<ClientId, HeldPoll<S>>,
+    /// The number of held polls, by IP address and session.
+    shares: Shares<IpAddr, Address>,
+    /// The held polls by their `until`, without those that were queued because they have expired.
+    expiries: BTreeSet<(Duration, ClientId)>,
+    expire_at: Duration,
+    /// A poll without a notification is answered at once if its `until` is not after this time.
+    released_until: Duration,
+    /// The encoded results that leave with the next commit.
+    replies: Vec<(Address, RequestId, Vec<u8>)>,
+}
+
+struct HeldPoll<S: Service> {
+    id: RequestId,
+    address: Address,
+    query: S::Query,
+    until: Duration,
+}
+
+impl<S: Service> Polls<S> {
+    pub fn new() -> Self {
+        let (expiries, replies) = Default::default();
+        let shares = Shares::new(POLLS_MAX, ADDRESS_FACTOR);
+        let (expire_at, released_until) = Default::default();
+        Self { held: Schedule::new(), shares, expiries, expire_at, released_until, replies }
+    }
+
+    /// Returns when to call [`Polls::reply`] again, or `None` if no poll is held.
+    pub fn deadline(&self, now: Duration) -> Option<Duration> {
+        (!self.is_empty()).then_some(if self.held.has_queued() { now } else { self.expire_at })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.held.is_empty()
+    }
+
+    /// Queues the polls that updates of these keys can concern. `reached` is the end of the feed before them.
+    pub fn wake_for(&mut self, keys: &[Keys<'_>], reached: &Timestamp) {
+        self.held.wake_for(keys, reached);
+    }
+
+    /// Queues all polls, because the feed that ends at `reached` is replaced.
+    pub fn wake_all(&mut self, reached: &Timestamp) {
+        self.held.wake_all(reached);
+    }
+
+    /// Answers the polls that are held now, even if they have no notification. The feed ends at `reached`.
+    pub fn answer_all(&mut self, now: Duration, reached: &Timestamp) {
+        self.released_until = now + POLL_HELD_FOR;
+        self.held.wake_all(reached);
+    }
+
+    /// Holds a poll, or refuses it. Returns the reason if the poll is not held.
+    pub fn on_poll(
+        &mut self,
+        envelope: Envelope<'_>,
+        poll: &Poll,
+        codec: &Codec,
+        replica: &Replica<S>,
+        lifecycle: &Lifecycle,
+        panics: &mut Vec<ServicePanic>,
+    ) -> Option<DropReason> {
+        let is_unknown =
+            codec.names_other_cluster(envelope.bytes) || !poll.is_issued_with(codec.secret);
+        if !lifecycle.may_answer(replica) || is_unknown && lifecycle.awaits_secret() {
+            return Some(DropReason::Starting);
+        }
+        let held = if is_unknown {
+            Err(Refusal::UnknownSession)
+        } else {
+            self.hold(envelope, poll, codec, replica, panics)
+        };
+        let reason = held.err()?;
+        self.replies.push((envelope.from, poll.id, encode_error(PollError::Refused(reason))));
+        Some(reason.into())
+    }
+
+    fn hold(
+        &mut self,
+        envelope: Envelope<'_>,
+        poll: &Poll,
+        codec: &Codec,
+        replica: &Replica<S>,
+        panics: &mut Vec<ServicePanic>,
+    ) -> Result<(), Refusal> {
+        if replica.has_lost(&poll.ts) {
+            return Err(Refusal::Restored);
+        }
+        // A service migrates answers to an earlier version, but not the operations in a notification.
+        let types = ServiceTypes { version: S::version(), fingerprint: codec.types };
+        if poll.types.version != types.version || !poll.types.fits(types) {
+            return Err(Refusal::OtherVersion { client: poll.types, replica: types });
+        }
+        let mut reader = Reader::new(&poll.query, codec.membership);
+        reader.limit_nesting();
+        let (Ok(query), Ok(())) = (reader.query::<S>(), reader.end()) else {
+            return Err(Refusal::Encoding);
+        };
+        let client = poll.id.front_end;
+        let address = envelope.from;
+        let earlier = self.held.get(client).map(|held| held.address);
+        if earlier != Some(address) {
+            if !self.shares.take(&(address.machine(), address), 1) {
+                return Err(Refusal::Overloaded);
+            }
+            if let Some(earlier) = earlier {
+                self.shares.release(&(earlier.machine(), earlier), 1);
+            }
+        }
+        let until = envelope.now + POLL_HELD_FOR;
+        if let Some(earlier) = self.held.get(client) {
+            self.expiries.remove(&(earlier.until, client));
+        }
+        self.expiries.insert((until, client));
+        let prefix = Prefix::of::<S>(&query, panics);
+        let held = HeldPoll { id: poll.id, address, query, until };
+        self.held.enqueue(client, held, poll.start(), prefix);
+        Ok(())
+    }
+
+    /// Releases the prepared replies.
+    pub fn release(&mut self, outbox: &mut Outbox<S>, observer: &mut impl Observer<S>) {
+        for (to, id, result) in std::mem::take(&mut self.replies) {
+            outbox.release_to_client(to, &Packet::PollReply { id, result }, observer);
+        }
+    }
+
+    /// Prepares the replies that are due.
+    pub fn reply(
+        &mut self,
+        now: Duration,
+        is_isolated: bool,
+        builder: &mut NotificationBuilder<'_, S>,
+    ) {
+        if self.is_empty() {
+            return;
+        }
+        self.wake_expired(now, builder.feed.reached());
+        let limit = builder.codec.answer_bytes_max() - REPLY_OVERHEAD;
+        let result = if is_isolated { PollResult::ServedInIsolation } else { PollResult::Served };
+        while self.held.has_queued() && !builder.must_pause() {
+            self.held.serve_next(|held, from| {
+                let reply = match builder.due(&held.query, from) {
+                    Due::Wait if now < held.until => return Some(State::Ahead),
+                    Due::Nothing(place) if now.max(self.released_until) < held.until => {
+                        *from = Cursor::ResumePoint(place);
+                        return Some(State::Idle);
+                    }
+                    // This replica is behind the subscriber, which turns to another one if it gets no reply.
+                    Due::Wait => None,
+                    Due::Nothing(place) => {
+                        Some(encode(result, &builder.progress(&place).notification, limit))
+                    }
+                    Due::Notify(built, _) => Some(encode(result, &built.notification, limit)),
+                    Due::Failed(reason) => Some(encode_error(PollError::Refused(reason))),
+                };
+                self.replies.extend(reply.map(|reply| (held.address, held.id, reply)));
+                self.shares.release(&(held.address.machine(), held.address), 1);
+                self.expiries.remove(&(held.until, held.id.front_end));
+                None
+            });
+        }
+    }
+
+    /// Queues the polls that were held long enough.
+    fn wake_expired(&mut self, now: Duration, reached: &Timestamp) {
+        if now >= self.expire_at {
+            self.expire_at = now + EXPIRE_INTERVAL;
+        }
+        while let Some(&(until, client)) = self.expiries.first()
+            && until <= now
+        {
+            self.expiries.pop_first();
+            self.held.wake(client, reached);
+        }
+    }
+}
+
+/// Encodes a notification, without its updates if it would be too long.
+fn encode<S: Service>(result: PollResult, notification: &Notification<S>, limit: usize) -> Vec<u8> {
+    let mut bytes = encode_result(result);
+    if encoding::append::<S, _>(notification, &mut bytes).is_err() {
+        return encode_error(PollError::Refused(Refusal::Encoding));
+    }
+    if bytes.len() <= limit {
+        return bytes;
+    }
+    if notification.updates.is_empty() {
+        return encode_error(PollError::AnswerTooLarge { bytes: bytes.len() as u64 });
+    }
+    encode(
+        result,
+        &Notification {
+            kind: NotificationKind::TooOld,
+            updates: Vec::new(),
+            ..notification.clone()
+        },
+        limit,
+    )
+}
+
+fn encode_error(error: PollError) -> Vec<u8> {
+    encode_result(PollResult::Failed(error))
+}
+
+fn encode_result(result: PollResult) -> Vec<u8> {
+    postcard::to_allocvec(&result).expect("numbers can be encoded")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::tests::{CALLS, Counted, Replica as Harness},
+        *,
+    };
+    use chinwag_proto::{Change, Gap, Group, ReplicaId, Sender, Serial, rules::STANDARD};
+    use std::net::SocketAddr;
+
+    /// Sends the poll of a client that watches its own number, and has seen this many updates.
+    fn poll(replica: &mut Harness, client: u64, seen: u64) {
+        poll_at(replica, client, Timestamp::from_iter([seen]));
+    }
+
+    fn poll_at(replica: &mut Harness, client: u64, ts: Timestamp) {
+        let id =
+            RequestId { front_end: ClientId(client), serial: Serial { incarnation: 0, number: 1 } };
+        let types = ServiceTypes { version: 1, fingerprint: 0 };
+        let query = encoding::encode::<Counted, _>(&client.to_string()).unwrap();
+        let poll = Poll { id, types, ts, answer: Some(0), proof: 0, query };
+        let from = SocketAddr::from(([10, 0, 0, 1], 1)).into();
+        let sender = Sender::FrontEnd(id.front_end);
+        let envelope = Envelope { now: replica.now, sender, from, bytes: &[] };
+        let polls = &mut replica.subscribers.polls;
+        polls.hold(envelope, &poll, &replica.codec, &Replica::empty(1), &mut Vec::new()).unwrap();
+        replica.publish();
+    }
+
+    /// Returns the clients that get a reply, each with the kind of its notification.
+    fn replies(replica: &mut Harness) -> Vec<(u64, NotificationKind)> {
+        let kind = |bytes: &[u8]| {
+            let bytes = &bytes[encode_result(PollResult::Served).len()..];
+            encoding::decode::<Counted, Notification<Counted>>(bytes).unwrap().kind
+        };
+        let all = replica.subscribers.polls.replies.drain(..);
+        all.map(|(_, id, bytes)| (id.front_end.0, kind(&bytes))).collect()
+    }
+
+    #[test]
+    fn update_skips_polls_of_other_keys() {
+        let mut replica = Harness::new();
+        for client in 100..200 {
+            poll(&mut replica, client, 0);
+        }
+        CALLS.set(0);
+
+        for key in [200, 1, 300, 150] {
+            replica.put(key, 1);
+        }
+
+        assert_eq!(CALLS.get(), 2, "one call of `concerns` and one of `answer`");
+        assert_eq!(replies(&mut replica), [(150, NotificationKind::Changed)]);
+    }
+
+    #[test]
+    fn poll_ahead_of_the_replica_keeps_its_position() {
+        let mut replica = Harness::new();
+        poll(&mut replica, 7, 2);
+
+        replica.put(7, 1);
+        replica.put(7, 1);
+        let seen_before = replies(&mut replica);
+        replica.put(7, 1);
+
+        assert_eq!(seen_before, []);
+        assert_eq!(replies(&mut replica), [(7, NotificationKind::Changed)]);
+    }
+
+    #[test]
+    fn poll_that_waits_for_a_lost_update_starts_over() {
+        let mut replica = Harness::new();
+        poll(&mut replica, 7, 1);
+        poll(&mut replica, 8, 0);
+
+        let mut state = Replica::empty(1);
+        let gap = Gap { origin: ReplicaId(0), last: 0, end: 100 };
+        state.commit(&STANDARD, &Change::PassGap { gap });
+        replica.subscribers.on_gap(&state);
+        replica.publish();
+
+        assert_eq!(replies(&mut replica), [(7, NotificationKind::TooOld)]);
+    }
+
+    #[test]
+    fn poll_with_a_lost_entry_starts_over() {
+        let mut replica = Harness::new();
+        poll_at(&mut replica, 7, Timestamp::from_iter([0, 1]));
+        poll_at(&mut replica, 8, Timestamp::from_iter([0, 101]));
+
+        let mut state = Replica::empty(1);
+        let founders = Group::founding(replica.codec.membership, &["rm0:7400".into()]);
+        let group = Group { epoch: 1, floor: 100, ..founders }.into();
+        state.commit(&STANDARD, &Change::Enter { group, is_member: true });
+        replica.subscribers.on_gap(&state);
+        replica.publish();
+
+        assert_eq!(replies(&mut replica), [(7, NotificationKind::TooOld)]);
+    }
+
+    #[test]
+    fn repeated_poll_expires_once_at_its_later_time() {
+        let mut replica = Harness::new();
+        poll(&mut replica, 7, 0);
+        replica.now = POLL_HELD_FOR / 2;
+        poll(&mut replica, 7, 0);
+
+        let found = [2, 3, 4].map(|halves| {
+            replica.now = POLL_HELD_FOR / 2 * halves;
+            replica.put(8, 1);
+            replies(&mut replica)
+        });
+
+        assert_eq!(found, [vec![], vec![(7, NotificationKind::Progress)], vec![]]);
+        assert!(replica.subscribers.polls.expiries.is_empty());
+    }
+}

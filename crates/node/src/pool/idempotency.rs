@@ -1,0 +1,82 @@
+//! Turns the text of an idempotency key, and the operation that it belongs to, into the key of a session.
+
+use crate::session::IdempotencyKey;
+use chinwag_proto::RequestId;
+use chinwag_reflect::json;
+use serde::Serialize;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+/// Maximum number of characters in an idempotency key.
+pub const KEY_LENGTH_MAX: usize = 255;
+
+/// Returns the key in the text of the header, or the reason why the text is invalid. `owner` separates users
+/// that do not trust each other.
+pub fn parse_idempotency_key(
+    text: &str,
+    owner: &str,
+    op: &impl Serialize,
+    source: Option<&[u8]>,
+) -> Result<IdempotencyKey, String> {
+    if text.is_empty() || text.len() > KEY_LENGTH_MAX {
+        return Err(format!("use one text with 1 to {KEY_LENGTH_MAX} characters of ASCII"));
+    }
+    let (client, number) = match text.rsplit_once(";n=") {
+        None => (text, 0),
+        Some((client, number)) => match number.parse() {
+            Ok(number) if number <= RequestId::KEY_NUMBER_MAX => (client, number),
+            _ => return Err(format!("`n` is a number up to {}", RequestId::KEY_NUMBER_MAX)),
+        },
+    };
+    // A header has no line breaks, so no key can stand for the key of another owner.
+    let name = format!("{owner}\n{client}");
+    match digest(op, source) {
+        Ok(operation) => Ok(IdempotencyKey { name, number, operation, time_ms: None }),
+        Err(error) => Err(format!("the operation cannot be written as JSON: {error}")),
+    }
+}
+
+/// Returns a digest that is equal for repetitions, and different for different operations.
+///
+/// The source alone is not enough, because a field can have a random default. The operation alone is not
+/// enough, because a `HashSet` is written in random order, and the order of a `Vec` counts.
+fn digest(op: &impl Serialize, source: Option<&[u8]>) -> serde_json::Result<[u8; 32]> {
+    let written = json::write(op)?;
+    let source = serde_json::from_slice::<Value>(source.unwrap_or(&written))?.to_string();
+    let unordered = unordered_digest(&serde_json::from_slice(&written)?);
+    Ok(Sha256::new().chain_update(unordered).chain_update(source).finalize().into())
+}
+
+/// Returns a digest that ignores the order of all fields and elements.
+fn unordered_digest(value: &Value) -> [u8; 32] {
+    let field = |(name, value): (&String, &Value)| {
+        Sha256::new().chain_update(unordered_digest(value)).chain_update(name).finalize().into()
+    };
+    let (kind, mut parts): (_, Vec<[u8; 32]>) = match value {
+        Value::Array(items) => ("[", items.iter().map(unordered_digest).collect()),
+        Value::Object(fields) => ("{", fields.iter().map(field).collect()),
+        plain => return Sha256::digest(plain.to_string()).into(),
+    };
+    parts.sort_unstable();
+    Sha256::new().chain_update(kind).chain_update(parts.as_flattened()).finalize().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn digest_ignores_only_layout_and_hash_order() {
+        let of = |op: Value, source: &str| digest(&op, Some(source.as_bytes())).unwrap();
+        let first = of(json!({ "a": [1, 2], "id": 7 }), r#"{"a":[1,2]}"#);
+
+        assert_eq!(of(json!({ "a": [2, 1], "id": 7 }), r#"{ "a": [1, 2] }"#), first, "a set");
+        assert_ne!(of(json!({ "a": [2, 1], "id": 7 }), r#"{"a":[2,1]}"#), first, "a list");
+        assert_ne!(
+            of(json!({ "a": [1, 2], "id": 8 }), r#"{"a":[1,2]}"#),
+            first,
+            "a random default"
+        );
+    }
+}

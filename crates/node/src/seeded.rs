@@ -1,0 +1,45 @@
+//! Switches that put repaired bugs back into the runtime, to show that the simulator finds them.
+//!
+//! A switch holds for one thread, so that runs with different bugs can share a process. Bugs of the protocol
+//! are entries of [`Rules`](chinwag_proto::Rules) instead.
+
+use std::cell::Cell;
+
+/// A bug that the runtime once had.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SeededBug {
+    /// A pooled session advances its request number by one for each loan, although a loan can use several.
+    CountsLoans,
+    /// The identifier of a keyed update omits the dependencies, which each attempt chooses again.
+    KeyOmitsDependencies,
+    /// A session believes every token.
+    TrustsTokens,
+    /// Replicas compare only the counts of their records, and no digests.
+    ComparesOnlyCounts,
+}
+
+thread_local! {
+    static ACTIVE: Cell<Option<SeededBug>> = const { Cell::new(None) };
+}
+
+/// Switches the bug off when it is dropped.
+#[derive(Debug)]
+pub struct Guard(());
+
+impl SeededBug {
+    /// Switches this bug on for the current thread.
+    pub fn activate(self) -> Guard {
+        ACTIVE.set(Some(self));
+        Guard(())
+    }
+
+    pub(crate) fn is_active(self) -> bool {
+        ACTIVE.get() == Some(self)
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        ACTIVE.set(None);
+    }
+}

@@ -1,0 +1,258 @@
+//! Errors of a client, and their guarantees about the effect of the request.
+
+use crate::{session::OPERATIONS_MAX, wire::EncodeError};
+use chinwag_proto::{Refusal, ReplicaId, RequestId, encoding::DataError};
+use std::{borrow::Cow, fmt};
+
+/// Updates that a session has seen and that no answering replica has.
+///
+/// The updates may come back, if a replica that did not answer holds them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnavailableDependencies {
+    /// The missing updates: one range for each origin.
+    pub missing: Vec<MissingUpdates>,
+    /// The replicas that answered.
+    pub answered: Vec<ReplicaId>,
+}
+
+/// A range of the updates that one replica took from clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MissingUpdates {
+    /// The replica that accepted the updates.
+    pub origin: ReplicaId,
+    /// The number of the first missing update, counted from 1.
+    pub from: u64,
+    /// The number of the last missing update that the session depends on.
+    pub to: u64,
+}
+
+/// `rm0's updates 4..5 are on no replica that answered (rm1, rm2)`.
+impl fmt::Display for UnavailableDependencies {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (i, MissingUpdates { origin, from, to }) in self.missing.iter().enumerate() {
+            let and = if i == 0 { "" } else { " and " };
+            let whose = if *origin == ReplicaId::SEQUENCER {
+                "ordered".into()
+            } else {
+                format!("{origin:?}'s")
+            };
+            if from == to {
+                write!(f, "{and}{whose} update {from}")?
+            } else {
+                write!(f, "{and}{whose} updates {from}..{to}")?
+            }
+        }
+        let one = matches!(self.missing[..], [MissingUpdates { from, to, .. }] if from == to);
+        let who: Vec<_> = self.answered.iter().map(|replica| format!("{replica:?}")).collect();
+        let are = if one { "is" } else { "are" };
+        write!(f, " {are} on no replica that answered ({})", who.join(", "))
+    }
+}
+
+/// Why a request did not succeed.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ClientError {
+    /// Nothing was sent: the request is too large.
+    #[error("the request is too large: {0}")]
+    TooLarge(EncodeError),
+    /// Nothing was sent: the request cannot be encoded, or would not arrive unchanged.
+    #[error("not sent: the request cannot be encoded and decoded again: {0}")]
+    UnencodableRequest(DataError),
+    /// Nothing was sent: [`Service::validate`](chinwag_proto::Service::validate) refuses the operation,
+    /// for this reason.
+    #[error("not sent: the operation is invalid: {0}")]
+    Invalid(String),
+    /// The answer does not fit the types of this program.
+    #[error("the answer cannot be decoded: {0}. Check that the replicas have the same types")]
+    UnreadableAnswer(DataError),
+    /// The request was refused, and has no effect. For an update, every copy that was sent was refused.
+    #[error("refused, without effect: {}", explain(*.0))]
+    Refused(Refusal),
+    /// The service refused the update because of its data, for this reason: see
+    /// [`Service::refusal`](chinwag_proto::Service::refusal). It has no effect, and never will have.
+    #[error("declined, without effect: {0}")]
+    Declined(String),
+    /// Nothing was sent: none of these names of replicas has an address.
+    #[error(
+        "not sent: {}. Correct `replicas` in the configuration, or check the name server",
+        no_address(.0)
+    )]
+    NoAddress(Vec<String>),
+    /// The client is bound to a replica that has left, or that the cluster never had.
+    #[error("the cluster has no replica with the number {}; see `chinwag members`", .0.0)]
+    NoSuchReplica(ReplicaId),
+    /// Nothing was sent: an earlier request of this session, which must come first, is not answered yet.
+    #[error("not sent: an earlier request of this session is not answered yet")]
+    EarlierUpdatePending,
+    /// Nothing was sent: 10,000 calls of this session are in progress.
+    #[error(
+        "not sent: {OPERATIONS_MAX} calls of this session are in progress. Wait for some of them, or connect \
+         further clients"
+    )]
+    QueueFull,
+    /// Nothing was sent: an earlier update of `post` has failed, and has no effect. A client reports each
+    /// failure once, and still sends the other posted updates.
+    #[error("posted update {id} and {further} later ones failed: {cause}")]
+    PostFailed {
+        /// The first update that failed.
+        id: RequestId,
+        /// The error of this update.
+        cause: Box<ClientError>,
+        /// The number of later updates that failed as well.
+        further: usize,
+    },
+    /// Nothing was sent: the client was created before a `fork`, and belongs to the parent process.
+    #[error(
+        "not sent: this client belongs to the process before a fork. Connect again, and pass the `token` of \
+         this client to `merge_token`"
+    )]
+    Forked,
+    /// A query was not answered in time. It has no effect, and may be asked again.
+    #[error(
+        "no replica answered in time, and the request has no effect. `chinwag doctor` shows which replicas \
+         answer. Replicas do not answer an unknown or revoked key"
+    )]
+    TimedOut,
+    /// A replica answered, but no majority confirmed a fresh read in time. The read may be tried again.
+    #[error(
+        "no majority of the replicas confirmed the fresh read in time. `chinwag doctor` shows which replicas \
+         answer. An ordinary read needs only one"
+    )]
+    NoMajority,
+    /// Nothing was sent: an immediate update or a fresh read needs a service with an ordered
+    /// [`fence`](chinwag_proto::Service::fence).
+    #[error(
+        "not sent: immediate updates and fresh reads need `Service::fence`. Implement it with a forced \
+         operation that changes nothing"
+    )]
+    NoFence,
+    /// The request cannot be served at present: it depends on updates that the session has seen, and no
+    /// replica that answered holds all of them. It has no effect: it is a query, or an update that each
+    /// replica refused.
+    ///
+    /// Try again when a replica with these updates is back. A new session does not depend on them.
+    #[error("dependency unavailable: this session depends on missing updates: {0}")]
+    DependencyUnavailable(UnavailableDependencies),
+    /// The answer exceeds the size limit.
+    #[error(
+        "the answer takes {bytes} bytes, which is more than four times `value_bytes_max`. Ask for less, or \
+         increase this setting. If many values of one key are the reason, an update without a session \
+         replaces them"
+    )]
+    AnswerTooLarge {
+        /// The size of the answer, in bytes.
+        bytes: u64,
+    },
+    /// An update was not answered in time: **it may or may not be in effect, now or later**. The session
+    /// retries for as long as it is used; the update takes effect at most once.
+    ///
+    /// This includes a refused update, if another copy of it got no reply. The session does not retry after
+    /// [`Refusal::ServiceFailed`], [`Refusal::Invalid`] and [`Refusal::OutsideWindow`], so its later updates
+    /// can overtake this one.
+    #[error("update {id:?} may or may not take effect: {}", unknown_cause(.refused, .missing))]
+    OutcomeUnknown {
+        /// The update.
+        id: RequestId,
+        /// Why a replica refused it, if one did.
+        refused: Option<Refusal>,
+        /// The dependencies that no answering replica has, if this is the reason.
+        missing: Option<UnavailableDependencies>,
+    },
+}
+
+impl ClientError {
+    /// Returns whether the request certainly has no effect, now or later.
+    pub fn had_no_effect(&self) -> bool {
+        !matches!(self, Self::OutcomeUnknown { .. })
+    }
+
+    /// Turns the error of an earlier update into the error of a request that has waited for it.
+    pub fn for_later_request(self) -> Self {
+        match self {
+            Self::PostFailed { .. } | Self::Forked | Self::QueueFull => self,
+            _ => Self::EarlierUpdatePending,
+        }
+    }
+}
+
+fn no_address(names: &[String]) -> String {
+    let has = if names.len() == 1 { "has" } else { "have" };
+    format!("{} {has} no address", names.join(", "))
+}
+
+fn unknown_cause(refused: &Option<Refusal>, missing: &Option<UnavailableDependencies>) -> String {
+    let cause = match refused {
+        None => "no reply in time".into(),
+        Some(reason) => format!("a copy was refused: {}", explain(*reason)),
+    };
+    match missing {
+        None => cause,
+        Some(missing) => format!("{cause}; it depends on missing updates: {missing}"),
+    }
+}
+
+fn explain(reason: Refusal) -> Cow<'static, str> {
+    let text = match reason {
+        Refusal::OtherVersion { client, replica } => {
+            let remedy = if client.version == replica.version {
+                "One of the programs changed a type. Increase `Service::VERSION` there"
+            } else {
+                "Use a client of the same version, or upgrade the replicas"
+            };
+            return format!(
+                "this client has {client} of the service, and the replica has {replica}, which cannot read \
+                 this request. {remedy}"
+            )
+            .into();
+        }
+        Refusal::KeyReused => {
+            "another update has the same idempotency key. Use a new key for each update, and the same one \
+             only to repeat an update with the same content and the same session token"
+        }
+        Refusal::Encoding => {
+            "the replica cannot decode the request, or cannot encode the answer. Check that it has the same \
+             types as this client, and that the answer is not nested too deeply"
+        }
+        Refusal::Invalid => {
+            "the service of the replica finds the operation invalid. A client with the same program as the \
+             replica shows the reason"
+        }
+        Refusal::ServiceFailed | Refusal::DecisionFailed => {
+            "the service panicked on this request. `chinwag doctor` and the log of the replica show the panic"
+        }
+        Refusal::DependencyFailed => {
+            "the request would wait for a stored update on which the service has panicked. `chinwag doctor` \
+             shows that update"
+        }
+        Refusal::ReadOnly => {
+            "the replica takes no updates, because it is a reader or leaves the cluster"
+        }
+        Refusal::MissingDependency => {
+            "this session has seen an update that the replica lacks: the replica lost data, or \
+             the session belongs to another cluster"
+        }
+        Refusal::Overloaded => {
+            "the request would have to wait, but too many are waiting at the replica, or it has \
+             `missing_dependencies = \"reject\"`; or updates of this client made the service panic. Try again"
+        }
+        Refusal::OutsideWindow { .. } => {
+            "the update or its session token is too old for the replica, or the replica has been cut off \
+             from the others for long. The replica cannot tell whether an earlier attempt has taken effect"
+        }
+        Refusal::DiskFull => "its disk is full",
+        Refusal::LogFull => {
+            "its log is full of updates that an absent replica lacks. `chinwag doctor` names that replica; \
+             start it, so that a majority of the members answers"
+        }
+        Refusal::UnknownSession => {
+            "this cluster has not issued the session token or position: it was edited, or its cluster was \
+             deleted. Start a new session: on the command line, with another file for `--session`"
+        }
+        Refusal::Restored => {
+            "this session has seen updates that are lost, because the cluster was restored from an older \
+             backup, or their only replica was removed as lost. Start a new session: on the command line, \
+             with another file for `--session`"
+        }
+    };
+    text.into()
+}

@@ -1,0 +1,741 @@
+//! A client's session, without sockets and clocks. The blocking, the asynchronous and the simulated clients
+//! only move its bytes and its time, so they all have the same timeouts and errors.
+//!
+//! | Part | Owns |
+//! |---|---|
+//! | `Requests` | for each operation: catch-up, attempts, deadline and result; the protocol's client |
+//! | `Roster` | addresses, the group, and the replica behind each address |
+//! | `Replicas` | response times, status, and the selection of a replica |
+//! | `Subscription` | the position of the subscription, and its poll |
+//! | `Trust` | the secret and the timeline of the cluster, and the tokens that are not verified yet |
+
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
+mod error;
+mod operation;
+mod replicas;
+mod requests;
+mod roster;
+mod subscription;
+#[cfg(test)]
+pub(crate) mod tests;
+mod trust;
+
+pub use error::{ClientError, MissingUpdates, UnavailableDependencies};
+pub use operation::{
+    Acknowledged, CausalContext, Completion, IdempotencyKey, Operation, OperationId, Output,
+};
+pub use replicas::{PROBE_INTERVAL, Route};
+pub use requests::{HEDGE_ONE_IN, HEDGES_AT_ONCE};
+pub use roster::{KnownGroup, KnownReplica};
+
+use self::{
+    replicas::Replicas,
+    requests::{Requests, Scope},
+    roster::{Contact, Roster, Sighting},
+    subscription::Subscription,
+    trust::{Issuer, Trust, Verdict},
+};
+use crate::{
+    config::RequestPolicy,
+    transport::Link,
+    wire::{
+        Codec, Evidence, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Readiness, SessionError,
+        SessionToken, Since, Status, SubscribeError, Unreadable, description,
+    },
+};
+use chinwag_proto::{
+    ClientId, FrontEndState, MemberName, Message, Refusal, ReplicaId, Request, RequestId, Sender,
+    Service, ServiceTypes, Timestamp, encoding,
+};
+use std::{collections::VecDeque, net::SocketAddr, time::Duration};
+
+/// Maximum number of operations of one session that have no result yet. Further ones fail with
+/// [`ClientError::QueueFull`].
+pub const OPERATIONS_MAX: usize = 10_000;
+
+/// How many round trips [`Session::allow_for_distance`] adds to a timeout. A value of 1 MiB needs about
+/// ten of them, because a connection begins slowly.
+pub const TIMEOUT_ROUND_TRIPS: u32 = 20;
+
+/// The identity and the settings of a client.
+#[derive(Clone, Debug)]
+pub struct ClientSetup {
+    /// The client identifier: random, or that of a stored session.
+    pub front_end: ClientId,
+    /// The incarnation. It must exceed all earlier ones of this client identifier.
+    pub incarnation: u32,
+    /// The encoding of the cluster's messages.
+    pub codec: Codec,
+    /// The addresses to start from, or `None` before their lookup: one for each place in the membership of
+    /// `codec`, and then those of readers. The session learns the present members by itself.
+    pub replicas: Vec<Option<SocketAddr>>,
+    /// How long to wait for a reply before asking another replica.
+    pub retry_after: Duration,
+    /// The total time after which the client gives up a request.
+    pub give_up_after: Duration,
+    /// How many replicas to ask.
+    pub sending: RequestPolicy,
+}
+
+/// A message to send. A message that cannot be sent counts as lost, because timers repeat it.
+#[derive(Debug)]
+pub struct Transmit {
+    /// The address of a replica.
+    pub to: SocketAddr,
+    /// The encoded message.
+    pub bytes: Vec<u8>,
+}
+
+/// A client's session, for an event loop or a simulation.
+///
+/// The caller passes the time since a fixed moment to each method. After each input, it first sends the
+/// messages of [`Session::poll_transmit`], and then takes the results of [`Session::poll_completion`]. It
+/// calls [`Session::handle_timeout`] at [`Session::next_deadline`].
+///
+/// ```
+/// use chinwag::{ClientError, services::Counter, wire::{ClusterId, Codec}};
+/// use chinwag::{protocol::{ClientId, Membership}, session::{ClientSetup, Operation, Session}};
+/// use std::time::Duration;
+///
+/// let membership = Membership::of(3);
+/// let setup = ClientSetup {
+///     front_end: ClientId(1),
+///     incarnation: 0,
+///     codec: Codec::new(ClusterId(7), membership),
+///     replicas: (0..3).map(|id| Some(([127, 0, 0, 1], 7400 + id).into())).collect(),
+///     retry_after: Duration::from_millis(200),
+///     give_up_after: Duration::from_secs(10),
+///     sending: Default::default(),
+/// };
+/// let mut session = Session::<Counter>::new(setup, membership.zero());
+/// session.submit(Duration::ZERO, Operation::Update(5)).unwrap();
+///
+/// let completion = loop {
+///     while session.poll_transmit().is_some() {} // This network loses every message.
+///     if let Some(completion) = session.poll_completion() {
+///         break completion;
+///     }
+///     session.handle_timeout(session.next_deadline().unwrap());
+/// };
+/// assert!(matches!(completion.result, Err(ClientError::OutcomeUnknown { .. })));
+/// ```
+pub struct Session<S: Service> {
+    /// The settings. The present identifier and addresses are in the parts.
+    setup: ClientSetup,
+    requests: Requests<S>,
+    replicas: Replicas,
+    subscription: Subscription<S>,
+    trust: Trust,
+    outbox: VecDeque<Transmit>,
+    next_operation: u64,
+    /// The version of the roster for which the requests and the subscription have their receivers.
+    roster_version: u64,
+}
+
+/// The time, and the parts that both requests and the subscription use.
+struct Context<'a> {
+    now: Duration,
+    setup: &'a ClientSetup,
+    replicas: &'a mut Replicas,
+    trust: &'a mut Trust,
+    outbox: &'a mut VecDeque<Transmit>,
+}
+
+impl Context<'_> {
+    /// Returns the deadline of an operation that begins now.
+    fn deadline(&self) -> Duration {
+        self.now.saturating_add(self.setup.give_up_after)
+    }
+}
+
+impl<S: Service> Session<S> {
+    /// Creates a session that has seen `seen`: the zero timestamp, or the timestamp of an earlier session.
+    ///
+    /// Nothing verifies `seen`, and the token of the session is valid only after its first reply. Prefer
+    /// [`Session::merge_token`].
+    pub fn new(mut setup: ClientSetup, seen: Timestamp) -> Self {
+        setup.codec = setup.codec.of_service::<S>();
+        Self {
+            requests: Requests::new(&setup, seen),
+            replicas: Replicas::new(&setup),
+            subscription: Subscription::default(),
+            trust: Trust::default(),
+            outbox: VecDeque::new(),
+            next_operation: 0,
+            roster_version: 0,
+            setup,
+        }
+    }
+
+    /// Returns the same session with other rules, to seed a bug.
+    #[cfg(feature = "mutants")]
+    pub fn with_rules(mut self, rules: &'static chinwag_proto::Rules) -> Self {
+        self.requests.dispatcher_mut().set_rules(rules);
+        self
+    }
+
+    // ---- inputs and outputs ----
+
+    /// Tells the time of day for the next update, in milliseconds since 1970. Call it before each
+    /// [`Session::submit`].
+    pub fn set_time(&mut self, time_ms: u64) {
+        self.requests.dispatcher_mut().set_time(time_ms);
+    }
+
+    /// Begins an operation, which ends with exactly one [`Completion`].
+    ///
+    /// After an error, nothing was sent and no completion follows. Errors: the request is invalid, too large
+    /// or cannot be encoded; an immediate update has no fence ([`ClientError::NoFence`]); the session has
+    /// [`OPERATIONS_MAX`] operations; a keyed update meets another operation.
+    pub fn submit(
+        &mut self,
+        now: Duration,
+        operation: Operation<S>,
+    ) -> Result<OperationId, ClientError> {
+        if self.requests.count() + self.subscription.waiter_count() >= OPERATIONS_MAX {
+            return Err(ClientError::QueueFull);
+        }
+        let id = OperationId(self.next_operation);
+        self.next_operation += 1;
+        let (requests, subscription, mut cx) = self.split(now);
+        match operation {
+            Operation::Update(op) => requests.submit_request(&cx, id, Request::Update(op))?,
+            Operation::Independent(op) => {
+                requests.submit_request(&cx, id, Request::Independent(op))?
+            }
+            Operation::Query(query) => requests.submit_request(&cx, id, Request::Query(query))?,
+            Operation::Persistent(op) => requests.submit_persistent(&cx, id, op)?,
+            Operation::Keyed { key, client, op } => {
+                requests.submit_keyed(&mut cx, id, (key, client), op)?;
+            }
+            Operation::CatchUp(order) => {
+                requests.submit_catch_up(&cx, id, order, Scope::Cluster)?
+            }
+            Operation::CatchUpNearest(order) => {
+                requests.submit_catch_up(&cx, id, order, Scope::Nearest)?;
+            }
+            Operation::Synchronize => requests.submit_synchronize(&cx, id)?,
+            Operation::Flush => requests.submit_flush(&cx, id)?,
+            Operation::Status { replicas, wait } => {
+                requests.submit_status(id, Some(replicas), now.saturating_add(wait))?;
+            }
+            Operation::StatusOfAll { wait } => {
+                requests.submit_status(id, None, now.saturating_add(wait))?;
+            }
+            Operation::AwaitNotification => subscription.add_waiter(id),
+        }
+        self.advance(now);
+        Ok(id)
+    }
+
+    /// Ends an operation at once, with the result that its timeout would have. Does nothing if it has ended.
+    pub fn cancel(&mut self, now: Duration, id: OperationId) {
+        let (requests, subscription, mut cx) = self.split(now);
+        subscription.cancel(id);
+        requests.give_up(&mut cx, id);
+        self.advance(now);
+    }
+
+    /// Stops repeating an update with an unknown outcome, because no copy of it has left this process.
+    pub fn retract(&mut self, now: Duration, id: RequestId) {
+        let (requests, _, mut cx) = self.split(now);
+        requests.dispatcher_mut().retract(&mut cx, id);
+        self.advance(now);
+    }
+
+    /// Handles a message of a member. Messages for other receivers are dropped.
+    pub fn handle_message(&mut self, now: Duration, bytes: &[u8]) {
+        self.on_bytes(now, None, bytes);
+    }
+
+    /// Handles a message of a member or a reader, which has arrived from this address.
+    pub fn handle_message_from(&mut self, now: Duration, from: SocketAddr, bytes: &[u8]) {
+        self.on_bytes(now, Some(from), bytes);
+    }
+
+    fn on_bytes(&mut self, now: Duration, from: Option<SocketAddr>, bytes: &[u8]) {
+        match self.setup.codec.decode(bytes) {
+            Ok((Sender::Replica(id), packet)) => self.on_packet(now, (id, from), packet, bytes),
+            Ok((Sender::FrontEnd(_), Packet::Message(Message::Tell { ts, .. }))) => {
+                self.requests.dispatcher_mut().observe(&ts);
+            }
+            Ok((Sender::FrontEnd(_), _)) => {}
+            Err(_) => match description::read_reply(bytes) {
+                Some(description) => self.replicas.on_description(from, description),
+                None => self.on_unreadable(bytes),
+            },
+        }
+        self.advance(now);
+    }
+
+    /// Takes over the measurements of the connection to each replica's address. Call this before
+    /// [`Session::handle_timeout`], which then allows for long round trips and for long messages in transit.
+    pub fn measure_links(&mut self, link: impl Fn(SocketAddr) -> Option<Link>) {
+        self.replicas.measure_links(link);
+    }
+
+    /// Gives up the operations whose time is over, repeats late requests, and measures response times.
+    pub fn handle_timeout(&mut self, now: Duration) {
+        let (requests, _, mut cx) = self.split(now);
+        // Deadlines come first, because a further copy of an update can make its outcome unknown.
+        requests.advance(&mut cx);
+        requests.dispatcher_mut().on_timeout(&mut cx);
+        if self.probe_deadline().is_some_and(|deadline| deadline <= now) {
+            self.replicas.probe(now);
+        }
+        self.advance(now);
+    }
+
+    /// Returns the next message to send.
+    pub fn poll_transmit(&mut self) -> Option<Transmit> {
+        self.outbox.pop_front()
+    }
+
+    /// Returns the next operation that has ended.
+    pub fn poll_completion(&mut self) -> Option<Completion<S>> {
+        self.requests.poll_completion().or_else(|| self.subscription.poll_completion())
+    }
+
+    /// Returns when to call [`Session::handle_timeout`]. `None` while the session waits for nothing.
+    pub fn next_deadline(&self) -> Option<Duration> {
+        let deadlines =
+            [self.requests.deadline(), self.subscription.deadline(), self.probe_deadline()];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Returns whether messages may have arrived since the last operation ended. Their age is unknown, so a
+    /// caller that does not read its socket all the time has to handle them before it submits a request.
+    pub fn expects_messages(&self) -> bool {
+        !self.trust.is_verified() || self.replicas.awaits_probe()
+    }
+
+    // ---- tokens ----
+
+    /// Returns the timestamp of all updates that the session has seen.
+    pub fn seen(&self) -> &Timestamp {
+        &self.state().ts
+    }
+
+    /// Returns the protocol's state of the session: all that it has seen, and the requests without a reply.
+    pub fn state(&self) -> &FrontEndState<S> {
+        self.requests.dispatcher().state()
+    }
+
+    /// Returns a token of all that the session has seen. Another session continues from it.
+    pub fn token(&self) -> SessionToken {
+        self.token_at(0)
+    }
+
+    /// Returns a token that also has a time, for an update whose idempotency key has none.
+    pub fn token_at(&self, time_ms: u64) -> SessionToken {
+        self.trust.token(self.setup.codec.cluster, self.seen(), (self.state().period, time_ms))
+    }
+
+    /// Continues after another session: from now on, this session sees all that the other one has seen.
+    ///
+    /// If the token cannot be verified at once, requests wait for the reply of a replica. They are never sent
+    /// if [`Session::check_tokens`] then returns [`SessionError::NotIssued`] or [`SessionError::Lost`].
+    pub fn merge_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
+        self.requests.merge_token(&self.setup, &mut self.trust, token)
+    }
+
+    /// Checks that the replies so far have confirmed all tokens of this session.
+    pub fn check_tokens(&self) -> Result<(), SessionError> {
+        self.trust.check()
+    }
+
+    /// Returns the context in which another session can send the next request of this one. `None` while a
+    /// token is not verified, because the other session believes the context.
+    pub fn delegate(&mut self) -> Option<CausalContext> {
+        if !self.trust.is_verified() {
+            return None;
+        }
+        let context = self.requests.context(&self.replicas, &self.trust);
+        self.replicas.set_first_choice(None);
+        Some(context)
+    }
+
+    /// Catches up without a round trip. Ignores the context of a session with another cluster.
+    pub fn adopt(&mut self, context: &CausalContext) {
+        let dispatcher = self.requests.dispatcher_mut();
+        let seen = &dispatcher.state().ts;
+        if context.issuer.is_none_or(|issuer| self.trust.adopt(issuer, &context.seen, seen)) {
+            dispatcher.observe(&context.seen);
+            dispatcher.observe_period(context.period);
+            if let Some(group) = &context.group {
+                self.replicas.adopt_group(group);
+            }
+            let theirs = context.replica.and_then(|at| self.replicas.roster().contact_at(at));
+            self.replicas.set_first_choice(theirs.or(self.replicas.first_choice()));
+        }
+    }
+
+    /// Cancels all operations, and begins a session that has seen nothing. It keeps the knowledge of the
+    /// replicas, so that one client can serve many sessions, one after the other.
+    ///
+    /// The session is a new incarnation, so it ignores every reply to an earlier one. An update without a
+    /// reply may or may not take effect.
+    pub fn restart(&mut self, now: Duration, client: ClientId) {
+        let (requests, subscription, mut cx) = self.split(now);
+        requests.restart(&mut cx, client);
+        subscription.stop();
+        self.replicas.set_first_choice(None);
+        self.trust.restart();
+        self.advance(now);
+    }
+
+    // ---- the subscription ----
+
+    /// Replaces the subscription. [`Operation::AwaitNotification`] contacts the replicas.
+    pub fn subscribe(&mut self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
+        let query = encoding::encode_checked::<S, _>(query).map_err(SubscribeError::Encoding)?;
+        if query.len() > POLL_QUERY_BYTES_MAX {
+            return Err(SubscribeError::QueryTooLarge);
+        }
+        if let Since::Session(token) = &since {
+            self.merge_token(token).map_err(SubscribeError::Token)?;
+        }
+        let id = self.requests.dispatcher().id(0);
+        let types = ServiceTypes { version: S::version(), fingerprint: self.setup.codec.types };
+        let mut poll = Poll { id, types, ts: self.seen().clone(), answer: None, proof: 0, query };
+        if let Since::Position(position) = since {
+            let opened = position.open(self.setup.codec);
+            let (place, proof) = opened.map_err(SubscribeError::Token)?;
+            // Without a certain secret, the replica decides.
+            let secret = self.trust.certain_secret(self.seen());
+            if secret.is_some() && !place.is_issued_with(secret, proof) {
+                return Err(SubscribeError::Token(SessionError::NotIssued));
+            }
+            poll = Poll { ts: place.ts, answer: Some(place.answer), proof, ..poll };
+        }
+        self.subscription.start(poll);
+        Ok(())
+    }
+
+    /// Returns whether the session has a subscription.
+    pub fn is_subscribed(&self) -> bool {
+        self.subscription.is_active()
+    }
+
+    /// Returns the notification that has arrived during an [`Operation::AwaitNotification`].
+    pub fn take_notification(&mut self) -> Option<Notification<S>> {
+        self.subscription.take_notification()
+    }
+
+    // ---- members ----
+
+    /// Returns the members and the configured readers, as far as the replies so far have shown them.
+    pub fn known_replicas(&self) -> Vec<KnownReplica> {
+        self.replicas.roster().list()
+    }
+
+    /// Returns a bound above the numbers of all [`Session::known_replicas`].
+    pub fn number_count(&self) -> u16 {
+        self.replicas.roster().number_count()
+    }
+
+    /// Returns the group, if the session has had to learn it.
+    pub fn known_group(&self) -> Option<&KnownGroup> {
+        self.replicas.roster().known_group()
+    }
+
+    /// Takes over the group of another session if it is newer. So a session that was idle finds the cluster,
+    /// even if all members that it knew have left.
+    pub fn adopt_group(&mut self, group: &KnownGroup) {
+        self.replicas.adopt_group(group);
+    }
+
+    // ---- settings and addresses ----
+
+    /// Selects the replicas for all further requests, and for repetitions.
+    pub fn set_route(&mut self, route: Route) {
+        self.replicas.set_route(route);
+    }
+
+    /// Lets [`Route::Fastest`] choose this replica while it answers, whatever its response time.
+    pub fn prefer(&mut self, replica: ReplicaId) {
+        self.replicas.prefer(replica);
+    }
+
+    /// Sets the total time after which the session gives up each further operation.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.setup.give_up_after = timeout;
+        self.requests.allow_for_distance(false);
+    }
+
+    /// Returns the total time after which the session gives up an operation, by the present round trips.
+    pub fn timeout(&self) -> Duration {
+        self.setup.give_up_after.saturating_add(self.requests.allowance(&self.replicas))
+    }
+
+    /// Prolongs the timeout of each further operation by [`TIMEOUT_ROUND_TRIPS`] round trips to the most
+    /// distant member, until [`Session::set_timeout`] sets an exact one.
+    pub fn allow_for_distance(&mut self) {
+        self.requests.allow_for_distance(true);
+    }
+
+    /// Sets whether the first update of a session that has seen nothing catches up first. A new session does
+    /// not.
+    ///
+    /// With `true`, the first update replaces all values that a reader sees, which costs one round trip. With
+    /// `false`, a `put` leaves existing values beside the new one.
+    pub fn build_on_latest(&mut self, builds_on_latest: bool) {
+        self.requests.build_on_latest(builds_on_latest);
+    }
+
+    /// Lets the first request wait for the first replica that tells its status, and go there. This costs one
+    /// round trip to the nearest replica. Otherwise, the client's identifier decides until it has measured.
+    pub fn begin_at_nearest(&mut self) {
+        self.replicas.search_nearest();
+    }
+
+    /// Returns whether a replica is silent, so that the caller should look the names of replicas up again.
+    pub fn needs_lookup(&self) -> bool {
+        self.replicas.needs_lookup()
+    }
+
+    /// Returns the host names of the members that the configuration lacks, if they have changed since the
+    /// last call. The caller looks them up, and passes each with its number to [`Session::handle_lookup`].
+    pub fn take_names(&mut self) -> Option<Vec<(u16, String)>> {
+        let names = self.replicas.take_names()?;
+        Some(names.into_iter().map(|(contact, name)| (contact.0, name)).collect())
+    }
+
+    /// Handles the result of the lookup of a name. `number` is its place in [`ClientSetup::replicas`], or
+    /// comes from [`Session::take_names`]. Requests in flight go to a new address at once.
+    pub fn handle_lookup(
+        &mut self,
+        now: Duration,
+        number: u16,
+        name: String,
+        address: Option<SocketAddr>,
+    ) {
+        let (requests, _, mut cx) = self.split(now);
+        if cx.replicas.on_lookup(Contact(number), name, address) {
+            requests.dispatcher_mut().on_new_address(&mut cx, Contact(number));
+        }
+        self.advance(now);
+    }
+
+    // ---- for `client/`, whose background sender and tools have messages of their own ----
+
+    /// Returns the settings, with the present client identifier and the present addresses of their names.
+    pub fn setup(&self) -> ClientSetup {
+        let configured = self.replicas.roster().configured();
+        let replicas = configured.map(|contact| self.replicas.address(contact)).collect();
+        let front_end = self.requests.dispatcher().client_id();
+        ClientSetup { front_end, replicas, ..self.setup.clone() }
+    }
+
+    pub fn address_of(&self, replica: ReplicaId) -> Option<SocketAddr> {
+        self.replicas.address(self.replicas.roster().contact_of(replica)?)
+    }
+
+    pub fn route(&self) -> Route {
+        self.replicas.route()
+    }
+
+    /// Returns the place of the preferred replica in [`ClientSetup::replicas`].
+    pub fn preferred(&self) -> Option<ReplicaId> {
+        let is_configured = |contact: &Contact| self.replicas.roster().is_configured(*contact);
+        self.replicas.preferred().filter(is_configured).map(|contact| ReplicaId(contact.0))
+    }
+
+    /// Checks an update as [`Session::submit`] does. Returns whether it would catch up first.
+    pub fn check_update(&self, op: &S::Op) -> Result<bool, ClientError> {
+        self.requests.check_op(self.setup.codec, op).map(|()| self.requests.needs_catch_up())
+    }
+
+    pub fn last_refusal(&self) -> Option<Refusal> {
+        self.requests.dispatcher().last_refusal()
+    }
+
+    // ---- arriving packets ----
+
+    /// Decodes a reply for a tool. Its sender has the number that its address has in this session.
+    pub fn decode(&self, from: SocketAddr, bytes: &[u8]) -> Option<(ReplicaId, Packet<S>)> {
+        let (Sender::Replica(id), packet) = self.setup.codec.decode(bytes).ok()? else {
+            return None;
+        };
+        let generation = self.setup.codec.evidence_in(bytes).standing.generation;
+        let roster = self.replicas.roster();
+        Some((roster.id_of(roster.sender(MemberName { id, generation }, Some(from))?)?, packet))
+    }
+
+    fn on_packet(
+        &mut self,
+        now: Duration,
+        (id, from): (ReplicaId, Option<SocketAddr>),
+        packet: Packet<S>,
+        bytes: &[u8],
+    ) {
+        let Evidence { secret, timeline, standing, period, .. } =
+            self.setup.codec.evidence_in(bytes);
+        let name = MemberName { id, generation: standing.generation };
+        let Some(sender) = self.replicas.roster().sender(name, from) else { return };
+        if let Packet::Restores(restores) = &packet {
+            self.trust.on_restores(restores);
+        }
+        let is_reader = id == ReplicaId::READER;
+        let issuer = secret.map(|secret| Issuer { secret, timeline });
+        let was_verified = self.trust.is_verified();
+        let verdict = self.verify(now, (sender, is_reader), issuer);
+        if !matches!(verdict, Verdict::Outdated | Verdict::Refuted(Refusal::UnknownSession)) {
+            let entries = entries_in(&packet, self.setup.codec).filter(|_| !is_reader);
+            self.on_sighting(
+                now,
+                sender,
+                Sighting { name, epoch: standing.epoch, issuer, entries },
+            );
+        }
+        if verdict == Verdict::Accepted {
+            let (requests, _, cx) = self.split(now);
+            requests.dispatcher_mut().on_period(&cx, period);
+        }
+        if !was_verified && issuer.is_some() && !(verdict == Verdict::Outdated && is_reader) {
+            let (requests, _, mut cx) = self.split(now);
+            requests.dispatcher_mut().release_held(&mut cx, sender);
+        }
+        let is_usable = match (verdict, &packet) {
+            (Verdict::Accepted, _) => true,
+            (Verdict::Outdated, _) if is_reader => false,
+            // The timestamps of another cluster mean nothing to this session, but its refusals end requests.
+            (_, Packet::Message(Message::Refused { .. }) | Packet::PollReply { .. }) => true,
+            // A request that was sent before the session got its lost updates must still end.
+            (Verdict::Refuted(Refusal::Restored), packet) => !matches!(packet, Packet::Status(..)),
+            (Verdict::NeedsRestores | Verdict::Outdated | Verdict::Refuted(_), _) => false,
+        };
+        if !is_usable {
+            return;
+        }
+        let (requests, subscription, mut cx) = self.split(now);
+        let dispatcher = requests.dispatcher_mut();
+        match packet {
+            Packet::Message(message) => dispatcher.on_message(&mut cx, sender, message),
+            Packet::Declined { id, ts, reason } => {
+                dispatcher.on_declined(&mut cx, sender, (id, ts), reason);
+            }
+            Packet::AnswerTooLarge { id, bytes } => dispatcher.on_oversized_reply(id, bytes),
+            Packet::PollReply { id, result } => subscription.on_reply(sender, id, result),
+            Packet::Status(round, status) => self.on_status(now, sender, round, status),
+            // All other packets are for replicas or for tools.
+            _ => {}
+        }
+    }
+
+    /// Verifies the session with the cluster that a reply names.
+    fn verify(
+        &mut self,
+        now: Duration,
+        (sender, is_reader): (Contact, bool),
+        issuer: Option<Issuer>,
+    ) -> Verdict {
+        let Some(issuer) = issuer else { return Verdict::Accepted };
+        let known = self.trust.issuer();
+        let on_reply = if is_reader { Trust::on_reader_reply } else { Trust::on_reply };
+        let verdict =
+            on_reply(&mut self.trust, now, issuer, &self.requests.dispatcher().state().ts);
+        if known.is_some() && known != self.trust.issuer() {
+            self.replicas.forget_statuses();
+        }
+        if verdict == Verdict::NeedsRestores
+            && let Some(address) = self.replicas.address(sender)
+        {
+            self.send(self.setup.codec, address, &Packet::RestoresRequest);
+        }
+        verdict
+    }
+
+    /// Asks the sender of a reply for the group, if the reply shows that the session lacks it.
+    fn on_sighting(&mut self, now: Duration, sender: Contact, sighting: Sighting) {
+        if self.replicas.on_reply(now, sender, sighting, self.setup.retry_after)
+            && let Some(to) = self.replicas.address(sender)
+        {
+            let bytes = description::request(self.requests.dispatcher().client_id());
+            self.outbox.push_back(Transmit { to, bytes });
+        }
+    }
+
+    fn on_status(&mut self, now: Duration, replica: Contact, round: u32, status: Status) {
+        let (requests, subscription, mut cx) = self.split(now);
+        // Without an operation nobody reads the messages, so it is unknown how long this one has waited.
+        let is_prompt = requests.count() + subscription.waiter_count() > 0;
+        let dispatcher = requests.dispatcher_mut();
+        let takes_updates = cx.replicas.roster().takes_updates(replica);
+        if takes_updates && status.readiness() == Readiness::Ready {
+            dispatcher.on_replica_ready(&mut cx, replica);
+        }
+        cx.replicas.on_status(is_prompt.then_some(now), replica, round, status);
+        if cx.trust.is_verified() {
+            dispatcher.release_held(&mut cx, replica);
+        }
+    }
+
+    /// Ends the wait for a request whose reply does not fit the types of this program.
+    fn on_unreadable(&mut self, bytes: &[u8]) {
+        if let Some(Unreadable { sender: Sender::Replica(_), request: Some(id), problem }) =
+            self.setup.codec.unreadable::<S>(bytes)
+        {
+            self.requests.dispatcher_mut().on_unreadable_reply(id, problem);
+        }
+    }
+
+    // ---- after each input ----
+
+    /// Lets every part do what it can do now, and encodes the packets that the parts ask for.
+    fn advance(&mut self, now: Duration) {
+        let version = self.replicas.roster().version();
+        let has_other_members = std::mem::replace(&mut self.roster_version, version) != version;
+        let (requests, subscription, mut cx) = self.split(now);
+        if has_other_members {
+            requests.dispatcher_mut().on_members_changed(&mut cx);
+            subscription.on_members_changed(cx.replicas);
+        }
+        requests.advance(&mut cx);
+        let poll = subscription
+            .advance(&mut cx, |cx, token| requests.merge_token(cx.setup, cx.trust, token));
+        if let Some((address, poll)) = poll {
+            let codec = self.trust.request_codec(self.setup.codec, self.seen());
+            self.send(codec, address, &Packet::Poll(poll));
+        }
+        for (address, round) in self.replicas.take_status_requests(now) {
+            self.trust.on_question();
+            self.send(self.setup.codec, address, &Packet::StatusRequest { round });
+        }
+        self.requests.end_keyed();
+    }
+
+    fn send(&mut self, codec: Codec, to: SocketAddr, packet: &Packet<S>) {
+        let me = Sender::FrontEnd(self.requests.dispatcher().client_id());
+        if let Ok(bytes) = codec.encode(me, packet) {
+            self.outbox.push_back(Transmit { to, bytes });
+        }
+    }
+
+    fn probe_deadline(&self) -> Option<Duration> {
+        self.replicas.probe_deadline().filter(|_| self.requests.dispatcher().needs_probes())
+    }
+
+    fn split(&mut self, now: Duration) -> (&mut Requests<S>, &mut Subscription<S>, Context<'_>) {
+        let Self { setup, requests, replicas, subscription, trust, outbox, .. } = self;
+        (requests, subscription, Context { now, setup, replicas, trust, outbox })
+    }
+}
+
+/// Returns the number of entries in the group of a member, or a lower bound above the number of configured
+/// members, if its reply shows one.
+fn entries_in<S: Service>(packet: &Packet<S>, codec: Codec) -> Option<usize> {
+    match packet {
+        Packet::Status(_, status) => Some(status.lag.len()).filter(|count| *count > 0),
+        Packet::Message(Message::UpdateReply { ts, .. } | Message::QueryReply { ts, .. }) => {
+            Some(ts.len()).filter(|count| *count > codec.membership.replicas.into())
+        }
+        _ => None,
+    }
+}
+
+/// How long a client waits for the result of a request, beside 20 round trips, unless its builder sets
+/// another time.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,0 +1,220 @@
+//! The operations that a caller submits to a session, and their results.
+
+use super::{roster::KnownGroup, trust::Issuer};
+use crate::{session::ClientError, wire::Status};
+use chinwag_proto::{ClientId, Order, Period, ReplicaId, RequestId, Service, Timestamp};
+use sha2::{Digest, Sha256};
+use std::{net::SocketAddr, time::Duration};
+
+/// Identifies an operation within its session. Later operations have higher identifiers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct OperationId(pub(super) u64);
+
+/// The work that a caller asks of a session.
+///
+/// Operations begin in the order of their submission, except for [`Operation::AwaitNotification`]. The
+/// session's timeout counts from the submission.
+#[derive(Debug)]
+pub enum Operation<S: Service> {
+    /// Sends an update after all earlier requests have ended. Ends with [`Output::Acknowledged`].
+    Update(S::Op),
+    /// Sends an update without waiting for earlier updates. Replicas may apply these updates in any order.
+    Independent(S::Op),
+    /// Sends an update without a timeout. It ends only when the session stops repeating it.
+    Persistent(S::Op),
+    /// Sends an update that any client can repeat. The session does not repeat it after an error.
+    ///
+    /// The session uses another identifier meanwhile, so it must have no other operation.
+    Keyed {
+        /// The key, from which the session derives the identifier of the update.
+        key: IdempotencyKey,
+        /// [`IdempotencyKey::client_id`], or the identifier that an encrypted channel derives from it.
+        client: ClientId,
+        /// The operation of the service.
+        op: S::Op,
+    },
+    /// Sends a query after all earlier requests have ended. Ends with [`Output::Answer`].
+    Query(S::Query),
+    /// Makes the session see all updates that the reachable replicas hold, and selects the replica for an
+    /// update of this order, or with `None` for a query. Ends with [`Output::CaughtUp`].
+    CatchUp(Option<Order>),
+    /// Catches up only with the first replica that answers and can serve the request. The session can then
+    /// miss updates that other replicas have acknowledged. Ends with [`Output::CaughtUp`].
+    CatchUpNearest(Option<Order>),
+    /// Catches up, and then sends the fence of the service with a timeout of its own. Ends with
+    /// [`Output::Done`].
+    Synchronize,
+    /// Waits for the updates that the session repeats after an unknown outcome. Ends with [`Output::Done`].
+    Flush,
+    /// Asks replicas for their status. Ends with [`Output::Statuses`].
+    Status {
+        /// The replicas to ask.
+        replicas: Vec<ReplicaId>,
+        /// How long to wait for them.
+        wait: Duration,
+    },
+    /// Asks all members and readers for their status, also those that the session learns of meanwhile. Ends
+    /// with [`Output::Statuses`].
+    StatusOfAll {
+        /// How long to wait for them.
+        wait: Duration,
+    },
+    /// Waits until [`Session::take_notification`](super::Session::take_notification) has a notification, or
+    /// the session has no subscription. Ends with [`Output::Done`], also after a cancellation.
+    AwaitNotification,
+}
+
+/// The result of a successful [`Operation`].
+#[derive(Debug)]
+pub enum Output<S: Service> {
+    /// A replica has stored the update.
+    Acknowledged(Acknowledged<S::Op>),
+    /// A replica has answered the query.
+    Answer {
+        /// The identifier of the query.
+        id: RequestId,
+        /// The answer.
+        answer: S::Answer,
+        /// The timestamp of the answer.
+        ts: Timestamp,
+    },
+    /// The session has caught up.
+    CaughtUp(CausalContext),
+    /// The status of each replica by its number. `None` if it has not answered, or no replica has the number.
+    Statuses(Vec<Option<Status>>),
+    /// The operation has no further result.
+    Done,
+}
+
+/// The end of an operation. Each submitted operation has exactly one.
+#[derive(Debug)]
+pub struct Completion<S: Service> {
+    /// The operation.
+    pub id: OperationId,
+    /// The result of the operation.
+    pub result: Result<Output<S>, ClientError>,
+    /// After a timeout: the addresses that got the request. If the transport has delivered nothing to them,
+    /// [`Session::retract`](super::Session::retract) turns an unknown outcome into one without effect.
+    pub sent_to: Vec<SocketAddr>,
+}
+
+impl<S: Service> Completion<S> {
+    pub(super) fn new(id: OperationId, result: Result<Output<S>, ClientError>) -> Self {
+        Self { id, result, sent_to: Vec::new() }
+    }
+}
+
+/// The confirmation that a replica has stored an update.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Acknowledged<Op> {
+    /// The identifier of the update, which the service gets as
+    /// [`AppliedUpdate::id`](chinwag_proto::AppliedUpdate::id).
+    pub id: RequestId,
+    /// The timestamp of the update.
+    pub ts: Timestamp,
+    /// For an ordered update: the result of [`Service::decide`], for example the seat that was reserved.
+    /// `None` for a causal update, and if the replica has a later version of the service.
+    pub outcome: Option<Op>,
+}
+
+/// The updates that a session has seen, for another session in the same process. Unlike a token, it needs no
+/// verification.
+#[derive(Clone, Debug)]
+pub struct CausalContext {
+    pub(super) seen: Timestamp,
+    /// The address of a replica that has applied these updates, if one is known.
+    pub(super) replica: Option<SocketAddr>,
+    pub(super) group: Option<KnownGroup>,
+    pub(super) issuer: Option<Issuer>,
+    pub(super) period: Period,
+}
+
+/// The name under which any client of the cluster can repeat an update.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IdempotencyKey {
+    /// The name, which must also distinguish users that do not trust each other.
+    pub name: String,
+    /// Counts the updates with this name, up to [`RequestId::KEY_NUMBER_MAX`]. Replicas forget and ignore the
+    /// updates with lower numbers.
+    pub number: u64,
+    /// A collision-resistant digest of the operation. Replicas can differ permanently if two different
+    /// operations have the same one.
+    pub operation: [u8; 32],
+    /// When the client made the update, in milliseconds since 1970. With `None`, the update has the latest
+    /// time in the tokens of its session.
+    pub time_ms: Option<u64>,
+}
+
+impl IdempotencyKey {
+    /// Returns the client identifier that all updates with this name share.
+    pub fn client_id(&self) -> ClientId {
+        let name = Sha256::digest(&self.name);
+        ClientId(u64::from_be_bytes(*name.first_chunk().expect("a digest has 32 bytes")))
+    }
+
+    /// Returns the identifier of the update with these dependencies, this period and this time.
+    ///
+    /// Each replica applies the first record of an identifier that it gets. So the identifier covers all that
+    /// `Service::apply` can see, including the version that gives the operation its meaning.
+    pub fn identifier<S: Service>(
+        &self,
+        prev: &Timestamp,
+        period: Period,
+        time_ms: u64,
+    ) -> RequestId {
+        let name = Sha256::digest(&self.name);
+        let mut digest = Sha256::new().chain_update(name).chain_update(self.operation);
+        digest.update(self.number.to_be_bytes());
+        digest.update(S::version().to_be_bytes());
+        #[cfg(feature = "mutants")]
+        if crate::seeded::SeededBug::KeyOmitsDependencies.is_active() {
+            return RequestId::of_key(self.client_id(), self.number, digest.finalize().into());
+        }
+        digest.update(period.to_be_bytes());
+        digest.update(time_ms.to_be_bytes());
+        // A new member adds a zero, which must not change the identifier.
+        for (origin, count) in prev.entries().filter(|(_, count)| *count > 0) {
+            digest.update(origin.0.to_be_bytes());
+            digest.update(count.to_be_bytes());
+        }
+        RequestId::of_key(self.client_id(), self.number, digest.finalize().into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use chinwag_services::Counter;
+
+    #[test]
+    fn identifier_keeps_158_bits_of_a_digest() {
+        let id = |number, digest| RequestId::of_key(ClientId(1), number, digest);
+        let with_bit =
+            |bit: usize| id(5, std::array::from_fn(|at| u8::from(at == bit / 8) << (bit % 8)));
+
+        let all: std::collections::BTreeSet<_> = (0..256).map(with_bit).collect();
+
+        assert_eq!(all.len(), 1 + 158);
+        let same_key = id(5, [255; 32]).same_key().unwrap();
+        assert!(id(4, [255; 32]) < *same_key.start() && *same_key.end() < id(6, [0; 32]));
+        for id in all {
+            assert!(same_key.contains(&id));
+            assert_eq!(id.to_string().parse(), Ok(id));
+            assert_eq!(postcard::from_bytes(&postcard::to_allocvec(&id).unwrap()), Ok(id));
+        }
+        assert_eq!(size_of::<RequestId>(), 32);
+    }
+
+    #[test]
+    fn identifier_of_a_key_tells_origins_apart() {
+        let key =
+            IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32], time_ms: None };
+        let ordered = Timestamp::zero(2).with(ReplicaId::SEQUENCER, 1);
+        let all = [Timestamp::from_iter([1, 0]), Timestamp::from_iter([0, 1]), ordered];
+
+        let ids: std::collections::BTreeSet<_> =
+            all.iter().map(|prev| key.identifier::<Counter>(prev, 0, 0)).collect();
+
+        assert_eq!(ids.len(), 3);
+    }
+}

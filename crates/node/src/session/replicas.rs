@@ -1,0 +1,583 @@
+//! A session's measurements of the replicas: response times and status. It selects the replica for each
+//! request, and leaves the addresses to `roster.rs` and the requests themselves to `requests/`.
+
+use super::roster::{Contact, KnownGroup, Roster, Sighting};
+use crate::{
+    session::{ClientError, ClientSetup},
+    transport::Link,
+    wire::{Description, Readiness, Status},
+};
+use chinwag_proto::{Destination, ReplicaId};
+use std::{net::SocketAddr, time::Duration};
+
+/// How often an active session measures the response times of other replicas. A session with a single
+/// request does not measure.
+pub const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Maximum number of replicas that a session probes at once. The others follow in later rounds.
+const PROBES_AT_ONCE: usize = 8;
+
+/// How often a session asks all addresses for their status while a replica is silent, to find a newer group.
+const GROUP_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The assumed response time of a silent replica, at least and at most.
+const PENALTY_MIN: Duration = Duration::from_secs(1);
+const PENALTY_MAX: Duration = Duration::from_secs(1_000);
+
+/// The assumed response time of an unknown replica. It is tried before silent ones.
+const UNKNOWN_RESPONSE_TIME: Duration = Duration::from_millis(500);
+
+/// A client changes to a replica that takes less than the current response time divided by this. A change
+/// has a cost, because the session's own updates may not have arrived there yet.
+const STICKINESS: u32 = 2;
+
+/// The minimum delay before a second copy, because shorter delays are noise on a busy machine.
+const HEDGE_AFTER_MIN: Duration = Duration::from_millis(5);
+
+/// The replicas that a client uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// The fastest replica, and others when it does not answer.
+    Fastest,
+    /// Only the replica with this number, which is 1 for both `rm1` and its successor `rm1.1`. Other replicas
+    /// can still be asked for their status.
+    Only(ReplicaId),
+}
+
+pub(super) struct Replicas {
+    roster: Roster,
+    /// The measurements of each contact.
+    replicas: Vec<Replica>,
+    route: Route,
+    /// Selects the first choice without measurements. It is the client's identifier, to distribute the load.
+    rotation: u64,
+    /// The replica that answered last.
+    current: Option<Contact>,
+    /// A replica that counts as the fastest while it answers.
+    preferred: Option<Contact>,
+    /// The replica that gets the next request, because it has applied all dependencies of the request.
+    first_choice: Option<Contact>,
+    /// Whether requests wait for the first status, because no replica has answered yet.
+    is_searching: bool,
+    /// Whether a replica is silent, so that its name may have another address now.
+    needs_lookup: bool,
+    /// Whether a replica has become silent since the last status requests, so that it may have left.
+    needs_group_search: bool,
+    group_search_at: Duration,
+    /// The number in the status requests since [`Replicas::forget_statuses`].
+    status_round: u32,
+    /// The status requests that the session has not sent yet, each with its round.
+    status_requests: Vec<(Contact, u32)>,
+    probe_at: Duration,
+    next_to_probe: usize,
+}
+
+#[derive(Default)]
+struct Replica {
+    /// The smoothed response time and its smoothed deviation.
+    response_time: Option<(Duration, Duration)>,
+    /// Added to the response time while the replica does not answer.
+    penalty: Duration,
+    /// The status since [`Replicas::forget_statuses`].
+    status: Option<Status>,
+    /// When the probe without an answer was sent.
+    probed_at: Option<Duration>,
+    /// When the first request for a status was sent. Its answer gives the first response time.
+    first_asked_at: Option<Duration>,
+    link: Link,
+    /// The round trip to this replica, according to the last status of another one.
+    reported_round_trip: Duration,
+}
+
+impl Replicas {
+    pub fn new(setup: &ClientSetup) -> Self {
+        let roster = Roster::new(setup.codec.membership, setup.codec.founders, &setup.replicas);
+        Self {
+            replicas: (0..roster.len()).map(|_| Replica::default()).collect(),
+            roster,
+            route: Route::Fastest,
+            rotation: setup.front_end.0,
+            current: None,
+            preferred: None,
+            first_choice: None,
+            is_searching: false,
+            needs_lookup: false,
+            needs_group_search: false,
+            group_search_at: Duration::ZERO,
+            // An earlier client can have used the same port.
+            status_round: (setup.front_end.0 >> 32) as u32,
+            status_requests: Vec::new(),
+            probe_at: Duration::ZERO,
+            next_to_probe: 0,
+        }
+    }
+
+    // ---- members and addresses ----
+
+    pub fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
+    pub fn address(&self, replica: Contact) -> Option<SocketAddr> {
+        self.roster.address(replica)
+    }
+
+    /// Handles the sender of a reply. Returns whether to ask it for the group.
+    pub fn on_reply(
+        &mut self,
+        now: Duration,
+        from: Contact,
+        sighting: Sighting,
+        retry_after: Duration,
+    ) -> bool {
+        let patience = retry_after + self.link(from).round_trip;
+        let must_ask = self.roster.on_reply(now, from, sighting, patience);
+        self.follow_roster();
+        must_ask
+    }
+
+    pub fn on_description(&mut self, from: Option<SocketAddr>, description: Description) {
+        self.change_group(|roster| roster.on_description(from, description));
+    }
+
+    pub fn adopt_group(&mut self, group: &KnownGroup) {
+        self.change_group(|roster| roster.adopt(group));
+    }
+
+    fn change_group(&mut self, change: impl FnOnce(&mut Roster)) {
+        let version = self.roster.version();
+        let is_chosen_reader =
+            |only: &Contact| self.roster.is_confirmed() && self.roster.is_reader(*only);
+        let reader = self.only().filter(is_chosen_reader);
+        change(&mut self.roster);
+        if self.roster.version() == version {
+            return;
+        }
+        self.follow_roster();
+        // A new member takes the number of the first reader.
+        if let Some(id) = reader.and_then(|reader| self.roster.id_of(reader)) {
+            self.route = Route::Only(id);
+        }
+        self.probe_at = Duration::ZERO;
+        // A configured address can be the only way to its member.
+        let unknown = self
+            .roster
+            .leads()
+            .filter(|contact| !self.roster.is_in_use(*contact) && !self.roster.is_heard(*contact));
+        self.status_requests.extend(unknown.map(|contact| (contact, self.status_round)));
+    }
+
+    fn follow_roster(&mut self) {
+        self.replicas.resize_with(self.roster.len(), Replica::default);
+        for contact in self.roster.take_reused() {
+            self.replicas[contact.index()] = Replica::default();
+        }
+    }
+
+    /// Records the result of a lookup. Returns whether the requests in flight must go to the new address.
+    pub fn on_lookup(&mut self, replica: Contact, name: String, found: Option<SocketAddr>) -> bool {
+        let has_changed = self.roster.on_lookup(replica, name, found);
+        self.follow_roster();
+        if has_changed {
+            // Earlier measurements say nothing about the new address.
+            self.replicas[replica.index()].response_time = None;
+            self.replicas[replica.index()].penalty = Duration::ZERO;
+        }
+        has_changed
+    }
+
+    pub fn take_names(&mut self) -> Option<Vec<(Contact, String)>> {
+        self.roster.take_names()
+    }
+
+    /// Returns an error if no replica of the route has an address, and all names were looked up, or if the
+    /// cluster has no replica with the number in the route.
+    pub fn address_error(&self) -> Option<ClientError> {
+        if let Route::Only(id) = self.route
+            && self.is_unknown(id)
+        {
+            return Some(ClientError::NoSuchReplica(id));
+        }
+        let is_allowed =
+            |replica: &Contact| self.route == Route::Fastest || self.is_on_route(*replica);
+        let allowed = self.roster.leads().filter(is_allowed);
+        let names: Option<Vec<_>> =
+            allowed.map(|replica| self.roster.unresolved(replica).cloned()).collect();
+        names.filter(|names| !names.is_empty()).map(ClientError::NoAddress)
+    }
+
+    /// Returns whether a status of this round has shown that no replica has this number.
+    pub fn is_unknown(&self, id: ReplicaId) -> bool {
+        self.roster.contact_of(id).is_none()
+            && !self.roster.is_outdated()
+            && self.statuses().next().is_some()
+    }
+
+    pub fn needs_lookup(&self) -> bool {
+        self.needs_lookup
+    }
+
+    /// Asks for lookups of all names, until a replica answers a request, and looks for a newer group.
+    pub fn request_lookup(&mut self) {
+        self.needs_lookup = true;
+        self.needs_group_search = true;
+    }
+
+    // ---- selection ----
+
+    pub fn route(&self) -> Route {
+        self.route
+    }
+
+    pub fn set_route(&mut self, route: Route) {
+        self.route = route;
+    }
+
+    pub fn is_on_route(&self, replica: Contact) -> bool {
+        let id = self.roster.id_of(replica);
+        id.is_some_and(|id| self.route == Route::Fastest || self.route == Route::Only(id))
+    }
+
+    /// Returns the replica of [`Route::Only`], if the session knows it.
+    pub fn only(&self) -> Option<Contact> {
+        match self.route {
+            Route::Fastest => None,
+            Route::Only(id) => self.roster.contact_of(id),
+        }
+    }
+
+    /// Returns whether the number in the route may stand for another replica than the session thinks.
+    pub fn is_route_unsure(&self) -> bool {
+        self.route != Route::Fastest && self.roster.is_misnumbered()
+    }
+
+    pub fn preferred(&self) -> Option<Contact> {
+        self.preferred
+    }
+
+    pub fn prefer(&mut self, replica: ReplicaId) {
+        self.preferred = self.roster.contact_of(replica);
+    }
+
+    pub fn first_choice(&self) -> Option<Contact> {
+        self.first_choice
+    }
+
+    pub fn set_first_choice(&mut self, replica: Option<Contact>) {
+        self.first_choice = replica;
+    }
+
+    pub fn search_nearest(&mut self) {
+        self.is_searching = true;
+    }
+
+    /// Returns whether a request must wait for a status, which shows the nearest replica.
+    pub fn is_searching(&self) -> bool {
+        self.is_searching && self.may_choose() && self.roster.in_use().count() > 1
+    }
+
+    /// Returns whether the session chooses its replicas by their response times.
+    pub fn may_choose(&self) -> bool {
+        self.route == Route::Fastest && self.preferred.is_none()
+    }
+
+    /// Selects the replica for a message to this destination, but none of `excluded`.
+    pub fn select(&mut self, to: Destination, excluded: &[Contact]) -> Option<Contact> {
+        let first = self.first_choice.take();
+        let is_allowed =
+            |replica: &Contact| !excluded.contains(replica) && self.roster.is_in_use(*replica);
+        if let Some(first) = first.filter(is_allowed) {
+            self.is_searching = false;
+            return Some(first);
+        }
+        if let (Destination::Replica(id), _) | (_, Route::Only(id)) = (to, self.route) {
+            let Some(only) = self.roster.contact_of(id) else {
+                // Each status shows whether there is a newer group.
+                self.request_all_statuses();
+                return None;
+            };
+            return Some(only).filter(is_allowed);
+        }
+        let is_able =
+            |replica: &Contact| to != Destination::AnyMember || self.roster.is_member(*replica);
+        let allowed = || self.roster.in_use().filter(is_allowed).filter(is_able);
+        let reachable = allowed().filter(|replica| self.address(*replica).is_some());
+        self.fastest(reachable).or_else(|| self.fastest(allowed()))
+    }
+
+    /// Returns the fastest of these replicas.
+    pub fn fastest(&self, candidates: impl Iterator<Item = Contact>) -> Option<Contact> {
+        candidates.min_by_key(|replica| (self.cost(*replica), self.turn(*replica)))
+    }
+
+    fn turn(&self, replica: Contact) -> u64 {
+        let count = self.replicas.len() as u64;
+        (u64::from(replica.0) + count - self.rotation % count) % count
+    }
+
+    /// Returns the time that a request at this replica is expected to take.
+    pub fn cost(&self, replica: Contact) -> Duration {
+        let Replica { response_time, penalty, .. } = self.replicas[replica.index()];
+        if self.preferred == Some(replica) {
+            return penalty;
+        }
+        let time = response_time.map_or(UNKNOWN_RESPONSE_TIME, |(time, _)| time);
+        penalty + if self.current == Some(replica) { time / STICKINESS } else { time }
+    }
+
+    // ---- links ----
+
+    pub fn measure_links(&mut self, link: impl Fn(SocketAddr) -> Option<Link>) {
+        for (contact, replica) in (0..).map(Contact).zip(&mut self.replicas) {
+            replica.link = self.roster.address(contact).and_then(&link).unwrap_or_default();
+        }
+    }
+
+    pub fn link(&self, replica: Contact) -> Link {
+        self.replicas[replica.index()].link
+    }
+
+    /// Returns the round trip to the most distant member, from here or from another replica.
+    pub fn longest_round_trip(&self) -> Duration {
+        let members = self.roster.members().map(|member| &self.replicas[member.index()]);
+        let known = members.map(|replica| replica.link.round_trip.max(replica.reported_round_trip));
+        known.max().unwrap_or_default()
+    }
+
+    // ---- response times ----
+
+    /// Records that a replica answered a request, with the response time if it is known.
+    pub fn on_answer(&mut self, replica: Contact, after: Option<Duration>) {
+        self.current = Some(replica);
+        self.is_searching = false;
+        self.needs_lookup = false;
+        let replica = &mut self.replicas[replica.index()];
+        match after {
+            Some(after) => replica.measure(after),
+            None => replica.penalty = Duration::ZERO,
+        }
+    }
+
+    /// Records that a replica had not answered after this time, while another one had.
+    pub fn on_outrun(&mut self, replica: Contact, after: Duration) {
+        let replica = &mut self.replicas[replica.index()];
+        if replica.penalty.is_zero() && replica.response_time.is_none_or(|(time, _)| time < after) {
+            replica.measure(after);
+        }
+    }
+
+    /// Records that a replica timed out or refused a request, so that others are preferred.
+    pub fn penalise(&mut self, replica: Contact) {
+        let penalty = &mut self.replicas[replica.index()].penalty;
+        *penalty = (*penalty * 2).clamp(PENALTY_MIN, PENALTY_MAX);
+    }
+
+    /// Returns the time after which an answer counts as late, by the estimate that TCP uses. `None` if the
+    /// response time of the replica is unknown.
+    pub fn late_after(&self, replica: Contact) -> Option<Duration> {
+        let (time, deviation) = self.replicas[replica.index()].response_time?;
+        Some((time + deviation * 4).max(HEDGE_AFTER_MIN))
+    }
+
+    // ---- status and probes ----
+
+    pub fn status(&self, replica: Contact) -> Option<&Status> {
+        self.replicas[replica.index()].status.as_ref()
+    }
+
+    /// Returns the replicas that have answered in this round, with their status.
+    pub fn statuses(&self) -> impl Iterator<Item = (Contact, &Status)> {
+        self.roster.in_use().filter_map(|replica| Some((replica, self.status(replica)?)))
+    }
+
+    /// Begins a round of status requests, in which replies to earlier ones do not count.
+    pub fn forget_statuses(&mut self) {
+        for replica in &mut self.replicas {
+            replica.status = None;
+        }
+        self.status_round = self.status_round.wrapping_add(1);
+    }
+
+    pub fn request_status(&mut self, replica: Contact) {
+        // The next answer cannot be matched to one request.
+        self.replicas[replica.index()].probed_at = None;
+        self.status_requests.push((replica, self.status_round));
+    }
+
+    pub fn request_all_statuses(&mut self) {
+        for replica in self.roster.in_use().collect::<Vec<_>>() {
+            self.request_status(replica);
+        }
+    }
+
+    /// Returns the status requests to send now. Each client asks another replica first, so that equally near
+    /// replicas share the clients.
+    pub fn take_status_requests(&mut self, now: Duration) -> Vec<(SocketAddr, u32)> {
+        self.search_group(now);
+        let mut requests = std::mem::take(&mut self.status_requests);
+        requests.sort_by_key(|(replica, _)| self.turn(*replica));
+        let addressed = requests.into_iter().filter_map(|(replica, round)| {
+            let address = self.roster.address(replica)?;
+            self.replicas[replica.index()].first_asked_at.get_or_insert(now);
+            Some((address, round))
+        });
+        addressed.collect()
+    }
+
+    /// Asks all addresses after a silence, unless the replies so far have come from the founding members.
+    fn search_group(&mut self, now: Duration) {
+        let may_have_left = self.roster.known_group().is_some() || !self.roster.is_confirmed();
+        if std::mem::take(&mut self.needs_group_search)
+            && may_have_left
+            && self.roster.len() > 1
+            && now >= self.group_search_at
+        {
+            self.group_search_at = now + GROUP_SEARCH_INTERVAL;
+            let is_new =
+                |contact: &Contact| self.status_requests.iter().all(|(to, _)| to != contact);
+            let new: Vec<_> = self.roster.leads().filter(is_new).collect();
+            for contact in new {
+                self.request_status(contact);
+            }
+        }
+    }
+
+    /// Records the status of a replica. `arrived` is `None` if the reply may have waited in the socket.
+    pub fn on_status(
+        &mut self,
+        arrived: Option<Duration>,
+        replica: Contact,
+        round: u32,
+        status: Status,
+    ) {
+        self.is_searching = false;
+        for link in &status.links {
+            if let Some(peer) = self.roster.contact_of(link.peer) {
+                self.replicas[peer.index()].reported_round_trip = link.round_trip();
+            }
+        }
+        let is_joining = self.roster.is_member(replica) && !self.roster.takes_updates(replica);
+        let replica = &mut self.replicas[replica.index()];
+        let first = replica.first_asked_at.take().filter(|_| replica.response_time.is_none());
+        // Avoid a replica that accepts no updates now, even if it responds quickly.
+        if let (Some(sent), Some(arrived)) = (replica.probed_at.take().or(first), arrived)
+            && status.readiness() == Readiness::Ready
+            && !is_joining
+        {
+            replica.measure(arrived.saturating_sub(sent));
+        }
+        // A reply to an earlier request can lack updates that were acknowledged since.
+        if round == self.status_round {
+            replica.status = Some(status);
+        }
+    }
+
+    /// Returns when a session in use has to call [`Replicas::probe`].
+    pub fn probe_deadline(&self) -> Option<Duration> {
+        (self.route == Route::Fastest && self.roster.in_use().count() > 1).then_some(self.probe_at)
+    }
+
+    /// Asks the next replicas for their status, to measure their response times.
+    pub fn probe(&mut self, now: Duration) {
+        let all: Vec<_> = self.roster.in_use().collect();
+        self.probe_at = now + PROBE_INTERVAL;
+        for _ in 0..PROBES_AT_ONCE.min(all.len()) {
+            self.next_to_probe %= all.len();
+            let replica = all[self.next_to_probe];
+            self.next_to_probe += 1;
+            if self.address(replica).is_some() && self.current != Some(replica) {
+                self.request_status(replica);
+                self.replicas[replica.index()].probed_at = Some(now);
+            }
+        }
+    }
+
+    pub fn awaits_probe(&self) -> bool {
+        self.roster.in_use().any(|replica| self.replicas[replica.index()].probed_at.is_some())
+    }
+}
+
+impl Replica {
+    /// Adds a sample to the estimate, as TCP does (Jacobson and Karels; RFC 6298).
+    fn measure(&mut self, sample: Duration) {
+        if !std::mem::take(&mut self.penalty).is_zero() {
+            // Measurements from before the silence are useless.
+            self.response_time = None;
+        }
+        self.response_time = Some(match self.response_time {
+            None => (sample, sample / 2),
+            Some((time, deviation)) => {
+                ((time * 7 + sample) / 8, (deviation * 3 + time.abs_diff(sample)) / 4)
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        session::tests::setup,
+        wire::{ClusterId, Codec},
+    };
+    use chinwag_proto::{ClientId, Membership};
+
+    const MS: Duration = Duration::from_millis(1);
+    const NEAR: Contact = Contact(0);
+    const FAR: Contact = Contact(1);
+
+    fn two_at(address: Option<SocketAddr>) -> Replicas {
+        let codec = Codec::new(ClusterId(7), Membership::of(2));
+        let replicas = vec![address; 2];
+        Replicas::new(&ClientSetup { front_end: ClientId(0), codec, replicas, ..setup(None) })
+    }
+
+    fn measured() -> Replicas {
+        let address = Some(([127, 0, 0, 1], 9).into());
+        let mut replicas = two_at(address);
+        replicas.on_answer(FAR, Some(50 * MS));
+        replicas.on_answer(NEAR, Some(4 * MS));
+        assert_eq!(selected(&mut replicas), NEAR);
+        replicas
+    }
+
+    fn selected(replicas: &mut Replicas) -> Contact {
+        replicas.select(Destination::AnyReplica, &[]).unwrap()
+    }
+
+    #[test]
+    fn preferred_replica_is_used_while_it_answers() {
+        let mut replicas = measured();
+        replicas.prefer(ReplicaId(1));
+        assert_eq!(selected(&mut replicas), FAR);
+        replicas.penalise(FAR);
+        assert_eq!(selected(&mut replicas), NEAR);
+    }
+
+    #[test]
+    fn repeatedly_slower_replica_is_abandoned() {
+        let mut replicas = measured();
+        for _ in 0..100 {
+            replicas.on_outrun(NEAR, 150 * MS);
+        }
+        assert_eq!(selected(&mut replicas), FAR);
+    }
+
+    #[test]
+    fn measurements_before_a_silence_are_ignored() {
+        let mut replicas = measured();
+        replicas.penalise(NEAR);
+        assert_eq!(selected(&mut replicas), FAR);
+        replicas.on_answer(NEAR, Some(150 * MS));
+        assert_eq!(selected(&mut replicas), FAR);
+    }
+
+    #[test]
+    fn replica_without_address_is_not_probed() {
+        let mut replicas = two_at(None);
+
+        replicas.probe(Duration::ZERO);
+
+        assert!(!replicas.awaits_probe());
+    }
+}

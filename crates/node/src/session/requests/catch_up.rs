@@ -1,0 +1,267 @@
+//! The operations that ask replicas for their status: a catch-up, and a plain round of status requests.
+//!
+//! A replica keeps an update beside all others that its session has not seen. A new session has seen nothing,
+//! so its first `put` or `delete` would replace nothing. The session therefore *catches up* first: it asks
+//! all members for their timestamps. This costs one round trip, and only for the first update.
+
+use crate::{
+    session::{ClientError, Contact, Context, Replicas, Route},
+    wire::{PanicReport, Status},
+};
+use chinwag_proto::{Order, ReplicaId, Timestamp};
+use std::time::Duration;
+
+/// How often a session asks again while no replica has applied all updates that the cluster has logged.
+const ASK_AGAIN_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The replicas whose updates a session wants to see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::session) enum Scope {
+    /// All that are reachable.
+    Cluster,
+    /// The first one that answers and can serve the request.
+    Nearest,
+}
+
+/// The search for a replica that has applied all updates of the reachable replicas.
+#[derive(Debug)]
+pub(super) struct CatchUp {
+    /// The order of the update that follows, or `None` for a query.
+    order: Option<Order>,
+    scope: Scope,
+    /// After this time, the session does not wait for silent or lagging replicas, beside two round trips.
+    late_at: Duration,
+    ask_at: Duration,
+    /// All updates that a replica had logged when it was asked first. Later ones are concurrent.
+    target: Option<Timestamp>,
+    /// When the catch-up began, and later when `target` was set.
+    target_at: Duration,
+    /// The version of the roster whose replicas were asked.
+    version: u64,
+}
+
+impl CatchUp {
+    pub fn begin(cx: &mut Context<'_>, order: Option<Order>, scope: Scope) -> Self {
+        cx.replicas.forget_statuses();
+        let late_at = cx.now + cx.setup.retry_after;
+        let version = cx.replicas.roster().version();
+        Self { order, scope, late_at, ask_at: cx.now, target: None, target_at: cx.now, version }
+    }
+
+    pub fn deadline(&self) -> Duration {
+        self.ask_at
+    }
+
+    /// Returns the replica for the next request and the updates that it has applied, or asks again.
+    ///
+    /// Errors: the cluster does not know the session, or has lost some of its updates.
+    pub fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Result<Option<(Contact, Timestamp)>, ClientError> {
+        let replicas = &mut *cx.replicas;
+        let membership = replicas.roster().membership();
+        let version = replicas.roster().version();
+        // New members need their own time to answer.
+        if std::mem::replace(&mut self.version, version) != version {
+            self.late_at = self.late_at.max(cx.now + cx.setup.retry_after);
+            self.ask_at = cx.now;
+        }
+        // The most distant replica may need a handshake before it can answer.
+        let is_late = cx.now >= self.late_at + replicas.longest_round_trip() * 2;
+        let all_answered = !replicas.roster().is_outdated()
+            && !replicas.roster().in_use().any(|replica| is_awaited(replicas, replica));
+        if self.scope == Scope::Nearest {
+            self.target = replicas.statuses().next().map(|_| membership.zero());
+        } else if self.target.is_none() && (all_answered || is_late) {
+            self.target_at = cx.now;
+            self.ask_at = self.ask_at.min(cx.now + ASK_AGAIN_INTERVAL);
+            for (_, status) in replicas.statuses() {
+                self.target.get_or_insert_with(|| membership.zero()).merge(&status.replica_ts);
+            }
+        }
+        if let Some(found) = self.most_recent(replicas, is_late)
+            && !replicas.is_route_unsure()
+            && (is_late || !self.awaits_nearer(cx.now, replicas, found.0))
+        {
+            return Ok(Some(found));
+        }
+        if is_late {
+            if let Some(reason) = cx.trust.refutation().filter(|_| self.target.is_none()) {
+                return Err(ClientError::Refused(reason));
+            }
+            replicas.request_lookup();
+        }
+        if cx.now >= self.ask_at {
+            let has_target = self.target.is_some();
+            self.ask_at =
+                cx.now + if has_target { ASK_AGAIN_INTERVAL } else { cx.setup.retry_after / 2 };
+            for replica in replicas.roster().in_use().collect::<Vec<_>>() {
+                // Each reply repeats a request for the group that got lost.
+                let is_new = replicas.status(replica).is_none()
+                    || is_late && replicas.roster().is_outdated();
+                // The others are asked only if the preferred replica does not answer at once.
+                let is_passed_over = self.scope == Scope::Nearest
+                    && cx.now == self.target_at
+                    && replicas.preferred().is_some_and(|preferred| preferred != replica);
+                if self.is_asked(replicas, replica) && (has_target || is_new) && !is_passed_over {
+                    replicas.request_status(replica);
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether to ask a replica. A reader has no updates of its own, so it matters only if it
+    /// may serve the request.
+    fn is_asked(&self, replicas: &Replicas, replica: Contact) -> bool {
+        let is_near = || {
+            let all = replicas.roster().in_use();
+            replicas.late_after(replica).is_none() || replicas.fastest(all) == Some(replica)
+        };
+        // The reader in this process knows the group, also after all founding members have left.
+        let is_own = replicas.preferred() == Some(replica) && !replicas.roster().is_heard(replica);
+        replicas.roster().is_member(replica)
+            || is_own
+            || self.may_serve(replicas, replica)
+                && (replicas.route() != Route::Fastest || is_near())
+    }
+
+    fn may_serve(&self, replicas: &Replicas, replica: Contact) -> bool {
+        match replicas.route() {
+            Route::Only(_) => replicas.is_on_route(replica),
+            Route::Fastest => self.order.is_none() || replicas.roster().takes_updates(replica),
+        }
+    }
+
+    /// Returns whether to wait until a much nearer replica than `found` has the same updates. They are on
+    /// their way, because a replica sends its gossip together with its status.
+    fn awaits_nearer(&self, now: Duration, replicas: &Replicas, found: Contact) -> bool {
+        let able = replicas.statuses().map(|(replica, _)| replica);
+        let nearest = replicas.fastest(able.filter(|replica| self.may_serve(replicas, *replica)));
+        let saved = replicas.cost(found).saturating_sub(replicas.cost(nearest.unwrap_or(found)));
+        let is_leader = replicas.status(found).is_some_and(|status| status.leads);
+        let is_direct = is_leader && self.order.is_some_and(|order| order != Order::Causal);
+        !is_direct && saved > ASK_AGAIN_INTERVAL * 2 && now < self.target_at + saved / 2
+    }
+
+    /// Returns the replica to which the request goes, and the updates that it has applied.
+    ///
+    /// The replica must have applied all of `target`, so that it can serve the request at once. If that
+    /// takes too long, the replica that has applied most is enough: an update in `target` may wait for one
+    /// that is lost, and everything that builds on it would wait as well.
+    fn most_recent(&self, replicas: &Replicas, is_late: bool) -> Option<(Contact, Timestamp)> {
+        let target = self.target.as_ref()?;
+        let is_update = self.order.is_some();
+        let is_ordered = self.order.is_some_and(|order| order != Order::Causal);
+        let rank = |(replica, status): (Contact, &Status)| {
+            // A replica that is recovering drops updates.
+            let is_able = self.may_serve(replicas, replica) && !(is_update && status.recovering);
+            // After a panic of its service, a replica never applies all that it has received.
+            let is_blocked = matches!(status.panic.as_deref(), Some(PanicReport::Blocked { .. }));
+            let reached = if is_blocked { &status.replica_ts } else { &status.value_ts };
+            // Any other replica would forward an ordered update to the leader.
+            let is_direct = is_ordered && status.leads;
+            let weight = if is_late { status.value_ts.weight() } else { 0 };
+            let rank = (!status.full, status.value_ts.covers(target), weight, is_direct);
+            (is_able && (is_late || reached.covers(target))).then_some((replica, rank))
+        };
+        let ranked: Vec<_> = replicas.statuses().filter_map(rank).collect();
+        let best = ranked.iter().map(|(_, rank)| *rank).max()?;
+        let equals = ranked.iter().filter(|(_, rank)| *rank == best).map(|(replica, _)| *replica);
+        let replica = replicas.fastest(equals)?;
+        Some((replica, replicas.status(replica)?.value_ts.clone()))
+    }
+}
+
+/// Returns whether a needed replica has not answered yet, and no other one reports that it has lost
+/// contact to it.
+fn is_awaited(replicas: &Replicas, replica: Contact) -> bool {
+    let roster = replicas.roster();
+    let id = roster.id_of(replica);
+    let reports_lost = |status: &Status| status.lost.iter().any(|lost| Some(lost.peer) == id);
+    let is_needed = roster.is_member(replica) || replicas.only() == Some(replica);
+    is_needed
+        && (roster.address(replica).is_some() || roster.awaits_address(replica))
+        && replicas.status(replica).is_none()
+        && !replicas.statuses().any(|(_, status)| reports_lost(status))
+}
+
+/// Status requests to some replicas, repeated until each has answered.
+#[derive(Debug)]
+pub(super) struct StatusRound {
+    /// `None` stands for all members and readers.
+    replicas: Option<Vec<ReplicaId>>,
+    /// The version of the roster whose replicas were asked.
+    version: u64,
+    /// `None` before the first requests.
+    repeat_at: Option<Duration>,
+    /// The end of the wait for near replicas.
+    deadline: Duration,
+}
+
+impl StatusRound {
+    pub fn new(replicas: Option<Vec<ReplicaId>>, deadline: Duration) -> Self {
+        Self { replicas, version: 0, repeat_at: None, deadline }
+    }
+
+    /// Returns the end of the wait, which allows the most distant replica a handshake and a round trip.
+    pub fn ends_at(&self, replicas: &Replicas) -> Duration {
+        self.deadline.saturating_add(replicas.longest_round_trip() * 2)
+    }
+
+    pub fn deadline(&self) -> Option<Duration> {
+        self.repeat_at
+    }
+
+    /// Returns whether all replicas have answered. Otherwise asks the silent ones, when it is time for it.
+    pub fn poll(&mut self, cx: &mut Context<'_>) -> bool {
+        if self.repeat_at.is_none() {
+            cx.replicas.forget_statuses();
+        }
+        let silent = self.silent(cx.replicas);
+        if silent.is_empty() {
+            return true;
+        }
+        let is_late = self.repeat_at.is_some_and(|at| at <= cx.now);
+        if is_late {
+            cx.replicas.request_lookup();
+        }
+        let version = cx.replicas.roster().version();
+        if std::mem::replace(&mut self.version, version) != version
+            || is_late
+            || self.repeat_at.is_none()
+        {
+            self.repeat_at = Some(cx.now + cx.setup.retry_after);
+            for replica in silent {
+                cx.replicas.request_status(replica);
+            }
+        }
+        false
+    }
+
+    /// Returns the status of each replica that has answered in this round.
+    pub fn finish(&self, replicas: &mut Replicas) -> Vec<Option<Status>> {
+        if !self.silent(replicas).is_empty() {
+            replicas.request_lookup();
+        }
+        let has_begun = self.repeat_at.is_some();
+        let roster = replicas.roster();
+        let status = |id| replicas.status(roster.contact_of(id)?).filter(|_| has_begun).cloned();
+        (0..roster.number_count()).map(ReplicaId).map(status).collect()
+    }
+
+    /// Returns the replicas to ask. These are all as long as the session may not know the wanted ones.
+    fn silent(&self, replicas: &Replicas) -> Vec<Contact> {
+        let roster = replicas.roster();
+        let is_missing =
+            |id: &ReplicaId| roster.contact_of(*id).is_none() && !replicas.is_unknown(*id);
+        if roster.is_outdated() || self.replicas.iter().flatten().any(is_missing) {
+            return roster.in_use().collect();
+        }
+        let is_wanted = |id| self.replicas.as_ref().is_none_or(|ids| ids.contains(&id));
+        let wanted =
+            roster.in_use().filter(|replica| roster.id_of(*replica).is_some_and(is_wanted));
+        wanted.filter(|replica| replicas.status(*replica).is_none()).collect()
+    }
+}

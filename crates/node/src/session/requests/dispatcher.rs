@@ -1,0 +1,693 @@
+//! Runs the protocol's client: sends its requests to replicas, repeats and hedges them, and handles replies.
+//!
+//! Only the handlers of [`FrontEnd`] change the protocol's state. Deadlines belong to `requests/mod.rs`.
+
+use super::attempts::Attempts;
+use crate::{
+    config::{COPIES_MAX, Hedge},
+    session::{
+        Acknowledged, ClientError, ClientSetup, Completion, Contact, Context, MissingUpdates,
+        OperationId, Output, Replicas, Route, Transmit, UnavailableDependencies,
+    },
+};
+use chinwag_proto::{
+    Cancel, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input, Message, Order,
+    Period, Refusal, ReplicaId, Request, RequestId, Routing, Sender, Serial, Service, Timer,
+    Timestamp, encoding::DataError, reason_to_decline,
+};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    net::SocketAddr,
+    time::Duration,
+};
+
+/// At most one request in this number is sent to a second replica because its answer is late.
+pub const HEDGE_ONE_IN: u32 = 10;
+
+/// Maximum number of such requests in a row.
+pub const HEDGES_AT_ONCE: u32 = 10;
+
+/// The round trips between replicas that an ordered update can need without any failure: it is forwarded, and
+/// waits for the open proposal and for its own one. An immediate one needs two more.
+const VOTE_ROUND_TRIPS: u32 = 5;
+
+/// After this time without a reply, a session asks for the period before it sends an update. Otherwise the
+/// update could have expired, and its outcome would be unknown if its first replica is down.
+const PERIOD_TRUSTED_FOR: Duration = Duration::from_secs(30);
+
+pub(in crate::session) struct Dispatcher<S: Service> {
+    front_end: FrontEnd,
+    state: FrontEndState<S>,
+    /// The operation of each request in `state.outbox`, in the same order.
+    unsent: VecDeque<OperationId>,
+    /// The operation that waits for a request in flight, by the request's number. An update without one was
+    /// abandoned with an unknown outcome, and is still repeated.
+    owners: BTreeMap<u64, OperationId>,
+    attempts: BTreeMap<u64, Attempts>,
+    /// Budget for additional copies of late requests. Each request adds one.
+    hedge_budget: u32,
+    /// The number of requests so far.
+    submitted: u64,
+    /// The last update that has expired with an unknown outcome, until a flush reports it.
+    expired: Option<ClientError>,
+    completions: VecDeque<Completion<S>>,
+}
+
+impl<S: Service> Dispatcher<S> {
+    pub fn new(setup: &ClientSetup, seen: Timestamp) -> Self {
+        let membership = setup.codec.membership;
+        let mut front_end =
+            FrontEnd::new(setup.front_end, setup.incarnation.into(), membership, Routing::Any);
+        front_end.copies = setup.sending.update_copies.clamp(1, COPIES_MAX);
+        Self {
+            state: front_end.start(seen),
+            front_end,
+            unsent: VecDeque::new(),
+            owners: BTreeMap::new(),
+            attempts: BTreeMap::new(),
+            hedge_budget: HEDGES_AT_ONCE * HEDGE_ONE_IN,
+            submitted: 0,
+            expired: None,
+            completions: VecDeque::new(),
+        }
+    }
+
+    #[cfg(feature = "mutants")]
+    pub fn set_rules(&mut self, rules: &'static chinwag_proto::Rules) {
+        self.front_end = self.front_end.clone().with_rules(rules);
+    }
+
+    pub fn state(&self) -> &FrontEndState<S> {
+        &self.state
+    }
+
+    pub fn client_id(&self) -> ClientId {
+        self.front_end.id
+    }
+
+    /// Returns the identifier of the request with this number.
+    pub fn id(&self, number: u64) -> RequestId {
+        let serial = Serial { incarnation: self.front_end.incarnation, number };
+        RequestId { front_end: self.front_end.id, serial }
+    }
+
+    /// Returns whether no request is queued or in flight.
+    pub fn is_empty(&self) -> bool {
+        self.state.in_flight.is_empty() && self.state.outbox.is_empty()
+    }
+
+    /// Returns whether an update is queued or in flight.
+    pub(super) fn has_update(&self) -> bool {
+        let in_flight = self.state.in_flight.values().map(|sent| &sent.request);
+        in_flight.chain(&self.state.outbox).any(|request| !matches!(request, Request::Query(_)))
+    }
+
+    /// Returns whether a caller waits for a request. Otherwise nobody reads the socket, so it is unknown how
+    /// long a message has waited there.
+    pub fn is_awaited(&self) -> bool {
+        !self.owners.is_empty() || !self.unsent.is_empty()
+    }
+
+    /// Returns whether the session is busy enough to measure the response times of other replicas.
+    pub fn needs_probes(&self) -> bool {
+        self.submitted > 1 && !self.state.in_flight.is_empty()
+    }
+
+    /// Returns the last refusal of the oldest refused request in flight.
+    pub fn last_refusal(&self) -> Option<Refusal> {
+        self.attempts.values().find_map(Attempts::last_refusal)
+    }
+
+    /// Returns the addresses to which the request of an operation was sent.
+    pub(super) fn destinations(&self, id: OperationId) -> Vec<SocketAddr> {
+        self.number_of(id).map(|number| self.attempts[&number].addresses()).unwrap_or_default()
+    }
+
+    /// Makes all later requests depend on these updates.
+    pub fn observe(&mut self, seen: &Timestamp) {
+        self.front_end.on_seen(&mut self.state, seen);
+    }
+
+    /// Makes all later updates belong at least to this period.
+    pub fn observe_period(&mut self, period: Period) {
+        self.front_end.on_period(&mut self.state, period);
+    }
+
+    /// Sets the time of the updates that are not sent yet.
+    pub fn set_time(&mut self, time_ms: u64) {
+        self.state.time_ms = time_ms;
+    }
+
+    /// Forgets all requests, and continues with this identifier and these dependencies.
+    pub fn restart(&mut self, next: RequestId, seen: Timestamp) {
+        assert!(!self.is_awaited(), "an operation would never end");
+        self.front_end.id = next.front_end;
+        self.front_end.incarnation = next.serial.incarnation;
+        let period = self.state.period;
+        self.state = self.front_end.resume(seen, next.serial.number);
+        self.front_end.on_period(&mut self.state, period);
+        self.attempts.clear();
+        self.expired = None;
+    }
+
+    /// Takes over the period that a replica has named, also for the updates that wait to be sent.
+    pub fn on_period(&mut self, cx: &Context<'_>, period: Period) {
+        if period <= self.state.period {
+            return;
+        }
+        self.front_end.on_period(&mut self.state, period);
+        let unsent = self.attempts.iter().filter(|(_, attempts)| attempts.is_unsent());
+        for number in unsent.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.renew(cx, number);
+        }
+    }
+
+    /// Moves an update to the present period of the session, if that is safe. Returns whether it has.
+    fn renew(&mut self, cx: &Context<'_>, number: u64) -> bool {
+        let period = self.state.period;
+        let attempts = self.attempts.get_mut(&number).filter(|sent| sent.may_renew(period));
+        let Some(attempts) = attempts else { return false };
+        let Some(message) = self.front_end.renew(&mut self.state, number) else { return false };
+        attempts.renew(encode(cx, (self.front_end.id, &self.state.ts), &message), period);
+        true
+    }
+
+    // ---- operations ----
+
+    pub(super) fn submit(&mut self, cx: &mut Context<'_>, id: OperationId, request: Request<S>) {
+        if !self.is_awaited() {
+            // An error must not rest on statuses from before the request.
+            cx.replicas.forget_statuses();
+        }
+        self.submitted += 1;
+        self.unsent.push_back(id);
+        self.step(cx, Input::Request(request));
+    }
+
+    /// Sends an update with an idempotency key, whose identifier covers its dependencies, period and time.
+    pub(super) fn submit_keyed(
+        &mut self,
+        cx: &mut Context<'_>,
+        id: OperationId,
+        op: S::Op,
+        (period, time_ms): (Period, u64),
+    ) {
+        let own = self.state.period;
+        self.state = self.front_end.resume(self.state.ts.clone(), self.state.next);
+        self.front_end.on_period(&mut self.state, period);
+        self.set_time(time_ms);
+        self.submit(cx, id, Request::Update(op));
+        self.state.period = own;
+    }
+
+    pub(super) fn poll_completion(&mut self) -> Option<Completion<S>> {
+        self.completions.pop_front()
+    }
+
+    /// Lets an operation wait for the oldest abandoned update. Returns false if there is none.
+    pub(super) fn await_abandoned(&mut self, id: OperationId) -> bool {
+        let mut numbers = self.state.in_flight.keys();
+        let abandoned = || numbers.find(|number| !self.owners.contains_key(number)).copied();
+        let Some(number) = self.number_of(id).or_else(abandoned) else { return false };
+        if self.owners.insert(number, id).is_none() {
+            self.attempts.entry(number).and_modify(Attempts::forget_refusals);
+        }
+        true
+    }
+
+    /// Returns the operations for which waiting is useless.
+    pub(super) fn hopeless(&self, cx: &Context<'_>) -> impl Iterator<Item = OperationId> {
+        let has_no_alternative = cx.replicas.route() != Route::Fastest;
+        let has_timed_out = move |attempts: &Attempts| {
+            attempts.has_timed_out(cx.now, cx.replicas.roster())
+                || has_no_alternative && attempts.refusals() > 0
+        };
+        let owners = self.owners.iter();
+        owners.filter(move |(number, _)| has_timed_out(&self.attempts[number])).map(|(_, id)| *id)
+    }
+
+    /// Returns whether the request of this operation would stay in progress after [`Dispatcher::give_up`].
+    pub(super) fn must_repeat(&self, id: OperationId) -> bool {
+        self.number_of(id)
+            .is_some_and(|number| !self.is_query(number) && self.attempts[&number].must_repeat())
+    }
+
+    /// Stops waiting for the request of an operation, and returns its error. `None` if it has no request.
+    ///
+    /// An update that may be recorded stays in progress, because later requests must depend on it. Any other
+    /// request is cancelled.
+    pub(super) fn give_up(&mut self, cx: &mut Context<'_>, id: OperationId) -> Option<ClientError> {
+        if let Ok(index) = self.unsent.binary_search(&id) {
+            self.unsent.remove(index);
+            self.step(cx, Input::Cancel(Cancel::Queued { index }));
+            return Some(
+                cx.trust
+                    .refutation()
+                    .map_or(ClientError::EarlierUpdatePending, ClientError::Refused),
+            );
+        }
+        let number = self.number_of(id)?;
+        let missing = missing_dependencies(&self.state.in_flight[&number].prev, cx.replicas);
+        let error = if self.is_query(number) {
+            self.attempts[&number].query_error(missing)
+        } else {
+            self.attempts[&number].update_error(self.id(number), missing)
+        };
+        if self.attempts[&number].has_expired() && !error.had_no_effect() {
+            self.expired = Some(error.clone());
+        }
+        let must_repeat = self.must_repeat(id);
+        self.owners.remove(&number);
+        if must_repeat {
+            self.attempts.entry(number).and_modify(Attempts::abandon);
+        } else {
+            self.step(cx, Input::Cancel(Cancel::InFlight { number }));
+        }
+        Some(error)
+    }
+
+    /// Returns the error of an update that the session has stopped repeating, because it has expired.
+    pub(super) fn take_expired(&mut self) -> Option<ClientError> {
+        self.expired.take()
+    }
+
+    /// Cancels an abandoned update.
+    pub fn retract(&mut self, cx: &mut Context<'_>, id: RequestId) {
+        if let Some(number) = self.number(id).filter(|number| !self.owners.contains_key(number)) {
+            self.step(cx, Input::Cancel(Cancel::InFlight { number }));
+        }
+    }
+
+    // ---- time ----
+
+    pub fn deadline(&self) -> Option<Duration> {
+        self.attempts.values().map(Attempts::deadline).min()
+    }
+
+    /// Repeats and hedges late requests, and looks for the dependencies of slow ones.
+    pub fn on_timeout(&mut self, cx: &mut Context<'_>) {
+        let due = self.attempts.iter().filter(|(_, attempts)| attempts.deadline() <= cx.now);
+        let due: Vec<_> = due.map(|(number, _)| *number).collect();
+        for number in due {
+            let round_trips = if self.is_ordered(number) { VOTE_ROUND_TRIPS } else { 0 };
+            let Some(attempts) = self.attempts.get_mut(&number) else { continue };
+            attempts.allow_for_network(cx, cx.replicas.longest_round_trip() * round_trips);
+            attempts.expire_space_search(cx.now);
+            let is_late = attempts.poll_hedge(cx.now);
+            let must_check = attempts.poll_dependency_check(cx.now, cx.setup.retry_after);
+            if let Some(silent) = attempts.poll_retry(cx.now) {
+                cx.replicas.request_lookup();
+                for replica in silent {
+                    cx.replicas.penalise(replica);
+                }
+                self.step(cx, Input::Timer(Timer::Retry { number }));
+            }
+            if is_late {
+                self.hedge(cx, number);
+            }
+            let in_flight = self.state.in_flight.get(&number);
+            if must_check && in_flight.is_some_and(|in_flight| in_flight.prev.weight() > 0) {
+                cx.replicas.request_all_statuses();
+            }
+        }
+    }
+
+    // ---- replies ----
+
+    pub fn on_message(&mut self, cx: &mut Context<'_>, replica: Contact, message: Message<S>) {
+        match &message {
+            // The query is sent again when the session knows the group.
+            Message::QueryReply { .. } if cx.replicas.is_route_unsure() => return,
+            Message::UpdateReply { id, .. } | Message::QueryReply { id, .. } => {
+                let number = self.number(*id).filter(|_| self.is_awaited());
+                if let Some(attempts) = number.and_then(|number| self.attempts.get(&number)) {
+                    attempts.on_answer(cx.now, replica, cx.replicas);
+                }
+            }
+            &Message::Refused { id, reason: reason @ Refusal::OutsideWindow { .. } } => {
+                return self.on_outside_window(cx, replica, id, reason);
+            }
+            &Message::Refused { id, reason } => {
+                let may_try_next = self.on_refusal(cx, replica, id, reason);
+                if !may_try_next {
+                    return;
+                }
+            }
+            _ => {}
+        }
+        let sender = cx.replicas.roster().id_of(replica).unwrap_or(ReplicaId::READER);
+        self.step(cx, Input::Message(Sender::Replica(sender), message));
+    }
+
+    /// Handles the reply of a replica with a later version of the service, which has declined an update.
+    pub fn on_declined(
+        &mut self,
+        cx: &mut Context<'_>,
+        sender: Contact,
+        (id, ts): (RequestId, Timestamp),
+        reason: String,
+    ) {
+        let earlier = self.completions.len();
+        self.on_message(cx, sender, Message::UpdateReply { id, ts, decided: None });
+        if let Some(completion) = self.completions.get_mut(earlier) {
+            completion.result = Err(ClientError::Declined(reason));
+        }
+    }
+
+    /// Sends an update again in the period of the replica, if all of its copies were refused.
+    fn on_outside_window(
+        &mut self,
+        cx: &mut Context<'_>,
+        replica: Contact,
+        id: RequestId,
+        reason: Refusal,
+    ) {
+        let Some(attempts) = self.attempts_mut(id) else { return };
+        attempts.on_refusal(replica, reason);
+        let has_expired = attempts.has_expired();
+        let may_try_next = attempts.refusals() as usize <= cx.replicas.roster().in_use().count()
+            && cx.replicas.route() == Route::Fastest;
+        self.front_end.on_refused(&mut self.state, id, reason, &mut Effects::default());
+        let number = id.serial.number;
+        let is_abandoned = !self.owners.contains_key(&number);
+        if is_abandoned && has_expired {
+            // The update would block all later requests forever.
+            let refused = Some(reason);
+            self.expired = Some(ClientError::OutcomeUnknown { id, refused, missing: None });
+            self.retract(cx, id);
+        } else if !is_abandoned
+            && self.renew(cx, number)
+            && let Some(attempts) = self.attempts.get_mut(&number)
+        {
+            transmit(cx, attempts, replica);
+        } else if !has_expired && may_try_next {
+            cx.replicas.penalise(replica);
+            self.step(cx, Input::Timer(Timer::Retry { number }));
+        }
+    }
+
+    /// Records a refusal. Returns whether the protocol may send the request to the next replica at once.
+    fn on_refusal(
+        &mut self,
+        cx: &mut Context<'_>,
+        replica: Contact,
+        id: RequestId,
+        reason: Refusal,
+    ) -> bool {
+        let is_abandoned = !self.owners.contains_key(&id.serial.number);
+        let Some(attempts) = self.attempts_mut(id) else { return false };
+        attempts.on_refusal(replica, reason);
+        if !reason.is_of_service() {
+            cx.replicas.penalise(replica);
+        }
+        if is_abandoned && attempts.is_refused_for_good() {
+            self.retract(cx, id);
+            return false;
+        }
+        // Trying the next replica at once is a busy loop if all replicas refuse. The timer repeats the
+        // request instead.
+        if attempts.refusals() as usize > cx.replicas.roster().in_use().count()
+            || cx.replicas.route() != Route::Fastest
+        {
+            return false;
+        }
+        // The logs of other replicas are probably full too, and the absent replica must not get a copy,
+        // because then the outcome would be unknown. So the session first asks who accepts updates.
+        if reason == Refusal::LogFull && !attempts.may_be_recorded() {
+            attempts.begin_space_search(cx.now, cx.setup.retry_after);
+            cx.replicas.request_all_statuses();
+            return false;
+        }
+        true
+    }
+
+    pub fn on_unreadable_reply(&mut self, id: RequestId, problem: DataError) {
+        if let Some(attempts) = self.attempts_mut(id) {
+            attempts.on_unreadable_reply(problem);
+        }
+    }
+
+    pub fn on_oversized_reply(&mut self, id: RequestId, bytes: u64) {
+        if let Some(attempts) = self.attempts_mut(id) {
+            attempts.on_oversized_reply(bytes);
+        }
+    }
+
+    /// Sends the updates that a full log has refused to this replica, which accepts updates.
+    pub fn on_replica_ready(&mut self, cx: &mut Context<'_>, replica: Contact) {
+        for attempts in self.attempts.values_mut() {
+            if attempts.on_space(replica) {
+                send_copy(cx, attempts, replica);
+            }
+        }
+    }
+
+    /// Sends all requests in flight to a replica as well, because it has another address.
+    pub fn on_new_address(&mut self, cx: &mut Context<'_>, replica: Contact) {
+        if !cx.replicas.is_on_route(replica) {
+            return;
+        }
+        let is_member = cx.replicas.roster().is_member(replica);
+        for (number, attempts) in &mut self.attempts {
+            if is_member || is_query(&self.state, *number) {
+                send_copy(cx, attempts, replica);
+            }
+        }
+    }
+
+    /// Repeats the requests whose receivers have left, without waiting for their timeout.
+    pub fn on_members_changed(&mut self, cx: &mut Context<'_>) {
+        for number in self.attempts.keys().copied().collect::<Vec<_>>() {
+            let is_query = self.is_query(number);
+            let is_useful = |replica| {
+                cx.replicas.is_on_route(replica)
+                    && (is_query || cx.replicas.roster().is_member(replica))
+            };
+            // The answer to such a query can have been ignored.
+            let is_bound = is_query && cx.replicas.route() != Route::Fastest;
+            let attempts = self.attempts.get_mut(&number);
+            if attempts.is_some_and(|own| own.end_useless_round(|to| !is_bound && is_useful(to))) {
+                self.step(cx, Input::Timer(Timer::Retry { number }));
+            }
+        }
+    }
+
+    /// Sends or refuses the requests that have waited for a reply of any replica, which `fastest` has sent.
+    pub fn release_held(&mut self, cx: &mut Context<'_>, fastest: Contact) {
+        let may_switch = cx.replicas.may_choose();
+        let is_in_use = cx.replicas.roster().is_in_use(fastest);
+        let takes_updates = cx.replicas.roster().takes_updates(fastest);
+        for (number, held) in self.attempts.iter_mut().filter(|(_, attempts)| attempts.is_unsent())
+        {
+            held.set_refutation(cx.trust.refutation());
+            // An update waits for the nearest replica that can take it.
+            let is_unable =
+                may_switch && !(takes_updates || is_in_use && is_query(&self.state, *number));
+            if !cx.trust.is_verified() || is_unable || cx.replicas.is_route_unsure() {
+                continue;
+            }
+            let mut selected = held.release(cx.now + cx.setup.retry_after);
+            if may_switch && !selected.contains(&fastest) {
+                selected.pop();
+                selected.push(fastest);
+            }
+            for replica in selected {
+                transmit(cx, held, replica);
+            }
+        }
+    }
+
+    // ---- the protocol's effects ----
+
+    fn step(&mut self, cx: &mut Context<'_>, input: Input<S>) {
+        let mut fx = Effects::default();
+        self.front_end.handle(&mut self.state, input, &mut fx);
+        let mut receivers = Vec::new();
+        for (to, message) in fx.sends {
+            self.send(cx, to, &message, &mut receivers);
+        }
+        for timer in fx.start_timers {
+            if let Timer::Retry { number } = timer {
+                self.start_timer(cx, number, &receivers);
+            }
+        }
+        for timer in fx.cancel_timers {
+            if let Timer::Retry { number } = timer {
+                self.attempts.remove(&number);
+            }
+        }
+        for event in fx.events {
+            self.complete(event);
+        }
+    }
+
+    /// Sends a message to the destination that the protocol names, or to the fastest replica. `receivers`
+    /// lists the replicas that got a copy in this step, each with the number of the request.
+    fn send(
+        &mut self,
+        cx: &mut Context<'_>,
+        to: Destination,
+        message: &Message<S>,
+        receivers: &mut Vec<(u64, Contact)>,
+    ) {
+        let (id, copies, period) = match message {
+            Message::Update(update) => (update.id, 1, Some(update.period)),
+            Message::Query { id, .. } => (*id, cx.setup.sending.query_copies, None),
+            _ => return,
+        };
+        let number = id.serial.number;
+        let attempts = self.attempts.entry(number).or_insert_with(|| {
+            if self.unsent.len() > self.state.outbox.len() {
+                self.owners.extend(self.unsent.pop_front().map(|id| (number, id)));
+            }
+            let bytes = encode(cx, (self.front_end.id, &self.state.ts), message);
+            let check_after = cx.setup.retry_after.min(cx.setup.give_up_after / 2);
+            let attempts = Attempts::new((bytes, period), cx.now, cx.now + check_after);
+            if id.same_key().is_some() { attempts.with_key() } else { attempts }
+        });
+        for _ in 0..copies.clamp(1, COPIES_MAX) {
+            let Some(replica) = cx.replicas.select(to, &receivers_of(number, receivers)) else {
+                return;
+            };
+            receivers.push((number, replica));
+            send_copy(cx, attempts, replica);
+        }
+    }
+
+    /// Starts the timer for the next repetition, and after the first copy also that for a hedge.
+    fn start_timer(&mut self, cx: &Context<'_>, number: u64, receivers: &[(u64, Contact)]) {
+        let may_hedge = match cx.setup.sending.hedge {
+            Hedge::Off => false,
+            Hedge::Queries => self.is_query(number),
+            Hedge::All => true,
+        };
+        let Some(attempts) = self.attempts.get_mut(&number) else { return };
+        if !attempts.start_round(cx.now, cx.setup.retry_after) {
+            return;
+        }
+        self.hedge_budget = (self.hedge_budget + 1).min(HEDGES_AT_ONCE * HEDGE_ONE_IN);
+        if may_hedge
+            && cx.replicas.route() == Route::Fastest
+            && let [replica] = receivers_of(number, receivers)[..]
+            && let Some(late_after) = cx.replicas.late_after(replica)
+            && late_after < cx.setup.retry_after
+        {
+            attempts.schedule_hedge(cx.now + late_after);
+        }
+    }
+
+    /// Sends a late request to one more replica. To the protocol, this is an early retry. The first replica
+    /// can still answer.
+    fn hedge(&mut self, cx: &mut Context<'_>, number: u64) {
+        let to =
+            if self.is_query(number) { Destination::AnyReplica } else { Destination::AnyMember };
+        if self.hedge_budget >= HEDGE_ONE_IN
+            && cx.replicas.route() == Route::Fastest
+            && let Some(attempts) = self.attempts.get_mut(&number)
+            && let Some(replica) = cx.replicas.select(to, &attempts.receivers())
+        {
+            self.hedge_budget -= HEDGE_ONE_IN;
+            send_copy(cx, attempts, replica);
+        }
+    }
+
+    fn complete(&mut self, event: Event<S>) {
+        let (request, result) = match event {
+            Event::Acknowledged { id, ts, decided } => {
+                match decided.as_ref().and_then(reason_to_decline::<S>) {
+                    Some(reason) => (id, Err(ClientError::Declined(reason))),
+                    None => {
+                        (id, Ok(Output::Acknowledged(Acknowledged { id, ts, outcome: decided })))
+                    }
+                }
+            }
+            Event::Answered { id, answer, ts } => (id, Ok(Output::Answer { id, answer, ts })),
+            Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => return,
+        };
+        if let Some(id) = self.owners.remove(&request.serial.number) {
+            self.completions.push_back(Completion::new(id, result));
+        }
+    }
+
+    /// Returns the number of a request of this incarnation. An earlier one can have used the same number.
+    fn number(&self, id: RequestId) -> Option<u64> {
+        Some(id.serial.number).filter(|number| self.id(*number) == id)
+    }
+
+    fn number_of(&self, id: OperationId) -> Option<u64> {
+        self.owners.iter().find(|(_, owner)| **owner == id).map(|(number, _)| *number)
+    }
+
+    fn attempts_mut(&mut self, id: RequestId) -> Option<&mut Attempts> {
+        self.attempts.get_mut(&self.number(id)?)
+    }
+
+    fn is_query(&self, number: u64) -> bool {
+        is_query(&self.state, number)
+    }
+
+    fn is_ordered(&self, number: u64) -> bool {
+        let request = self.state.in_flight.get(&number).map(|sent| &sent.request);
+        let Some(Request::Update(op) | Request::Independent(op)) = request else { return false };
+        S::order(op) != Order::Causal
+    }
+}
+
+/// Encodes the request of a client that has seen these updates.
+fn encode<S: Service>(
+    cx: &Context<'_>,
+    (client, seen): (ClientId, &Timestamp),
+    message: &Message<S>,
+) -> Vec<u8> {
+    let codec = cx.trust.request_codec(cx.setup.codec, seen);
+    // The submission has checked the encoding. If it fails now, the request counts as lost.
+    codec.encode_message(Sender::FrontEnd(client), message).unwrap_or_default()
+}
+
+/// Sends a request to a replica, or holds it back until its dependencies are verified, and the nearest
+/// replica and the period are known.
+fn send_copy(cx: &mut Context<'_>, attempts: &mut Attempts, replica: Contact) {
+    let may_have_expired = attempts.is_renewable()
+        && cx.trust.heard_at().is_some_and(|at| cx.now >= at + PERIOD_TRUSTED_FOR);
+    let must_wait = !cx.trust.is_verified()
+        || cx.replicas.is_searching()
+        || cx.replicas.is_route_unsure()
+        || may_have_expired;
+    if must_wait && attempts.is_unsent() && cx.replicas.address(replica).is_some() {
+        attempts.hold_for(replica);
+        // Each status has the secret that verifies tokens.
+        return cx.replicas.request_all_statuses();
+    }
+    transmit(cx, attempts, replica);
+}
+
+fn transmit(cx: &mut Context<'_>, attempts: &mut Attempts, replica: Contact) {
+    if let Some(to) = cx.replicas.address(replica) {
+        let bytes = attempts.send(cx.now, (replica, to), cx.replicas.roster().is_reader(replica));
+        cx.outbox.push_back(Transmit { to, bytes });
+    }
+}
+
+fn receivers_of(number: u64, receivers: &[(u64, Contact)]) -> Vec<Contact> {
+    receivers.iter().filter(|(of, _)| *of == number).map(|(_, replica)| *replica).collect()
+}
+
+fn is_query<S: Service>(state: &FrontEndState<S>, number: u64) -> bool {
+    state.in_flight.get(&number).is_some_and(|sent| matches!(sent.request, Request::Query(_)))
+}
+
+/// Returns the updates in `prev` that no answering replica has.
+///
+/// A replica can acknowledge an update and fail permanently before it sends the update to a peer. Requests
+/// that depend on this update are then blocked at all other replicas. So a session asks all replicas for
+/// their status when a request takes long, and reports the missing updates when it gives up.
+fn missing_dependencies(prev: &Timestamp, replicas: &Replicas) -> Option<UnavailableDependencies> {
+    let missing_of = |(origin, to): (ReplicaId, u64)| {
+        let held = replicas.statuses().map(|(_, status)| status.replica_ts.get(origin)).max()?;
+        (held < to).then_some(MissingUpdates { origin, from: held + 1, to })
+    };
+    let missing: Vec<_> = prev.entries().filter_map(missing_of).collect();
+    let ids = replicas.statuses().filter_map(|(replica, _)| replicas.roster().id_of(replica));
+    let answered = ids.collect();
+    (!missing.is_empty()).then_some(UnavailableDependencies { missing, answered })
+}

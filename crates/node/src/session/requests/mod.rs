@@ -1,0 +1,587 @@
+//! The operations of a session, from their submission to their result: order, catch-up, fence and deadline.
+//!
+//! An operation waits in a queue until the earlier ones have begun. Then it may catch up (`catch_up.rs`), and
+//! hands its request to the protocol (`dispatcher.rs`), which keeps the `attempts.rs` of each request.
+
+mod attempts;
+mod catch_up;
+mod dispatcher;
+
+pub(super) use catch_up::Scope;
+pub use dispatcher::{HEDGE_ONE_IN, HEDGES_AT_ONCE};
+
+use self::{
+    catch_up::{CatchUp, StatusRound},
+    dispatcher::Dispatcher,
+};
+use crate::{
+    session::{
+        CausalContext, ClientError, ClientSetup, Completion, Context, IdempotencyKey, OperationId,
+        Output, Replicas, TIMEOUT_ROUND_TRIPS, Trust,
+    },
+    wire::{COUNT_MAX, Claim, Codec, Packet, SessionError, SessionToken, limits::check_length},
+};
+use chinwag_proto::{
+    ClientId, MEMBERS_MAX, Message, Order, Period, ReplicaId, Request, RequestId, Sender, Service,
+    Timestamp, Update, encoding::check_request, validate,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
+
+pub(super) struct Requests<S: Service> {
+    dispatcher: Dispatcher<S>,
+    /// All operations without a result.
+    open: BTreeMap<OperationId, Open>,
+    /// The deadlines in `open`, in the order of time.
+    deadlines: BTreeSet<(Duration, OperationId)>,
+    /// The operations that have not handed a request to the dispatcher. Only the first one runs.
+    queue: VecDeque<(OperationId, Task<S>)>,
+    /// The catch-up of the first operation in the queue.
+    catch_up: Option<CatchUp>,
+    /// Whether the first update of a session that has seen nothing catches up.
+    builds_on_latest: bool,
+    /// Whether the timeouts of further operations grow with the round trip.
+    allows_for_distance: bool,
+    /// During a keyed update: the identifier of the session's next request.
+    own_id: Option<RequestId>,
+    /// The latest period in the tokens that this incarnation has merged.
+    token_period: Period,
+    /// The latest time in these tokens.
+    token_time_ms: u64,
+    completions: VecDeque<Completion<S>>,
+    /// The number of restarts, which only a seeded bug needs.
+    #[cfg(feature = "mutants")]
+    loans: u64,
+}
+
+#[derive(Clone, Copy)]
+struct Open {
+    kind: Kind,
+    deadline: Option<Duration>,
+    /// Whether round trips are added when the deadline has come. They can be unknown at the submission.
+    awaits_allowance: bool,
+}
+
+/// How the end of a request becomes the result of its operation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Plain,
+    Persistent,
+    Fence,
+    Flush,
+    /// Its round has its own allowance for round trips.
+    Status,
+}
+
+/// The next step of an operation in the queue.
+enum Task<S: Service> {
+    Send(Request<S>),
+    CatchUp(Option<Order>, Scope),
+    Synchronize,
+    Flush,
+    Status(StatusRound),
+}
+
+impl<S: Service> Requests<S> {
+    pub fn new(setup: &ClientSetup, seen: Timestamp) -> Self {
+        Self {
+            #[cfg(feature = "mutants")]
+            loans: 0,
+            dispatcher: Dispatcher::new(setup, seen),
+            open: BTreeMap::new(),
+            deadlines: BTreeSet::new(),
+            queue: VecDeque::new(),
+            catch_up: None,
+            builds_on_latest: false,
+            allows_for_distance: false,
+            own_id: None,
+            token_period: 0,
+            token_time_ms: 0,
+            completions: VecDeque::new(),
+        }
+    }
+
+    pub fn dispatcher(&self) -> &Dispatcher<S> {
+        &self.dispatcher
+    }
+
+    /// Returns the receiver of replies and timers. [`Requests::advance`] must follow.
+    pub fn dispatcher_mut(&mut self) -> &mut Dispatcher<S> {
+        &mut self.dispatcher
+    }
+
+    /// Returns the number of operations without a result.
+    pub fn count(&self) -> usize {
+        self.open.len()
+    }
+
+    pub fn build_on_latest(&mut self, builds_on_latest: bool) {
+        self.builds_on_latest = builds_on_latest;
+    }
+
+    pub fn allow_for_distance(&mut self, allows_for_distance: bool) {
+        self.allows_for_distance = allows_for_distance;
+    }
+
+    /// Returns the time for round trips that a further operation gets beside its timeout.
+    pub fn allowance(&self, replicas: &Replicas) -> Duration {
+        if self.allows_for_distance { round_trips(replicas) } else { Duration::ZERO }
+    }
+
+    /// Returns whether an update would have to catch up first.
+    pub fn needs_catch_up(&self) -> bool {
+        self.builds_on_latest && self.seen().weight() == 0 && !self.dispatcher.has_update()
+    }
+
+    pub fn context(&self, replicas: &Replicas, trust: &Trust) -> CausalContext {
+        CausalContext {
+            seen: self.seen().clone(),
+            replica: replicas.first_choice().and_then(|replica| replicas.address(replica)),
+            group: replicas.roster().known_group().cloned(),
+            issuer: trust.issuer(),
+            period: self.dispatcher.state().period,
+        }
+    }
+
+    /// Makes all later requests depend on the updates in a token. After an error, nothing has changed.
+    pub fn merge_token(
+        &mut self,
+        setup: &ClientSetup,
+        trust: &mut Trust,
+        token: &SessionToken,
+    ) -> Result<(), SessionError> {
+        let claims = token.claims(setup.codec)?;
+        trust.admit(&claims, self.seen())?;
+        self.dispatcher.observe(&Claim::merged(&claims, self.seen().len()));
+        self.token_period = claims.iter().map(Claim::period).fold(self.token_period, Period::max);
+        self.token_time_ms = claims.iter().map(Claim::time_ms).fold(self.token_time_ms, u64::max);
+        Ok(())
+    }
+
+    // ---- submission ----
+
+    /// Checks that the replicas can process an operation.
+    pub fn check_op(&self, codec: Codec, op: &S::Op) -> Result<(), ClientError> {
+        validate::<S>(op).map_err(ClientError::Invalid)?;
+        // Without a fence, one absent replica would block all later updates.
+        if S::order(op) == Order::Immediate && ordered_fence::<S>().is_none() {
+            return Err(ClientError::NoFence);
+        }
+        check_request::<S, _>(op).map_err(ClientError::UnencodableRequest)?;
+        // The largest possible numbers give a size limit that never changes.
+        let prev = std::iter::repeat_n(COUNT_MAX, MEMBERS_MAX.into()).collect();
+        let id = self.dispatcher.id(COUNT_MAX);
+        let update = Update::<S> {
+            id,
+            period: Period::MAX,
+            time_ms: u64::MAX,
+            acknowledged: id.serial,
+            prev,
+            op: op.clone(),
+        };
+        codec.admit(&update).map_err(ClientError::TooLarge)
+    }
+
+    fn check_query(&self, cx: &Context<'_>, query: &S::Query) -> Result<(), ClientError> {
+        check_request::<S, _>(query).map_err(ClientError::UnencodableRequest)?;
+        let id = self.dispatcher.id(COUNT_MAX);
+        let message = Message::<S>::Query { id, prev: self.seen().clone(), query: query.clone() };
+        let codec = cx.trust.request_codec(cx.setup.codec, self.seen());
+        let bytes = codec.encode(Sender::FrontEnd(id.front_end), &Packet::Message(message));
+        let length = bytes.map_err(ClientError::TooLarge)?.len();
+        check_length(length, codec.request_bytes_max()).map_err(ClientError::TooLarge)
+    }
+
+    /// Queues an update or a query.
+    pub fn submit_request(
+        &mut self,
+        cx: &Context<'_>,
+        id: OperationId,
+        request: Request<S>,
+    ) -> Result<(), ClientError> {
+        match &request {
+            Request::Update(op) | Request::Independent(op) => self.check_op(cx.setup.codec, op)?,
+            Request::Query(query) => self.check_query(cx, query)?,
+            Request::Tell { .. } => unreachable!("programs exchange tokens instead"),
+        }
+        self.enqueue(id, Task::Send(request), Kind::Plain, Some(cx.deadline()))
+    }
+
+    pub fn submit_persistent(
+        &mut self,
+        cx: &Context<'_>,
+        id: OperationId,
+        op: S::Op,
+    ) -> Result<(), ClientError> {
+        self.check_op(cx.setup.codec, &op)?;
+        self.enqueue(id, Task::Send(Request::Update(op)), Kind::Persistent, None)
+    }
+
+    /// Sends an update with an idempotency key at once, because its identifier covers the dependencies.
+    ///
+    /// Only the key and the tokens decide its period and its time, because they are equal in all repetitions.
+    pub fn submit_keyed(
+        &mut self,
+        cx: &mut Context<'_>,
+        id: OperationId,
+        (key, client): (IdempotencyKey, ClientId),
+        op: S::Op,
+    ) -> Result<(), ClientError> {
+        if !self.open.is_empty() || !self.dispatcher.is_empty() {
+            return Err(ClientError::EarlierUpdatePending);
+        }
+        let own_id = self.next_id();
+        let time_ms = key.time_ms.unwrap_or(self.token_time_ms);
+        let of_key = key.identifier::<S>(self.seen(), self.token_period, time_ms);
+        self.dispatcher.restart(RequestId { front_end: client, ..of_key }, self.seen().clone());
+        // The size of the update depends on its identifier.
+        if let Err(error) = self.check_op(cx.setup.codec, &op) {
+            self.dispatcher.restart(own_id, self.seen().clone());
+            return Err(error);
+        }
+        self.own_id = Some(own_id);
+        self.register(id, Kind::Plain, Some(cx.deadline()));
+        self.dispatcher.submit_keyed(cx, id, op, (self.token_period, time_ms));
+        Ok(())
+    }
+
+    pub fn submit_catch_up(
+        &mut self,
+        cx: &Context<'_>,
+        id: OperationId,
+        order: Option<Order>,
+        scope: Scope,
+    ) -> Result<(), ClientError> {
+        self.enqueue(id, Task::CatchUp(order, scope), Kind::Plain, Some(cx.deadline()))
+    }
+
+    pub fn submit_synchronize(
+        &mut self,
+        cx: &Context<'_>,
+        id: OperationId,
+    ) -> Result<(), ClientError> {
+        self.enqueue(id, Task::Synchronize, Kind::Fence, Some(cx.deadline()))
+    }
+
+    pub fn submit_flush(&mut self, cx: &Context<'_>, id: OperationId) -> Result<(), ClientError> {
+        self.enqueue(id, Task::Flush, Kind::Flush, Some(cx.deadline()))
+    }
+
+    pub fn submit_status(
+        &mut self,
+        id: OperationId,
+        replicas: Option<Vec<ReplicaId>>,
+        deadline: Duration,
+    ) -> Result<(), ClientError> {
+        self.enqueue(
+            id,
+            Task::Status(StatusRound::new(replicas, deadline)),
+            Kind::Status,
+            Some(deadline),
+        )
+    }
+
+    fn enqueue(
+        &mut self,
+        id: OperationId,
+        task: Task<S>,
+        kind: Kind,
+        deadline: Option<Duration>,
+    ) -> Result<(), ClientError> {
+        if self.own_id.is_some() {
+            return Err(ClientError::EarlierUpdatePending);
+        }
+        self.register(id, kind, deadline);
+        self.queue.push_back((id, task));
+        Ok(())
+    }
+
+    /// Sets the kind and the deadline of an operation.
+    fn register(&mut self, id: OperationId, kind: Kind, deadline: Option<Duration>) {
+        let awaits_allowance = self.allows_for_distance && kind != Kind::Status;
+        self.insert(id, Open { kind, deadline, awaits_allowance });
+    }
+
+    fn insert(&mut self, id: OperationId, open: Open) {
+        self.unregister(id);
+        self.open.insert(id, open);
+        self.deadlines.extend(open.deadline.map(|deadline| (deadline, id)));
+    }
+
+    /// Moves the deadlines that have come by their round trips, once.
+    fn add_allowances(&mut self, cx: &Context<'_>) {
+        let expired = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= cx.now);
+        for (deadline, id) in expired.copied().collect::<Vec<_>>() {
+            let Open { kind, awaits_allowance: true, .. } = self.open[&id] else { continue };
+            let deadline = Some(deadline + round_trips(cx.replicas));
+            self.insert(id, Open { kind, deadline, awaits_allowance: false });
+        }
+    }
+
+    fn unregister(&mut self, id: OperationId) -> Option<Kind> {
+        let Open { kind, deadline, .. } = self.open.remove(&id)?;
+        if let Some(deadline) = deadline {
+            self.deadlines.remove(&(deadline, id));
+        }
+        Some(kind)
+    }
+
+    // ---- progress ----
+
+    pub fn deadline(&self) -> Option<Duration> {
+        let status_round = match self.queue.front() {
+            Some((_, Task::Status(round))) => round.deadline(),
+            _ => None,
+        };
+        let deadlines = [
+            self.deadlines.first().map(|(deadline, _)| *deadline),
+            self.catch_up.as_ref().map(CatchUp::deadline),
+            self.dispatcher.deadline(),
+            status_round,
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    pub fn poll_completion(&mut self) -> Option<Completion<S>> {
+        self.completions.pop_front()
+    }
+
+    /// Collects results, runs the queue, and gives up the operations that cannot succeed any more.
+    pub fn advance(&mut self, cx: &mut Context<'_>) {
+        while let Some(Completion { id, result, .. }) = self.dispatcher.poll_completion() {
+            // A flush stays in the queue, because there can be further abandoned updates.
+            if self.open[&id].kind != Kind::Flush {
+                self.complete(id, result);
+            }
+        }
+        loop {
+            while self.run_first(cx) {}
+            self.add_allowances(cx);
+            let failed = self.failed(cx);
+            if failed.is_empty() {
+                return;
+            }
+            // The latest first, because the end of a request sends the next one.
+            for id in failed.into_iter().rev() {
+                self.give_up(cx, id);
+            }
+        }
+    }
+
+    /// Runs the first operation in the queue. Returns false if it has to wait, or if there is none.
+    fn run_first(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some((id, task)) = self.queue.pop_front() else { return false };
+        match self.run(cx, id, task) {
+            Ok(None) => true,
+            Ok(Some(waiting)) => {
+                self.queue.push_front((id, waiting));
+                false
+            }
+            Err(error) => {
+                self.catch_up = None;
+                self.complete(id, Err(error));
+                true
+            }
+        }
+    }
+
+    /// Runs a task as far as possible. Returns it if it has to wait.
+    fn run(
+        &mut self,
+        cx: &mut Context<'_>,
+        id: OperationId,
+        task: Task<S>,
+    ) -> Result<Option<Task<S>>, ClientError> {
+        match task {
+            Task::Send(request) => {
+                if let Request::Update(op) | Request::Independent(op) = &request
+                    && (self.catch_up.is_some() || self.needs_catch_up())
+                    && !self.poll_catch_up(cx, Some(S::order(op)), Scope::Cluster)?
+                {
+                    return Ok(Some(Task::Send(request)));
+                }
+                self.dispatcher.submit(cx, id, request);
+            }
+            Task::CatchUp(order, scope) => {
+                if !self.poll_catch_up(cx, order, scope)? {
+                    return Ok(Some(task));
+                }
+                self.complete(id, Ok(Output::CaughtUp(self.context(cx.replicas, cx.trust))));
+            }
+            Task::Synchronize => {
+                let Some(applied) = self.find_latest(cx, None, Scope::Cluster)? else {
+                    return Ok(Some(task));
+                };
+                let fence = required_fence::<S>(cx.replicas)?;
+                self.dispatcher.observe(&applied);
+                if let Some(fence) = fence {
+                    self.check_op(cx.setup.codec, &fence)?;
+                    self.register(id, Kind::Fence, Some(cx.deadline()));
+                    return self.run(cx, id, Task::Send(Request::Update(fence)));
+                }
+                self.complete(id, Ok(Output::Done));
+            }
+            Task::Flush => {
+                if self.dispatcher.await_abandoned(id) {
+                    return Ok(Some(task));
+                }
+                let result = self.dispatcher.take_expired().map_or(Ok(Output::Done), Err);
+                self.complete(id, result);
+            }
+            Task::Status(mut round) => {
+                if !round.poll(cx) {
+                    self.register(id, Kind::Status, Some(round.ends_at(cx.replicas)));
+                    return Ok(Some(Task::Status(round)));
+                }
+                self.complete(id, Ok(Output::Statuses(round.finish(cx.replicas))));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Begins or continues a catch-up. Returns whether the session has caught up.
+    fn poll_catch_up(
+        &mut self,
+        cx: &mut Context<'_>,
+        order: Option<Order>,
+        scope: Scope,
+    ) -> Result<bool, ClientError> {
+        let Some(applied) = self.find_latest(cx, order, scope)? else { return Ok(false) };
+        self.dispatcher.observe(&applied);
+        Ok(true)
+    }
+
+    /// Selects the replica for the next request. Returns the updates that it has applied, once they are
+    /// known.
+    fn find_latest(
+        &mut self,
+        cx: &mut Context<'_>,
+        order: Option<Order>,
+        scope: Scope,
+    ) -> Result<Option<Timestamp>, ClientError> {
+        let catch_up = self.catch_up.get_or_insert_with(|| CatchUp::begin(cx, order, scope));
+        let Some((replica, applied)) = catch_up.poll(cx)? else { return Ok(None) };
+        self.catch_up = None;
+        cx.replicas.set_first_choice(Some(replica));
+        Ok(Some(applied))
+    }
+
+    /// Returns the operations whose time is over, or for which waiting is useless.
+    fn failed(&self, cx: &Context<'_>) -> BTreeSet<OperationId> {
+        let mut failed: BTreeSet<_> = self.dispatcher.hopeless(cx).collect();
+        if cx.replicas.address_error().is_some() {
+            // A status request is not bound to the route.
+            let is_status = |id| {
+                self.queue.iter().any(|(of, task)| *of == id && matches!(task, Task::Status(_)))
+            };
+            failed.extend(self.open.keys().filter(|id| !is_status(**id)));
+        }
+        failed.retain(|id| {
+            self.open[id].kind != Kind::Persistent || !self.dispatcher.must_repeat(*id)
+        });
+        let expired = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= cx.now);
+        failed.extend(expired.map(|(_, id)| *id));
+        failed
+    }
+
+    // ---- results ----
+
+    /// Ends an operation as its deadline would. Does nothing if the operation has ended.
+    pub fn give_up(&mut self, cx: &mut Context<'_>, id: OperationId) {
+        if !self.open.contains_key(&id) {
+            return;
+        }
+        let mut error = ClientError::EarlierUpdatePending;
+        if let Ok(index) = self.queue.binary_search_by_key(&id, |(id, _)| *id) {
+            if let Some((_, Task::Status(round))) = self.queue.remove(index) {
+                return self.complete(id, Ok(Output::Statuses(round.finish(cx.replicas))));
+            }
+            if index == 0 && self.catch_up.take().is_some() {
+                error = ClientError::TimedOut;
+            }
+        }
+        let sent_to = self.dispatcher.destinations(id);
+        let error = self.dispatcher.give_up(cx, id).unwrap_or(error);
+        if self.open[&id].kind == Kind::Flush && !error.had_no_effect() {
+            self.dispatcher.take_expired();
+        }
+        let cause = cx.replicas.address_error().filter(|_| error.had_no_effect());
+        self.finish(Completion { id, result: Err(cause.unwrap_or(error)), sent_to });
+    }
+
+    /// Ends all operations, and begins the next incarnation, which has seen nothing.
+    pub fn restart(&mut self, cx: &mut Context<'_>, client: ClientId) {
+        while let Some((&id, _)) = self.open.last_key_value() {
+            self.give_up(cx, id);
+        }
+        self.end_keyed();
+        self.token_period = 0;
+        self.token_time_ms = 0;
+        let mut next = self.next_id();
+        next.front_end = client;
+        next.serial.incarnation += 1;
+        #[cfg(feature = "mutants")]
+        if crate::seeded::SeededBug::CountsLoans.is_active() {
+            self.loans += 1;
+            next.serial = chinwag_proto::Serial { incarnation: 0, number: self.loans };
+        }
+        self.dispatcher.restart(next, cx.replicas.roster().membership().zero());
+    }
+
+    fn complete(&mut self, id: OperationId, result: Result<Output<S>, ClientError>) {
+        self.finish(Completion::new(id, result));
+    }
+
+    fn finish(&mut self, Completion { id, result, sent_to }: Completion<S>) {
+        let result = match (self.unregister(id), result) {
+            // The service may decline a fence, because it changes nothing anyway.
+            (Some(Kind::Fence), Ok(_) | Err(ClientError::Declined(_))) => Ok(Output::Done),
+            // A fence has no effect, whether it is applied later or not.
+            (Some(Kind::Fence), Err(ClientError::OutcomeUnknown { .. })) => {
+                Err(ClientError::NoMajority)
+            }
+            (_, result) => result,
+        };
+        self.completions.push_back(Completion { id, result, sent_to });
+    }
+
+    /// Gives the session its own identifier again, if a keyed update has ended, and forgets this update.
+    pub fn end_keyed(&mut self) {
+        if let Some(own_id) = self.own_id.take_if(|_| self.open.is_empty()) {
+            self.dispatcher.restart(own_id, self.seen().clone());
+        }
+    }
+
+    fn seen(&self) -> &Timestamp {
+        &self.dispatcher.state().ts
+    }
+
+    fn next_id(&self) -> RequestId {
+        self.dispatcher.id(self.dispatcher.state().next)
+    }
+}
+
+fn round_trips(replicas: &Replicas) -> Duration {
+    replicas.longest_round_trip() * TIMEOUT_ROUND_TRIPS
+}
+
+/// Returns the fence of the service. A causal operation cannot serve as one.
+fn ordered_fence<S: Service>() -> Option<S::Op> {
+    S::fence().filter(|fence| S::order(fence) != Order::Causal)
+}
+
+/// Returns the update that a fresh read needs after the session has caught up.
+///
+/// A service without a fence needs none if all members have just reported that no ordered update
+/// exists. Otherwise the error is [`ClientError::NoFence`].
+fn required_fence<S: Service>(replicas: &Replicas) -> Result<Option<S::Op>, ClientError> {
+    let mut voters = replicas.roster().members();
+    let has_no_order =
+        |replica| replicas.status(replica).is_some_and(|status| status.replica_ts.ordered() == 0);
+    match ordered_fence::<S>() {
+        None if !voters.all(has_no_order) => Err(ClientError::NoFence),
+        fence => Ok(fence),
+    }
+}

@@ -1,0 +1,265 @@
+//! The subscription of a session: polls for one notification after the other, and changes the replica when a
+//! reply is missing. `wire/poll.rs` has the messages.
+
+use crate::{
+    session::{ClientError, Completion, Contact, Context, OperationId, Output, Replicas, Route},
+    wire::{
+        Notification, NotificationKind, POLL_HELD_FOR, PROGRESS_INTERVAL_MIN, Poll, PollError,
+        PollResult, SessionError, SessionToken,
+    },
+};
+use chinwag_proto::{Refusal, RequestId, Service, encoding};
+use derive_where::derive_where;
+use std::{
+    collections::{BTreeSet, VecDeque},
+    net::SocketAddr,
+    time::Duration,
+};
+
+/// The time for a reply after [`POLL_HELD_FOR`] is at least this, because replicas release polls in batches.
+const REPLY_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+
+/// Polls are sent only while an operation waits, so a slow reader causes no backlog.
+#[derive_where(Default)]
+pub(super) struct Subscription<S: Service> {
+    state: Option<State>,
+    /// The notifications of the last reply that the caller has not taken yet, at most two. They belong to no
+    /// operation, so a cancellation cannot lose them.
+    notifications: VecDeque<Notification<S>>,
+    /// The operations that wait for a notification.
+    waiting: BTreeSet<OperationId>,
+    completions: VecDeque<Completion<S>>,
+    /// The number of the last poll, in all subscriptions of this session.
+    polls: u64,
+}
+
+struct State {
+    /// The request for the next notification. Its identifier changes with its position, so that only one
+    /// reply for each position counts.
+    poll: Poll,
+    /// The replica that got the poll last, if any has an address, and the deadline for its reply.
+    sent: Option<(Option<Contact>, Duration)>,
+    /// Whether the poll waits for the first status, which shows the nearest replica.
+    is_held: bool,
+    /// The encoded reply, until an operation waits for it.
+    reply: Option<(Contact, Vec<u8>)>,
+    /// The number of polls without a notification since the last notification or error.
+    failures: u32,
+    refusal: Option<Refusal>,
+    /// The number of updates in the last position that the caller got.
+    reported: u128,
+    /// Whether the last reply came from a replica without contact to a majority.
+    is_isolated: bool,
+}
+
+impl<S: Service> Subscription<S> {
+    /// Replaces the subscription by one that begins with this poll. The poll gets a new number.
+    pub fn start(&mut self, mut poll: Poll) {
+        self.polls += 1;
+        poll.id.serial.number = self.polls;
+        let reported = poll.ts.weight();
+        self.notifications.clear();
+        self.state = Some(State {
+            poll,
+            sent: None,
+            is_held: false,
+            reply: None,
+            failures: 0,
+            refusal: None,
+            reported,
+            is_isolated: false,
+        });
+    }
+
+    pub fn stop(&mut self) {
+        self.state = None;
+        self.notifications.clear();
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.state.is_some()
+    }
+
+    pub fn waiter_count(&self) -> usize {
+        self.waiting.len()
+    }
+
+    pub fn add_waiter(&mut self, id: OperationId) {
+        self.waiting.insert(id);
+    }
+
+    pub fn cancel(&mut self, id: OperationId) {
+        if self.waiting.remove(&id) {
+            self.completions.push_back(Completion::new(id, Ok(Output::Done)));
+        }
+    }
+
+    pub fn poll_completion(&mut self) -> Option<Completion<S>> {
+        self.completions.pop_front()
+    }
+
+    pub fn take_notification(&mut self) -> Option<Notification<S>> {
+        self.notifications.pop_front()
+    }
+
+    pub fn deadline(&self) -> Option<Duration> {
+        let state = self.state.as_ref().filter(|_| !self.waiting.is_empty())?;
+        // A subscription that replaces another one under a waiting operation has to send its first poll.
+        Some(state.sent.map_or(Duration::ZERO, |(_, deadline)| deadline))
+    }
+
+    pub fn on_reply(&mut self, replica: Contact, id: RequestId, reply: Vec<u8>) {
+        if let Some(state) = self.state.as_mut().filter(|state| state.poll.id == id) {
+            state.reply = Some((replica, reply));
+        }
+    }
+
+    /// Makes the poll due if its replica has left, or if it had none.
+    pub fn on_members_changed(&mut self, replicas: &Replicas) {
+        let is_useful = |to| replicas.is_on_route(to) && replicas.address(to).is_some();
+        if let Some(state) = &mut self.state {
+            state.sent.take_if(|(replica, _)| !replica.is_some_and(is_useful));
+        }
+    }
+
+    /// Ends the waiting operations if a notification has arrived, or returns the poll that is due and its
+    /// receiver. `merge_token` makes the session see a notification.
+    pub fn advance(
+        &mut self,
+        cx: &mut Context<'_>,
+        merge_token: impl FnOnce(&mut Context<'_>, &SessionToken) -> Result<(), SessionError>,
+    ) -> Option<(SocketAddr, Poll)> {
+        if self.waiting.is_empty() {
+            return None;
+        }
+        let mut result = Ok(());
+        if self.is_active() && self.notifications.is_empty() {
+            result = match self.read_reply(cx, merge_token) {
+                Ok(()) if self.notifications.is_empty() => match self.next_poll(cx) {
+                    Ok(poll) => return poll,
+                    Err(error) => Err(error),
+                },
+                read => read,
+            };
+        }
+        for id in std::mem::take(&mut self.waiting) {
+            self.completions.push_back(Completion::new(id, result.clone().map(|()| Output::Done)));
+        }
+        None
+    }
+
+    /// Queues the notifications of the reply, if there is one.
+    fn read_reply(
+        &mut self,
+        cx: &mut Context<'_>,
+        merge_token: impl FnOnce(&mut Context<'_>, &SessionToken) -> Result<(), SessionError>,
+    ) -> Result<(), ClientError> {
+        let Some(state) = &mut self.state else { return Ok(()) };
+        let Some((replica, bytes)) = state.reply.take() else { return Ok(()) };
+        let Ok((result, rest)) = postcard::take_from_bytes::<PollResult>(&bytes) else {
+            return Ok(());
+        };
+        let notification: Notification<S> = match result {
+            PollResult::Served | PollResult::ServedInIsolation => {
+                encoding::decode::<S, _>(rest).map_err(ClientError::UnreadableAnswer)?
+            }
+            PollResult::Failed(PollError::AnswerTooLarge { bytes }) => {
+                return Err(ClientError::AnswerTooLarge { bytes });
+            }
+            PollResult::Failed(PollError::Refused(reason)) => {
+                if reason.ends_session()
+                    || matches!(reason, Refusal::Encoding | Refusal::ServiceFailed)
+                {
+                    return Err(ClientError::Refused(reason));
+                }
+                state.refusal = Some(reason);
+                return Ok(());
+            }
+        };
+        let Ok((place, proof)) = notification.position.open(cx.setup.codec) else {
+            return Ok(());
+        };
+        merge_token(cx, notification.position.session())
+            .map_err(|_| ClientError::Refused(Refusal::UnknownSession))?;
+        cx.replicas.on_answer(replica, None);
+        self.polls += 1;
+        state.poll.id.serial.number = self.polls;
+        state.poll.ts = place.ts;
+        state.poll.answer = Some(place.answer);
+        state.poll.proof = proof;
+        state.sent = None;
+        state.failures = 0;
+        state.refusal = None;
+        let updates = state.poll.ts.weight();
+        let is_near = updates < state.reported + u128::from(PROGRESS_INTERVAL_MIN);
+        let is_isolated = matches!(result, PollResult::ServedInIsolation);
+        let contact = (std::mem::replace(&mut state.is_isolated, is_isolated) != is_isolated)
+            .then(|| Notification::of_contact(is_isolated, notification.position.clone()));
+        if notification.kind != NotificationKind::Progress || !is_near {
+            state.reported = updates;
+            self.notifications.push_back(notification);
+        }
+        self.notifications.extend(contact);
+        Ok(())
+    }
+
+    /// Returns the poll to send now and its receiver, unless a replica still has time to reply.
+    ///
+    /// Errors: no replica has served the subscription within the session's timeout.
+    fn next_poll(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Result<Option<(SocketAddr, Poll)>, ClientError> {
+        let Some(state) = &mut self.state else { return Ok(None) };
+        if let Some(reason) = cx.trust.refutation().filter(|_| !cx.trust.is_verified()) {
+            return Err(ClientError::Refused(reason));
+        }
+        let timeout = poll_timeout(cx);
+        if state.is_held && !cx.replicas.is_searching() {
+            state.sent = None;
+        }
+        if let Some((replica, deadline)) = &mut state.sent {
+            let replica = *replica;
+            if replica.is_some_and(|replica| cx.replicas.link(replica).is_busy()) {
+                // A long reply is on its way.
+                *deadline = cx.now + timeout;
+            }
+            if cx.now < *deadline {
+                return Ok(None);
+            }
+            if let Some(replica) = replica {
+                cx.replicas.penalise(replica);
+            }
+            cx.replicas.request_lookup();
+            // The first failure does not count, because the caller may not have waited for the reply.
+            if timeout * state.failures > cx.setup.give_up_after {
+                state.sent = None;
+                state.failures = 0;
+                let error = state.refusal.take().map(ClientError::Refused);
+                return Err(error.or(cx.replicas.address_error()).unwrap_or(ClientError::TimedOut));
+            }
+            state.failures += 1;
+        }
+        // A poll has no effect, so it need not wait for the verification of its dependencies.
+        state.is_held = cx.replicas.is_searching();
+        let is_unknown = cx.replicas.route() != Route::Fastest && cx.replicas.only().is_none();
+        if !cx.trust.is_verified() || state.is_held || is_unknown {
+            cx.replicas.request_all_statuses();
+        }
+        let address = |replica: Contact| cx.replicas.address(replica);
+        let replica = match cx.replicas.route() {
+            Route::Only(_) => cx.replicas.only(),
+            Route::Fastest if state.is_held => None,
+            Route::Fastest => {
+                let members = cx.replicas.roster().in_use();
+                cx.replicas.fastest(members.filter(|replica| address(*replica).is_some()))
+            }
+        };
+        state.sent = Some((replica, cx.now + timeout));
+        Ok(replica.and_then(address).map(|address| (address, state.poll.clone())))
+    }
+}
+
+fn poll_timeout(cx: &Context<'_>) -> Duration {
+    POLL_HELD_FOR + cx.setup.retry_after.max(REPLY_TIMEOUT_MIN) + cx.replicas.longest_round_trip()
+}

@@ -1,0 +1,476 @@
+mod members;
+mod periods;
+
+use super::*;
+use crate::{
+    host::{Host, HostConfig},
+    storage::MemoryStorage,
+    wire::{Claim, ClusterId},
+};
+use chinwag_proto::{ClusterSecret, Membership, ReplicaManager, Restore, Update};
+use chinwag_services::Counter;
+
+const START: Duration = Duration::ZERO;
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns the settings for a cluster of one replica, which has this port.
+pub(crate) fn setup(port: Option<u16>) -> ClientSetup {
+    ClientSetup {
+        front_end: ClientId(1),
+        incarnation: 0,
+        codec: Codec::new(ClusterId(7), Membership::of(1)),
+        replicas: vec![port.map(address)],
+        retry_after: Duration::from_millis(200),
+        give_up_after: TIMEOUT,
+        sending: RequestPolicy::default(),
+    }
+}
+
+fn address(port: u16) -> SocketAddr {
+    ([127, 0, 0, 1], port).into()
+}
+
+fn session(port: Option<u16>) -> Session<Counter> {
+    Session::new(setup(port), Membership::of(1).zero())
+}
+
+/// Returns the status of a single replica without updates.
+fn empty_status() -> Status {
+    let node = ReplicaManager::new(ReplicaId(0), Membership::of(1));
+    let config = HostConfig::without_handshake(node, setup(None).codec);
+    Host::<Counter, _>::open(config, MemoryStorage::default(), (), START).unwrap().status()
+}
+
+fn transmits(session: &mut Session<Counter>) -> Vec<Transmit> {
+    std::iter::from_fn(|| session.poll_transmit()).collect()
+}
+
+fn sent_updates(session: &mut Session<Counter>) -> Vec<Update<Counter>> {
+    let codec = session.setup.codec;
+    let update = |transmit: Transmit| match codec.decode(&transmit.bytes).unwrap().1 {
+        Packet::Message(Message::Update(update)) => Some(update),
+        _ => None,
+    };
+    transmits(session).into_iter().filter_map(update).collect()
+}
+
+fn reply(session: &mut Session<Counter>, message: Message<Counter>) {
+    let bytes =
+        session.setup.codec.encode(Sender::Replica(ReplicaId(0)), &Packet::Message(message));
+    session.handle_message(START, &bytes.unwrap());
+}
+
+fn acknowledge(session: &mut Session<Counter>, id: RequestId) {
+    reply(session, Message::UpdateReply { id, ts: Timestamp::from_iter([1]), decided: None });
+}
+
+fn error(session: &mut Session<Counter>) -> ClientError {
+    session.poll_completion().unwrap().result.unwrap_err()
+}
+
+/// Returns a session whose update was sent and then cancelled, and the identifier of this update.
+fn session_with_abandoned_update() -> (Session<Counter>, RequestId) {
+    let mut session = session(Some(1));
+    let operation = session.submit(START, Operation::Update(1)).unwrap();
+    session.cancel(START, operation);
+    let ClientError::OutcomeUnknown { id, .. } = error(&mut session) else { panic!("it was sent") };
+    transmits(&mut session);
+    (session, id)
+}
+
+#[test]
+fn open_request_follows_a_new_address_at_once() {
+    let mut session = session(Some(1));
+    session.submit(START, Operation::Query(())).unwrap();
+    transmits(&mut session);
+
+    for port in [1, 2] {
+        session.handle_lookup(START, 0, "rm0:7400".into(), Some(address(port)));
+    }
+
+    let receivers: Vec<_> = transmits(&mut session).iter().map(|transmit| transmit.to).collect();
+    assert_eq!(receivers, [address(2)]);
+}
+
+#[test]
+fn only_the_default_timeout_grows_with_the_round_trip() {
+    let fails_at = |prepare: fn(&mut Session<Counter>)| {
+        let mut session = session(Some(1));
+        session.allow_for_distance();
+        prepare(&mut session);
+        session.submit(START, Operation::Query(())).unwrap();
+        session.measure_links(|_| {
+            Some(Link { round_trip: Duration::from_secs(1), ..Link::default() })
+        });
+        loop {
+            let now = session.next_deadline().unwrap();
+            session.handle_timeout(now);
+            if session.poll_completion().is_some() {
+                assert_eq!(session.timeout(), now);
+                return now;
+            }
+        }
+    };
+
+    assert_eq!(fails_at(|_| {}), TIMEOUT + Duration::from_secs(20));
+    assert_eq!(fails_at(|session| session.set_timeout(TIMEOUT)), TIMEOUT);
+}
+
+#[test]
+fn request_fails_at_once_without_any_address() {
+    let mut session = session(None);
+    session.submit(START, Operation::Query(())).unwrap();
+    assert!(session.poll_completion().is_none(), "the lookup is in progress");
+
+    session.handle_lookup(START, 0, "rm0:7400".into(), None);
+
+    assert!(matches!(error(&mut session), ClientError::NoAddress(names) if names == ["rm0:7400"]));
+}
+
+/// Otherwise, a program that posts updates would use a whole processor, and never read its socket.
+#[test]
+fn session_sleeps_after_no_replica_had_room() {
+    let mut session = session(Some(1));
+    session.submit(START, Operation::Persistent(1)).unwrap();
+    let id = sent_updates(&mut session)[0].id;
+
+    reply(&mut session, Message::Refused { id, reason: Refusal::LogFull });
+    // This copy makes the outcome unknown, so the update stays in progress.
+    session.handle_lookup(START, 0, "rm0:7400".into(), Some(address(2)));
+
+    for _ in 0..10 {
+        let now = session.next_deadline().unwrap();
+        session.handle_timeout(now);
+        assert!(session.next_deadline().unwrap() > now, "{now:?}");
+    }
+}
+
+#[test]
+fn cancelled_update_in_the_queue_is_never_sent() {
+    let mut session = session(Some(1));
+    let [query, cancelled, _] = [Operation::Query(()), Operation::Update(1), Operation::Update(2)]
+        .map(|operation| session.submit(START, operation).unwrap());
+
+    session.cancel(START, cancelled);
+    session.cancel(START, query);
+
+    assert!(matches!(error(&mut session), ClientError::EarlierUpdatePending));
+    assert!(matches!(error(&mut session), ClientError::TimedOut));
+    let sent: Vec<_> = sent_updates(&mut session).iter().map(|update| update.op).collect();
+    assert_eq!(sent, [2]);
+}
+
+#[test]
+fn update_that_expires_with_its_predecessor_is_not_sent() {
+    let mut session = session(Some(1));
+    session.submit(START, Operation::Query(())).unwrap();
+    session.submit(START, Operation::Update(1)).unwrap();
+
+    session.handle_timeout(TIMEOUT);
+
+    assert_eq!(sent_updates(&mut session), []);
+    assert!(error(&mut session).had_no_effect() && error(&mut session).had_no_effect());
+}
+
+#[test]
+fn later_update_depends_on_an_abandoned_one() {
+    let (mut session, abandoned) = session_with_abandoned_update();
+    session.submit(START, Operation::Update(2)).unwrap();
+    assert_eq!(sent_updates(&mut session), []);
+
+    acknowledge(&mut session, abandoned);
+
+    assert_eq!(sent_updates(&mut session)[0].prev, Timestamp::from_iter([1]));
+    assert!(session.poll_completion().is_none(), "the abandoned update has had its completion");
+}
+
+#[test]
+fn abandoned_update_that_fails_for_good_blocks_nothing() {
+    let (mut session, id) = session_with_abandoned_update();
+    session.submit(START, Operation::Update(2)).unwrap();
+
+    reply(&mut session, Message::Refused { id, reason: Refusal::ServiceFailed });
+
+    assert_eq!(sent_updates(&mut session)[0].op, 2);
+}
+
+#[test]
+fn flush_ends_with_the_abandoned_update() {
+    let (mut session, abandoned) = session_with_abandoned_update();
+    session.submit(START, Operation::Flush).unwrap();
+    assert!(session.poll_completion().is_none());
+
+    acknowledge(&mut session, abandoned);
+
+    assert!(matches!(session.poll_completion().unwrap().result, Ok(Output::Done)));
+}
+
+#[test]
+fn flush_repeats_an_update_that_its_only_replica_has_refused() {
+    let (mut session, id) = session_with_abandoned_update();
+    session.set_route(Route::Only(ReplicaId(0)));
+    reply(&mut session, Message::Refused { id, reason: Refusal::Overloaded });
+
+    session.submit(START, Operation::Flush).unwrap();
+    acknowledge(&mut session, id);
+
+    assert!(matches!(session.poll_completion().unwrap().result, Ok(Output::Done)));
+}
+
+#[test]
+fn full_queue_refuses_operations_until_one_ends() {
+    let mut session = session(Some(1));
+    let mut submit = || session.submit(START, Operation::Query(()));
+    let accepted: Vec<_> = (0..OPERATIONS_MAX).map(|_| submit().unwrap()).collect();
+
+    assert!(matches!(submit(), Err(ClientError::QueueFull)));
+    session.cancel(START, accepted[0]);
+    assert!(session.submit(START, Operation::Query(())).is_ok());
+}
+
+#[test]
+fn new_subscription_serves_the_waiting_operation() {
+    let mut session = session(Some(1));
+    session.subscribe(&(), Since::Now).unwrap();
+    session.submit(START, Operation::AwaitNotification).unwrap();
+    transmits(&mut session);
+
+    session.subscribe(&(), Since::Now).unwrap();
+    session.handle_timeout(session.next_deadline().unwrap());
+
+    assert_eq!(transmits(&mut session).len(), 1);
+}
+
+/// The start of a restore whose backup has 5 updates.
+const RESTORED: u64 = 1_000;
+
+fn secret() -> ClusterSecret {
+    ClusterSecret::new([1; 24])
+}
+
+fn token(timeline: u64, count: u64) -> SessionToken {
+    let claim = Claim::new(Some(secret()), &Timestamp::from_iter([count])).in_timeline(timeline);
+    SessionToken::of(ClusterId(7), &[claim])
+}
+
+/// Delivers a packet from the cluster in this timeline.
+fn reply_in(timeline: u64, session: &mut Session<Counter>, packet: &Packet<Counter>) {
+    let codec = Codec { secret: Some(secret()), timeline, ..session.setup.codec };
+    session.handle_message(START, &codec.encode(Sender::Replica(ReplicaId(0)), packet).unwrap());
+}
+
+/// Lets the restored cluster send any reply, and then its restores if the session asks for them.
+fn contact_restored_cluster(session: &mut Session<Counter>) {
+    let id = session.requests.dispatcher().id(99);
+    reply_in(RESTORED, session, &Packet::AnswerTooLarge { id, bytes: 0 });
+    let codec = session.setup.codec;
+    let asks = |sent: &Transmit| {
+        codec.decode::<Counter>(&sent.bytes).unwrap().1 == Packet::RestoresRequest
+    };
+    if transmits(session).iter().any(asks) {
+        let restore =
+            Restore { backup: 1, kept: Timestamp::from_iter([5]), start: RESTORED, agreed: true };
+        reply_in(RESTORED, session, &Packet::Restores(vec![restore]));
+    }
+}
+
+/// Returns a session that has seen this number of updates before the restore.
+fn session_before_the_restore(count: u64) -> Session<Counter> {
+    let mut session = session(Some(1));
+    session.merge_token(&token(0, count)).unwrap();
+    reply_in(0, &mut session, &Packet::Restores(Vec::new()));
+    session.check_tokens().unwrap();
+    session
+}
+
+#[test]
+fn newer_token_does_not_hide_lost_updates() {
+    let mut session = session_before_the_restore(6);
+
+    session.merge_token(&token(RESTORED, RESTORED + 1)).unwrap();
+    contact_restored_cluster(&mut session);
+
+    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+    session.submit(START, Operation::Update(1)).unwrap();
+    assert_eq!(sent_updates(&mut session), []);
+}
+
+#[test]
+fn newer_session_does_not_hide_a_lost_token() {
+    let mut session = session(Some(1));
+    session.merge_token(&token(RESTORED, RESTORED + 1)).unwrap();
+    contact_restored_cluster(&mut session);
+
+    session.merge_token(&token(0, 6)).unwrap();
+    contact_restored_cluster(&mut session);
+
+    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+}
+
+#[test]
+fn adopted_context_does_not_hide_lost_updates() {
+    let mut newer = session(Some(1));
+    newer.merge_token(&token(RESTORED, RESTORED + 1)).unwrap();
+    contact_restored_cluster(&mut newer);
+    let mut session = session_before_the_restore(6);
+
+    session.adopt(&newer.delegate().unwrap());
+    contact_restored_cluster(&mut session);
+
+    assert_eq!(session.seen(), newer.seen());
+    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+}
+
+#[test]
+fn session_within_the_backup_continues_in_the_new_timeline() {
+    let mut session = session_before_the_restore(5);
+
+    contact_restored_cluster(&mut session);
+
+    session.check_tokens().unwrap();
+    assert_eq!(session.token(), token(RESTORED, 5));
+}
+
+#[test]
+fn reply_from_before_the_restore_acknowledges_nothing() {
+    let mut session = session_before_the_restore(5);
+    contact_restored_cluster(&mut session);
+    session.submit(START, Operation::Update(1)).unwrap();
+    let id = sent_updates(&mut session)[0].id;
+
+    let late = Message::UpdateReply { id, ts: Timestamp::from_iter([6]), decided: None };
+    reply_in(0, &mut session, &Packet::Message(late));
+
+    assert!(session.poll_completion().is_none());
+}
+
+#[test]
+fn largest_list_of_restores_can_be_encoded() {
+    let entries = crate::wire::ENTRIES_MAX;
+    let membership = Membership::of(entries.try_into().unwrap());
+    let start = crate::wire::COUNT_MAX;
+    let codec =
+        Codec { secret: Some(secret()), timeline: start, ..Codec::new(ClusterId(7), membership) };
+    let kept = std::iter::repeat_n(start, entries)
+        .collect::<Timestamp>()
+        .with(ReplicaId::SEQUENCER, start);
+    let restores =
+        vec![Restore { backup: u64::MAX, kept, start, agreed: true }; chinwag_proto::RESTORES_MAX];
+
+    let encoded =
+        codec.encode(Sender::Replica(ReplicaId(0)), &Packet::<Counter>::Restores(restores));
+
+    assert!(encoded.is_ok());
+}
+
+/// Returns a restore from a backup with this number of updates.
+fn restore(kept: u64, start: u64) -> Restore {
+    Restore { backup: kept, kept: Timestamp::from_iter([kept]), start, agreed: true }
+}
+
+#[test]
+fn token_is_checked_although_another_one_waits_for_its_verification() {
+    let mut session = session_before_the_restore(5);
+
+    session.merge_token(&token(RESTORED, RESTORED + 1)).unwrap();
+    session.merge_token(&token(0, 6)).unwrap();
+    contact_restored_cluster(&mut session);
+
+    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+}
+
+#[test]
+fn outdated_restores_do_not_hide_the_loss_in_a_later_one() {
+    let mut session = session_before_the_restore(5);
+    contact_restored_cluster(&mut session);
+    session.merge_token(&token(RESTORED, RESTORED + 2)).unwrap();
+    let second = 2 * RESTORED;
+
+    let id = session.requests.dispatcher().id(99);
+    reply_in(second, &mut session, &Packet::AnswerTooLarge { id, bytes: 0 });
+    let restores = vec![restore(5, RESTORED), restore(RESTORED + 1, second)];
+    reply_in(second, &mut session, &Packet::Restores(restores));
+
+    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+}
+
+#[test]
+fn later_restore_does_not_hide_the_loss_in_an_earlier_one() {
+    let mut session = session_before_the_restore(6);
+    let second = 2 * RESTORED;
+
+    let restores = vec![restore(5, RESTORED), restore(RESTORED + 1, second)];
+    reply_in(second, &mut session, &Packet::Restores(restores));
+
+    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+}
+
+/// Otherwise a catch-up would merge the lost updates into a session of the new timeline.
+#[test]
+fn status_from_before_the_restore_is_forgotten() {
+    let mut session = session_before_the_restore(5);
+    session.submit(START, Operation::CatchUp(None)).unwrap();
+    let sent = transmits(&mut session);
+    let request = session.setup.codec.decode::<Counter>(&sent[0].bytes);
+    let Packet::StatusRequest { round } = request.unwrap().1 else { panic!("it asks") };
+    let status = Status { replica_ts: Timestamp::from_iter([7]), ..empty_status() };
+    reply_in(0, &mut session, &Packet::Status(round, status));
+    assert!(session.replicas.status(Contact(0)).is_some());
+
+    contact_restored_cluster(&mut session);
+
+    assert!(session.replicas.status(Contact(0)).is_none());
+}
+
+/// Otherwise each notification of a restored cluster would cost a further round trip.
+#[test]
+fn position_names_its_timeline() {
+    let codec = Codec { secret: Some(secret()), timeline: RESTORED, ..setup(None).codec };
+    let place = crate::wire::ResumePoint { ts: Timestamp::from_iter([RESTORED + 1]), answer: 0 };
+
+    let position = crate::wire::Position::new(codec, &place);
+
+    assert_eq!(*position.session(), token(RESTORED, RESTORED + 1));
+}
+
+#[test]
+fn reply_from_before_the_restore_refutes_no_token() {
+    let mut session = session_before_the_restore(5);
+    session.merge_token(&token(RESTORED, RESTORED + 1)).unwrap();
+    session.submit(START, Operation::Query(())).unwrap();
+
+    reply_in(0, &mut session, &Packet::Restores(Vec::new()));
+
+    assert!(session.poll_completion().is_none());
+    assert!(matches!(session.check_tokens(), Err(SessionError::Unverified)));
+}
+
+#[test]
+fn new_session_returns_to_an_earlier_timeline_only_after_a_silence() {
+    let mut session = session(Some(1));
+    contact_restored_cluster(&mut session);
+    let earlier = Issuer { secret: secret(), timeline: 0 };
+    let seen = session.seen().clone();
+
+    let verdicts =
+        [1, 60].map(|seconds| session.trust.on_reply(Duration::from_secs(seconds), earlier, &seen));
+
+    assert_eq!(verdicts, [Verdict::Outdated, Verdict::Accepted]);
+}
+
+#[test]
+fn earlier_update_of_a_lost_session_ends_and_hides_nothing() {
+    let mut session = session_before_the_restore(5);
+    session.submit(START, Operation::Persistent(1)).unwrap();
+    let id = sent_updates(&mut session)[0].id;
+    session.merge_token(&token(0, 6)).unwrap();
+    contact_restored_cluster(&mut session);
+
+    let reply =
+        Message::UpdateReply { id, ts: Timestamp::from_iter([RESTORED + 1]), decided: None };
+    reply_in(RESTORED, &mut session, &Packet::Message(reply));
+    contact_restored_cluster(&mut session);
+
+    assert!(session.poll_completion().unwrap().result.is_ok());
+    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+}

@@ -1,0 +1,354 @@
+//! A session learns the members from a cluster that answers at once. No timer runs unless a test says so.
+
+use super::*;
+use crate::wire::Description;
+use chinwag_proto::{Group, Member, MemberState, Standing};
+use std::collections::BTreeMap;
+
+struct Cluster {
+    group: Group,
+    timeline: u64,
+    /// The running replicas by the ports at which the session reaches them.
+    running: BTreeMap<u16, MemberName>,
+    now: Duration,
+    /// The port and the kind of each message so far.
+    received: Vec<(u16, &'static str)>,
+}
+
+const READER: MemberName = MemberName { id: ReplicaId::READER, generation: 0 };
+
+impl Cluster {
+    fn founded_at(ports: &[u16]) -> Self {
+        let group = Group { entries: Vec::new(), ..Group::founding(Membership::of(1), &[]) };
+        let mut cluster =
+            Self { group, timeline: 0, running: BTreeMap::new(), now: START, received: Vec::new() };
+        for port in ports {
+            cluster.join(*port);
+        }
+        cluster.group.epoch = 0;
+        cluster
+    }
+
+    fn join(&mut self, port: u16) {
+        let entries = &mut self.group.entries;
+        let free = entries.iter().position(|member| member.state == MemberState::Free);
+        let generation = free.map_or(0, |free| entries.remove(free).generation + 1);
+        let at = free.unwrap_or(entries.len());
+        let address = address(port).to_string();
+        let state = MemberState::Active;
+        entries.insert(
+            at,
+            Member {
+                generation,
+                state,
+                address,
+                directory: 0,
+                start: 0,
+                period: 0,
+                previous_period: 0,
+            },
+        );
+        self.group.epoch += 1;
+        self.running.insert(port, MemberName { id: ReplicaId(at.try_into().unwrap()), generation });
+    }
+
+    /// Removes a member from the group. It runs until the test ends it.
+    fn leave(&mut self, port: u16) {
+        self.group.entries[self.running[&port].id.index()].state = MemberState::Free;
+        self.group.epoch += 1;
+    }
+
+    fn end(&mut self, port: u16) {
+        self.leave(port);
+        self.running.remove(&port);
+    }
+
+    /// Runs an operation as far as it gets without a timer.
+    fn run(&mut self, session: &mut Session<Counter>, operation: Operation<Counter>) -> Ended {
+        self.received.clear();
+        session.submit(self.now, operation).unwrap();
+        self.exchange(session)
+    }
+
+    fn after_timeout(&mut self, session: &mut Session<Counter>) -> Ended {
+        self.now += session.setup.retry_after;
+        session.handle_timeout(self.now);
+        self.exchange(session)
+    }
+
+    fn exchange(&mut self, session: &mut Session<Counter>) -> Ended {
+        while let Some(Transmit { to, bytes }) = session.poll_transmit() {
+            let name = self.running.get(&to.port()).copied();
+            let (kind, reply) = self.reply(name.unwrap_or(READER), session.setup.codec, &bytes);
+            self.received.push((to.port(), kind));
+            assert!(self.received.len() < 100, "{:?}", self.received);
+            if let Some(reply) = reply.filter(|_| name.is_some()) {
+                session.handle_message_from(self.now, to, &reply);
+            }
+        }
+        session.poll_completion().map(|completion| completion.result)
+    }
+
+    fn reply(
+        &self,
+        name: MemberName,
+        codec: Codec,
+        bytes: &[u8],
+    ) -> (&'static str, Option<Vec<u8>>) {
+        let Self { timeline, .. } = *self;
+        if description::is_request(bytes) {
+            let description = Description {
+                replica: name.id,
+                settings: String::new(),
+                timeline,
+                group: self.group.clone(),
+                unconfirmed: Vec::new(),
+                is_leaving: false,
+            };
+            return ("group", Some(description::reply(&description)));
+        }
+        let ts = Timestamp::zero(1);
+        let (kind, packet) = match codec.decode::<Counter>(bytes).unwrap().1 {
+            Packet::StatusRequest { round } => ("status", Packet::Status(round, self.status())),
+            Packet::Message(Message::Query { id, .. }) => {
+                let answer = name.id.0.into();
+                ("query", Packet::Message(Message::QueryReply { id, ts, answer }))
+            }
+            Packet::Message(Message::Update(Update { id, .. })) => {
+                let reply = if self.group.name_of(name.id) == Some(name) {
+                    Message::UpdateReply { id, ts, decided: None }
+                } else {
+                    Message::Refused { id, reason: Refusal::ReadOnly }
+                };
+                ("update", Packet::<Counter>::Message(reply))
+            }
+            _ => return ("poll", None),
+        };
+        let standing = Standing { epoch: self.group.epoch, generation: name.generation };
+        let codec = Codec { secret: Some(secret()), timeline, standing, ..codec };
+        (kind, codec.encode(Sender::Replica(name.id), &packet).ok())
+    }
+
+    fn status(&self) -> Status {
+        Status { lag: vec![0; self.group.entries.len()], ..empty_status() }
+    }
+
+    fn receivers_of(&self, kind: &str) -> Vec<u16> {
+        self.received.iter().filter(|(_, found)| *found == kind).map(|(port, _)| *port).collect()
+    }
+}
+
+type Ended = Option<Result<Output<Counter>, ClientError>>;
+
+/// Returns a session as a client creates it from a configuration.
+fn configured(replicas: &[u16], readers: &[u16]) -> Session<Counter> {
+    let members = Membership::of(replicas.len().try_into().unwrap());
+    let codec = Codec::new(ClusterId(7), members);
+    let replicas = replicas.iter().chain(readers).map(|port| Some(address(*port))).collect();
+    let mut session = Session::new(ClientSetup { codec, replicas, ..setup(None) }, members.zero());
+    session.begin_at_nearest();
+    session
+}
+
+/// Returns the known replicas as `rm0 1`, with their ports.
+fn known(session: &Session<Counter>) -> Vec<String> {
+    let text =
+        |one: &KnownReplica| format!("{} {}", one.name, one.address.replace("127.0.0.1:", ""));
+    session.known_replicas().iter().map(text).collect()
+}
+
+/// Returns the number of the replica that has answered a query.
+fn answering(ended: Ended) -> i128 {
+    let Some(Ok(Output::Answer { answer, .. })) = ended else { panic!("{ended:?}") };
+    answer
+}
+
+fn all_statuses() -> Operation<Counter> {
+    Operation::StatusOfAll { wait: TIMEOUT }
+}
+
+#[test]
+fn founding_list_costs_no_further_message() {
+    let mut cluster = Cluster::founded_at(&[1, 2, 3]);
+    cluster.running.insert(4, READER);
+    let mut session = configured(&[1, 2, 3], &[4]);
+
+    cluster.run(&mut session, all_statuses()).unwrap().unwrap();
+
+    cluster.received.sort_unstable();
+    assert_eq!(cluster.received, [1, 2, 3, 4].map(|port| (port, "status")));
+}
+
+#[test]
+fn any_list_leads_to_all_members() {
+    for list in [&[1][..], &[3], &[2, 3, 1], &[9, 8, 2], &[1, 2, 3, 9], &[4]] {
+        let mut cluster = Cluster::founded_at(&[1, 2, 3]);
+        cluster.running.insert(4, READER);
+        let mut session = configured(list, &[]);
+
+        let ended = cluster.run(&mut session, Operation::CatchUp(None));
+
+        assert!(matches!(ended, Some(Ok(_))), "{list:?}: {ended:?}");
+        assert_eq!(known(&session), ["rm0 1", "rm1 2", "rm2 3"], "{list:?}");
+        assert_eq!(session.replicas.statuses().count(), 3, "{list:?}");
+    }
+}
+
+#[test]
+fn configured_addresses_stay_in_use_after_a_change() {
+    let mut cluster = Cluster::founded_at(&[1, 2]);
+    for port in [1, 2] {
+        let name = cluster.running.remove(&port).unwrap();
+        cluster.running.insert(port + 10, name);
+    }
+    let mut session = configured(&[11, 12], &[]);
+    cluster.join(3);
+
+    cluster.run(&mut session, all_statuses()).unwrap().unwrap();
+
+    assert_eq!(known(&session), ["rm0 11", "rm1 12", "rm2 3"]);
+}
+
+#[test]
+fn update_leaves_a_leaving_member_without_a_timeout() {
+    let mut cluster = Cluster::founded_at(&[1]);
+    let mut session = configured(&[1], &[]);
+    cluster.run(&mut session, Operation::Update(1)).unwrap().unwrap();
+    cluster.join(2);
+    cluster.leave(1);
+
+    cluster.run(&mut session, Operation::Update(1)).unwrap().unwrap();
+
+    assert_eq!(cluster.receivers_of("update").last(), Some(&2));
+}
+
+#[test]
+fn poll_leaves_a_member_that_has_gone() {
+    let mut cluster = Cluster::founded_at(&[1]);
+    let mut session = configured(&[1], &[]);
+    session.subscribe(&(), Since::Session(session.token())).unwrap();
+    assert!(cluster.run(&mut session, Operation::AwaitNotification).is_none());
+    cluster.join(2);
+    cluster.leave(1);
+
+    cluster.run(&mut session, Operation::Query(())).unwrap().unwrap();
+
+    assert_eq!(cluster.receivers_of("poll"), [2]);
+}
+
+#[test]
+fn configured_address_helps_after_all_known_members_left() {
+    let mut cluster = Cluster::founded_at(&[1]);
+    let mut session = configured(&[1], &[]);
+    cluster.join(2);
+    cluster.leave(1);
+    cluster.run(&mut session, Operation::Update(1)).unwrap().unwrap();
+    cluster.join(1);
+    cluster.end(2);
+
+    assert!(cluster.run(&mut session, Operation::Update(1)).is_none());
+    cluster.after_timeout(&mut session).unwrap().unwrap();
+
+    assert_eq!(known(&session), ["rm0.1 1"]);
+}
+
+#[test]
+fn copy_at_a_former_member_keeps_the_outcome_unknown() {
+    let mut cluster = Cluster::founded_at(&[1]);
+    let mut session = configured(&[1], &[]);
+    let update = session.submit(START, Operation::Update(1)).unwrap();
+    transmits(&mut session);
+    cluster.join(2);
+    cluster.leave(1);
+    cluster.running.insert(2, READER);
+    cluster.run(&mut session, all_statuses()).unwrap().unwrap();
+
+    session.cancel(START, update);
+
+    assert!(matches!(error(&mut session), ClientError::OutcomeUnknown { .. }));
+}
+
+#[test]
+fn route_names_a_member_and_not_a_place() {
+    for (list, only) in [(&[2, 1][..], 0), (&[1], 1)] {
+        let mut cluster = Cluster::founded_at(&[1, 2]);
+        let mut session = configured(list, &[]);
+        session.set_route(Route::Only(ReplicaId(only)));
+
+        let ended = cluster.run(&mut session, Operation::Query(()));
+
+        assert_eq!(answering(ended), i128::from(only), "{list:?}");
+    }
+}
+
+#[test]
+fn route_to_a_former_member_fails_at_once() {
+    let mut cluster = Cluster::founded_at(&[1, 2]);
+    let mut session = configured(&[2], &[]);
+    cluster.end(1);
+    cluster.run(&mut session, all_statuses()).unwrap().unwrap();
+    session.set_route(Route::Only(ReplicaId(0)));
+
+    let ended = cluster.run(&mut session, Operation::Update(1));
+
+    assert!(matches!(ended, Some(Err(ClientError::NoSuchReplica(ReplicaId(0))))), "{ended:?}");
+}
+
+#[test]
+fn route_stays_with_its_reader_after_a_join() {
+    let mut cluster = Cluster::founded_at(&[1]);
+    cluster.running.insert(4, READER);
+    let mut session = configured(&[1], &[4]);
+    session.set_route(Route::Only(ReplicaId(1)));
+    cluster.run(&mut session, Operation::Query(())).unwrap().unwrap();
+    cluster.join(2);
+    cluster.run(&mut session, Operation::Query(())).unwrap().unwrap();
+
+    let ended = cluster.run(&mut session, Operation::Query(()));
+
+    assert_eq!(answering(ended), i128::from(READER.id.0));
+    assert_eq!(known(&session), ["rm0 1", "rm1 2", "rm2 4"]);
+}
+
+#[test]
+fn group_of_a_restore_follows_any_epoch() {
+    let mut cluster = Cluster::founded_at(&[1]);
+    let mut session = configured(&[1], &[]);
+    cluster.join(2);
+    cluster.run(&mut session, all_statuses()).unwrap().unwrap();
+    let mut restored = Cluster { timeline: RESTORED, ..Cluster::founded_at(&[3, 1]) };
+
+    restored.run(&mut session, all_statuses()).unwrap().unwrap();
+
+    assert_eq!(known(&session), ["rm0 3", "rm1 1"]);
+}
+
+#[test]
+fn names_of_new_members_are_looked_up() {
+    let mut cluster = Cluster::founded_at(&[1]);
+    let mut session = configured(&[1], &[]);
+    cluster.join(2);
+    cluster.group.entries[1].address = "new:2".into();
+    assert!(cluster.run(&mut session, Operation::CatchUp(None)).is_none());
+
+    let [(number, name)] = &session.take_names().unwrap()[..] else { panic!("one name is new") };
+    session.handle_lookup(START, *number, name.clone(), Some(address(2)));
+
+    cluster.exchange(&mut session).unwrap().unwrap();
+    assert_eq!(known(&session), ["rm0 1", "rm1 new:2"]);
+}
+
+#[test]
+fn addresses_of_former_members_are_forgotten() {
+    let mut cluster = Cluster::founded_at(&[1]);
+    let mut session = configured(&[1], &[]);
+
+    for port in 2..100 {
+        cluster.join(port);
+        cluster.run(&mut session, all_statuses()).unwrap().unwrap();
+        cluster.end(port - 1);
+        cluster.run(&mut session, all_statuses()).unwrap().unwrap();
+    }
+
+    assert_eq!(session.replicas.roster().len(), 3);
+}

@@ -1,0 +1,321 @@
+//! Decides whether the tokens of a session were issued by the cluster that answers it. `wire/token.rs` has
+//! the format of tokens, and `requests/` holds requests back until their dependencies are verified.
+//!
+//! Each reply contains the secret of its cluster. A session that knows the secret verifies a token at once.
+//! Otherwise it keeps the token until the first reply.
+//!
+//! A restore begins a new timeline, whose numbers are higher than all earlier ones. Merging them into an
+//! earlier timestamp would hide that the restore has lost some of its updates. So a session checks each
+//! timestamp against the restores of the cluster before it continues in a later timeline.
+
+use crate::wire::{Claim, ClusterId, Codec, SessionError, SessionToken};
+use chinwag_proto::{ClusterSecret, Period, Refusal, Restore, Timestamp};
+use std::time::Duration;
+
+/// Maximum number of tokens that a session keeps until a replica answers. Each takes less than 300 bytes.
+const UNVERIFIED_TOKENS_MAX: usize = 1_024;
+
+/// How long after a reply a session ignores earlier timelines, even if it has seen nothing. They come from
+/// delayed messages and from forgotten replicas. Only if the restore is undone, they are the only ones.
+const TIMELINE_KEPT_FOR: Duration = Duration::from_secs(10);
+
+/// The knowledge of a session about the cluster whose updates it has seen.
+#[derive(Debug, Default)]
+pub(super) struct Trust {
+    issuer: Option<Issuer>,
+    /// The time of the last reply in which a member has named `issuer`.
+    heard_at: Option<Duration>,
+    /// The restores of the cluster, if the session has needed them. They can be outdated.
+    restores: Vec<Restore>,
+    /// Claims that are part of the session's timestamp, but not verified. All name the same identity.
+    unverified: Vec<Claim>,
+    /// Whether a replica was asked since the first unverified claim. Earlier messages refute nothing,
+    /// because they can be from a cluster that was deleted since.
+    has_asked: bool,
+    /// Why the last replica that answered cannot continue this session.
+    refutation: Option<Refusal>,
+}
+
+/// A cluster, as its replies name it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Issuer {
+    pub secret: ClusterSecret,
+    /// The start of the cluster's latest restore, or zero without one.
+    pub timeline: u64,
+}
+
+impl Issuer {
+    fn claim(self, ts: &Timestamp) -> Claim {
+        Claim::new(Some(self.secret), ts).in_timeline(self.timeline)
+    }
+}
+
+/// Whether a session can continue with the sender of a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Accepted,
+    /// The cluster was restored, and the session must first ask which updates are lost.
+    NeedsRestores,
+    /// The reply is from an earlier timeline, or from a reader with other data, and so proves nothing.
+    Outdated,
+    Refuted(Refusal),
+}
+
+impl Trust {
+    /// Forgets all tokens, for a session that begins again.
+    pub fn restart(&mut self) {
+        let restores = std::mem::take(&mut self.restores);
+        *self = Self { issuer: self.issuer, heard_at: self.heard_at, restores, ..Self::default() };
+    }
+
+    /// Admits the claims of a token to a session that has seen `seen`. After an error, nothing has changed.
+    pub fn admit(&mut self, claims: &[Claim], seen: &Timestamp) -> Result<(), SessionError> {
+        #[cfg(feature = "mutants")]
+        if crate::seeded::SeededBug::TrustsTokens.is_active() {
+            return Ok(());
+        }
+        let Some(first) = claims.first() else { return Ok(()) };
+        let identity = self.identity(seen).unwrap_or(first.identity());
+        if claims.iter().any(|claim| claim.identity() != identity) {
+            return Err(SessionError::NotIssued);
+        }
+        if let Some(issuer) = self.issuer.filter(|issuer| issuer.secret.identity == identity) {
+            claims.iter().try_for_each(|claim| claim.verify(issuer.secret))?;
+            if self.is_verified() && claims.iter().all(|claim| claim.timeline() == issuer.timeline)
+            {
+                return Ok(());
+            }
+        }
+        let new: Vec<_> = claims.iter().filter(|claim| !self.unverified.contains(claim)).collect();
+        if self.unverified.len() + new.len() > UNVERIFIED_TOKENS_MAX {
+            return Err(SessionError::TooMany);
+        }
+        self.has_asked &= !self.is_verified();
+        self.keep_own_claim(seen);
+        self.unverified.extend(new.into_iter().cloned());
+        Ok(())
+    }
+
+    /// Admits the updates that another session of this process has seen with `issuer`. Returns false if they
+    /// belong to another cluster.
+    pub fn adopt(&mut self, issuer: Issuer, theirs: &Timestamp, seen: &Timestamp) -> bool {
+        if self.judge(issuer, seen) == Verdict::Accepted {
+            self.accept(issuer);
+            return true;
+        }
+        self.admit(&[issuer.claim(theirs)], seen).is_ok()
+    }
+
+    /// Handles the cluster that the reply of a reader names. A reader can still have the data of a cluster
+    /// that no longer exists, so it never contradicts a member, and never refutes a token of another cluster.
+    pub fn on_reader_reply(&mut self, now: Duration, issuer: Issuer, seen: &Timestamp) -> Verdict {
+        let is_known = self.issuer == Some(issuer);
+        if !is_known && self.is_recently_heard(now)
+            || self.judge(issuer, seen) == Verdict::Refuted(Refusal::UnknownSession)
+        {
+            return Verdict::Outdated;
+        }
+        let heard_at = self.heard_at.filter(|_| is_known);
+        let verdict = self.on_reply(now, issuer, seen);
+        self.heard_at = heard_at;
+        verdict
+    }
+
+    fn is_recently_heard(&self, now: Duration) -> bool {
+        self.heard_at.is_some_and(|at| now < at + TIMELINE_KEPT_FOR)
+    }
+
+    /// Handles the cluster that the reply of a member names.
+    pub fn on_reply(&mut self, now: Duration, issuer: Issuer, seen: &Timestamp) -> Verdict {
+        let is_later =
+            |known: Issuer| known.secret == issuer.secret && known.timeline > issuer.timeline;
+        if self.issuer.is_some_and(is_later) && self.is_recently_heard(now) {
+            return Verdict::Outdated;
+        }
+        let verdict = self.judge(issuer, seen);
+        match verdict {
+            Verdict::Outdated => return verdict,
+            Verdict::Accepted => self.accept(issuer),
+            Verdict::NeedsRestores => self.refutation = None,
+            // The loss is final, so no later timestamp may hide it.
+            Verdict::Refuted(Refusal::Restored) => {
+                self.keep_own_claim(seen);
+                self.refutation = Some(Refusal::Restored);
+            }
+            Verdict::Refuted(reason) => {
+                self.refutation = (self.has_asked || self.is_verified()).then_some(reason);
+            }
+        }
+        if !self.is_verified() {
+            self.issuer = Some(issuer);
+        }
+        if self.issuer == Some(issuer) {
+            self.heard_at = Some(now);
+        }
+        verdict
+    }
+
+    fn accept(&mut self, issuer: Issuer) {
+        self.issuer = Some(issuer);
+        self.unverified.clear();
+        self.refutation = None;
+    }
+
+    /// Makes the updates of a verified session a claim, so that they are checked by themselves.
+    fn keep_own_claim(&mut self, seen: &Timestamp) {
+        let own = self.issuer.filter(|_| self.is_verified() && seen.weight() > 0);
+        self.unverified.extend(own.map(|issuer| issuer.claim(seen)));
+    }
+
+    pub fn on_restores(&mut self, restores: &[Restore]) {
+        self.restores = restores.to_vec();
+    }
+
+    fn judge(&self, issuer: Issuer, seen: &Timestamp) -> Verdict {
+        let is_same_cluster =
+            self.identity(seen).is_none_or(|identity| identity == issuer.secret.identity)
+                && self.unverified.iter().all(|claim| claim.verify(issuer.secret).is_ok());
+        if !is_same_cluster {
+            return Verdict::Refuted(Refusal::UnknownSession);
+        }
+        // While there are claims, one of them has the session's own updates.
+        let own = self.is_verified().then(|| (self.issuer.map_or(0, |own| own.timeline), seen));
+        let claims = self.unverified.iter().map(|claim| (claim.timeline(), claim.ts()));
+        let knows_restores =
+            self.restores.last().is_some_and(|latest| latest.start == issuer.timeline);
+        let parts = claims.chain(own).filter(|(_, ts)| ts.weight() > 0);
+        if parts.clone().any(|(timeline, _)| timeline > issuer.timeline) {
+            return Verdict::Outdated;
+        }
+        for (_, ts) in parts.filter(|(timeline, _)| *timeline < issuer.timeline) {
+            if !knows_restores {
+                return Verdict::NeedsRestores;
+            }
+            if self.restores.iter().any(|restore| restore.lacks(ts)) {
+                return Verdict::Refuted(Refusal::Restored);
+            }
+        }
+        Verdict::Accepted
+    }
+
+    /// Notes that the session has asked a replica for its status.
+    pub fn on_question(&mut self) {
+        self.has_asked = true;
+    }
+
+    /// Returns the identity of the session's cluster. A session that has seen nothing fits every cluster.
+    fn identity(&self, seen: &Timestamp) -> Option<[u8; 8]> {
+        let known = self.issuer.filter(|_| seen.weight() > 0).map(|issuer| issuer.secret.identity);
+        self.unverified.first().map(Claim::identity).or(known)
+    }
+
+    /// Returns the encoding of requests, which name the cluster of their dependencies.
+    pub fn request_codec(&self, codec: Codec, seen: &Timestamp) -> Codec {
+        Codec { identity: self.identity(seen), ..codec }
+    }
+
+    /// Checks that the replies so far have confirmed all tokens.
+    pub fn check(&self) -> Result<(), SessionError> {
+        match self.refutation {
+            Some(Refusal::Restored) => Err(SessionError::Lost),
+            Some(_) => Err(SessionError::NotIssued),
+            None if self.is_verified() => Ok(()),
+            None => Err(SessionError::Unverified),
+        }
+    }
+
+    /// Returns the secret, unless it can be outdated because the session has seen no verified update.
+    pub fn certain_secret(&self, seen: &Timestamp) -> Option<ClusterSecret> {
+        self.issuer.filter(|_| self.is_verified() && seen.weight() > 0).map(|issuer| issuer.secret)
+    }
+
+    pub fn issuer(&self) -> Option<Issuer> {
+        self.issuer
+    }
+
+    /// Returns the time of the last reply of a member.
+    pub fn heard_at(&self) -> Option<Duration> {
+        self.heard_at
+    }
+
+    pub fn is_verified(&self) -> bool {
+        self.unverified.is_empty()
+    }
+
+    /// Returns why the last replica that answered cannot continue this session.
+    pub fn refutation(&self) -> Option<Refusal> {
+        self.refutation
+    }
+
+    /// Returns the token of a session that has seen `seen`. Unverified claims keep their own signatures.
+    pub fn token(
+        &self,
+        cluster: ClusterId,
+        seen: &Timestamp,
+        (period, time_ms): (Period, u64),
+    ) -> SessionToken {
+        if self.is_verified() {
+            let claim =
+                self.issuer.map_or_else(|| Claim::new(None, seen), |issuer| issuer.claim(seen));
+            return SessionToken::of(cluster, &[claim.in_period(period).at(time_ms)]);
+        }
+        let mut claims = self.unverified.clone();
+        if !Claim::merged(&claims, seen.len()).covers(seen) {
+            claims.push(Claim::new(None, seen));
+        }
+        SessionToken::of(cluster, &claims)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use chinwag_proto::{Membership, ReplicaId};
+
+    #[test]
+    fn token_contains_the_seen_ordered_updates() {
+        let codec = Codec::new(ClusterId(7), Membership::of(2));
+        for ordered in [0, 3] {
+            let ts = Timestamp::from_iter([1, 2]).with(ReplicaId::SEQUENCER, ordered);
+            let token: SessionToken = SessionToken::of(codec.cluster, &[Claim::new(None, &ts)])
+                .to_string()
+                .parse()
+                .unwrap();
+            assert_eq!(token.claims(codec).unwrap(), [Claim::new(None, &ts)]);
+        }
+    }
+
+    #[test]
+    fn reader_of_another_cluster_or_timeline_never_overrules_a_member() {
+        let member = Issuer { secret: ClusterSecret::new([1; 24]), timeline: 0 };
+        let nothing = Timestamp::from_iter([0]);
+        let foreign = Issuer { secret: ClusterSecret::new([2; 24]), ..member };
+        for reader in [foreign, Issuer { timeline: 7, ..member }] {
+            let mut trust = Trust::default();
+            assert_eq!(trust.on_reader_reply(Duration::ZERO, reader, &nothing), Verdict::Accepted);
+            assert_eq!(trust.on_reply(Duration::ZERO, member, &nothing), Verdict::Accepted);
+            assert_eq!(trust.on_reader_reply(Duration::ZERO, reader, &nothing), Verdict::Outdated);
+            assert_eq!(trust.on_reader_reply(Duration::ZERO, member, &nothing), Verdict::Accepted);
+        }
+
+        let seen = Timestamp::from_iter([1]);
+        let mut trust = Trust::default();
+        trust.admit(&[member.claim(&seen)], &nothing).unwrap();
+        trust.on_question();
+        assert_eq!(trust.on_reader_reply(Duration::ZERO, foreign, &seen), Verdict::Outdated);
+        assert_eq!(trust.refutation(), None);
+    }
+
+    #[test]
+    fn every_claim_of_a_token_is_verified() {
+        let secret = ClusterSecret::new([1; 24]);
+        let forged = ClusterSecret { key: [2; 16], ..secret };
+        let seen = Timestamp::from_iter([1]);
+        let claims = [secret, forged].map(|secret| Claim::new(Some(secret), &seen));
+        let mut trust = Trust { issuer: Some(Issuer { secret, timeline: 0 }), ..Trust::default() };
+
+        let admitted = trust.admit(&claims, &seen);
+
+        assert!(matches!(admitted, Err(SessionError::NotIssued)));
+    }
+}

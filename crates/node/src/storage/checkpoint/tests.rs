@@ -1,0 +1,198 @@
+//! Searches all sequences of changes and checkpoints of a table with up to three keys, and compares it with
+//! a `BTreeMap` after each step.
+//!
+//! Every write has a new value, and states that differ only in their values count as one. No code of a table
+//! depends on a value, so the search is exhaustive.
+
+use super::*;
+use crate::storage::engine::MemoryRows;
+use chinwag_proto::{Encoding, Table};
+use std::{collections::VecDeque, ops::Bound};
+
+const KEYS: [u8; 3] = [0, 1, 2];
+const PREFIX: &[u8] = &[SERVICE, 0];
+
+/// A service can stack frozen layers without end, by assigning clones. The search stops at this number.
+const FROZEN_LAYERS_MAX: usize = 2;
+
+type Map = BTreeMap<u8, u32>;
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Write(u8),
+    Change(u8),
+    Remove(u8),
+    /// Removes the rows up to the second key, except for the first one if the flag is set.
+    Extract(bool),
+    Clear,
+    Freeze,
+    Finish,
+    /// The service assigns a clone of the table from before the end of the checkpoint.
+    FinishAndAssign,
+    Fail,
+    Crash,
+}
+
+#[derive(Clone)]
+struct State {
+    table: Table<u8, u32>,
+    expected: Map,
+    /// The layer, the table and its content at the beginning of the running checkpoint.
+    running: Option<(FrozenLayer, Table<u8, u32>, Map)>,
+    disk: Arc<dyn Rows>,
+    durable: Map,
+    path: Vec<Step>,
+}
+
+fn with<T>(table: &mut Table<u8, u32>, call: impl FnOnce(&mut dyn AnyTable) -> T) -> T {
+    let mut call = Some(call);
+    let mut result = None;
+    let visit =
+        &mut |_: &str, table: &mut dyn AnyTable| result = call.take().map(|call| call(table));
+    Tables { encoding: Encoding::Compact, scope: None, visit }.add("", table);
+    result.expect("the table was visited")
+}
+
+impl State {
+    /// Returns the next state, or `None` if the step is not possible.
+    fn after(&self, step: Step) -> Option<Self> {
+        let mut next = self.clone();
+        next.path.push(step);
+        let Self { table, expected, path, running, .. } = &mut next;
+        let value = u32::try_from(path.len()).unwrap();
+        match step {
+            Step::Write(key) => assert_eq!(table.insert(key, value), expected.insert(key, value)),
+            Step::Change(key) => {
+                let replace = |row: &mut u32| std::mem::replace(row, value);
+                assert_eq!(table.get_mut(&key).map(replace), expected.get_mut(&key).map(replace));
+            }
+            Step::Remove(key) => assert_eq!(table.remove(&key), expected.remove(&key)),
+            Step::Extract(keeps_first) => {
+                let takes = |key: &u8| *key > 0 || !keeps_first;
+                let taken: Vec<_> = expected.extract_if(0..=1, |key, _| takes(key)).collect();
+                assert_eq!(table.extract_if(0..=1, Some(3), takes), taken, "{path:?}");
+            }
+            Step::Clear => {
+                table.clear();
+                expected.clear();
+            }
+            Step::Freeze if self.running.is_none() && table.frozen_layers() < FROZEN_LAYERS_MAX => {
+                let layer = with(table, |table| table.freeze());
+                *running = Some((layer, table.clone(), expected.clone()));
+            }
+            Step::Freeze => return None,
+            Step::Finish => next.finish()?,
+            Step::FinishAndAssign => {
+                next.finish()?;
+                next.table = self.table.clone();
+            }
+            Step::Fail => {
+                running.take()?;
+                with(table, |table| table.thaw());
+            }
+            Step::Crash => {
+                with(table, |table| table.attach(&self.disk, PREFIX, self.durable.len()));
+                expected.clone_from(&self.durable);
+                *running = None;
+            }
+        }
+        Some(next)
+    }
+
+    fn finish(&mut self) -> Option<()> {
+        let (layer, mut frozen, content) = self.running.take()?;
+        let detached = with(&mut frozen, |table| table.detach());
+        let had_rows = !self.durable.is_empty();
+        let write: Ingestion =
+            Box::new(move |base, out| write_table(Some(&*detached), PREFIX, (base, had_rows), out));
+        self.disk = Arc::new(MemoryRows::after(&self.disk, write).unwrap());
+        self.durable = content;
+        with(&mut self.table, |table| table.rebase(&layer, &self.disk, PREFIX));
+        let row = |(key, value): (&u8, &u32)| {
+            ([PREFIX, &[*key]].concat(), postcard::to_allocvec(value).unwrap())
+        };
+        assert!(
+            self.disk.range(keys_with(PREFIX)).eq(self.durable.iter().map(row)),
+            "{:?}",
+            self.path
+        );
+        Some(())
+    }
+
+    fn check(&self) {
+        let Self { table, expected, path, .. } = self;
+        assert_eq!(table.len(), expected.len(), "{path:?}");
+        for key in KEYS {
+            assert_eq!(table.get(&key).as_deref(), expected.get(&key), "{path:?}");
+        }
+        let all = (Bound::Unbounded, Bound::Unbounded);
+        for keys in [
+            all,
+            (Bound::Excluded(0), Bound::Included(1)),
+            (Bound::Included(1), Bound::Excluded(2)),
+        ] {
+            let found = || table.range(keys).map(|(key, row)| (*key, *row));
+            let wanted = || expected.range(keys).map(|(key, row)| (*key, *row));
+            assert!(found().eq(wanted()) && found().rev().eq(wanted().rev()), "{keys:?}: {path:?}");
+            assert!(
+                table.range_keys(keys).map(|key| *key).eq(wanted().map(|row| row.0)),
+                "{path:?}"
+            );
+        }
+    }
+
+    /// Returns everything that a later step can depend on, without the values.
+    fn shape(&self) -> Vec<u8> {
+        let mut shape = Vec::new();
+        let tables = self.running.iter().map(|(_, frozen, _)| frozen).chain([&self.table]);
+        for table in tables {
+            table.write_shape(&mut shape);
+            let is_current = |rows| ptr::addr_eq(Arc::as_ptr(rows), Arc::as_ptr(&self.disk));
+            shape.push(table.bottom().is_some_and(|stored| is_current(&stored.rows)).into());
+        }
+        shape.extend(self.durable.keys());
+        shape
+    }
+}
+
+/// Returns the number of states.
+fn search(keys: &[u8]) -> usize {
+    use Step::*;
+    let of_keys = keys.iter().flat_map(|&key| [Write(key), Change(key), Remove(key)]);
+    let others =
+        [Extract(false), Extract(true), Clear, Freeze, Finish, FinishAndAssign, Fail, Crash];
+    let steps: Vec<_> = of_keys.chain(others).collect();
+    let first = State {
+        table: Table::new(),
+        expected: Map::new(),
+        running: None,
+        disk: MemoryRows::none(),
+        durable: Map::new(),
+        path: Vec::new(),
+    };
+    let mut seen = BTreeSet::from([first.shape()]);
+    let mut open = VecDeque::from([first]);
+
+    while let Some(state) = open.pop_front() {
+        for next in steps.iter().filter_map(|step| state.after(*step)) {
+            next.check();
+            if seen.insert(next.shape()) {
+                open.push_back(next);
+            }
+        }
+        // The steps above have changed clones of this table.
+        state.check();
+    }
+    seen.len()
+}
+
+#[test]
+fn table_behaves_like_a_map_whenever_checkpoints_happen() {
+    assert_eq!(search(&KEYS[..2]), 8_659);
+}
+
+#[test]
+#[ignore = "slow: two minutes without --release"]
+fn table_with_three_keys_behaves_like_a_map() {
+    assert_eq!(search(&KEYS), 317_373);
+}

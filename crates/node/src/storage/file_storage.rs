@@ -1,0 +1,613 @@
+//! One replica in a directory: identity, lock, checkpoint, journal.
+//!
+//! | file | holds | written |
+//! |---|---|---|
+//! | `identity` | whose directory this is, as text | last of all at the first start, and when a peer is met |
+//! | `lock` | nothing; locked while a process serves | once |
+//! | `tables` | the last checkpoint and its journal position | by the [`Engine`], in the background |
+//! | `journal.N` | batches, and zeros | appended to; a checkpoint begins the next one |
+//! | `reserve` | zeros; see [`RESERVE`] | before an update, if it is missing |
+//!
+//! A checkpoint becomes durable in one step, together with its position. Only then are the earlier files of
+//! the journal removed. So the checkpoint and at most two of these files always contain the whole replica.
+//!
+//! The journal is filled with zeros ahead of the last frame, so that an append changes no length and no map
+//! of blocks, and so that a full disk is detected before a batch is written.
+
+use crate::{
+    storage::{
+        Chain, Checkpoint, DirectoryIds, Disk, Engine, FRAME_OVERHEAD, HEADER_BYTES, Header,
+        Identity, Saved, Storage, StorageError, TABLES,
+        checkpoint::POSITION,
+        disk::{io_error, replace_on},
+        frames::frame_length,
+        journal_file::{Journal, JournalFile, Owner, Position, corrupt},
+        journal_name, journal_number,
+    },
+    wire::Schema,
+};
+use chinwag_proto::{ReplicaId, Rows};
+use std::{io, path::Path, sync::Arc};
+
+pub const IDENTITY: &str = "identity";
+
+/// The identity that a directory is about to have. It counts as soon as a checkpoint names it.
+pub const NEXT_IDENTITY: &str = "identity.next";
+
+/// The temporary file in which a new replica collects the copy of a peer.
+pub(crate) const COPY: &str = "copy.new";
+
+/// The temporary file with the records that a reader has received during the transfer of a copy.
+pub(crate) const SPOOL: &str = "spool.new";
+
+/// The number of bytes by which the journal grows at a time.
+pub const JOURNAL_EXTENT: usize = 1 << 20;
+
+/// A replica in a directory.
+#[derive(Debug)]
+pub struct FileStorage<D> {
+    /// Comes before `disk`, so that its threads end before the directory is unlocked.
+    engine: Box<dyn Engine>,
+    disk: D,
+    identity: Identity,
+    numbers: DirectoryIds,
+    /// The number of the first file of the journal that a start would read.
+    first_file: u64,
+    /// The number and the name of the file that gets the next batch.
+    file: u64,
+    name: String,
+    /// The size of the files from `first_file` on, without the last one, in bytes.
+    earlier_bytes: usize,
+    /// The position of the running checkpoint.
+    running: Option<Position>,
+    chain: Chain,
+    /// The last frame that is known to be synced.
+    synced: u64,
+    /// Where the next frame goes.
+    end: usize,
+    /// Up to where the journal is filled with zeros, durably.
+    capacity: usize,
+    extent: usize,
+    /// The size of the reserve that this process has written and not used, in bytes.
+    reserve_bytes: u64,
+    /// Whether the reserve is used up, or too little space is free for checkpoints and compactions.
+    is_short_of_space: bool,
+    /// A write or sync failed. The content of the disk is unknown, so this process must not write again.
+    failed: bool,
+}
+
+impl<D: Disk> FileStorage<D> {
+    /// Opens the storage on any disk. `first` is given at the first start only: a number that no other
+    /// directory has.
+    pub fn on(mut disk: D, identity: &Identity, first: Option<u64>) -> Result<Self, StorageError> {
+        finish_identity_change(&mut disk)?;
+        let path = disk.path(IDENTITY);
+        let found = disk.read(IDENTITY).map_err(io_error("read it", &path))?;
+        let directory = || path.parent().unwrap_or(Path::new(".")).into();
+        let Some(bytes) = found else {
+            let first = first.ok_or(StorageError::Uninitialised { path: directory() })?;
+            return Self::initialise(disk, identity, first);
+        };
+        if first.is_some() {
+            return Err(StorageError::Initialised { path: directory() });
+        }
+        let (found, numbers) = Identity::read(&path, &bytes)?;
+        if (Identity { types: identity.types.clone(), ..found.clone() }) != *identity {
+            let found = found.describe();
+            let expected = identity.describe();
+            return Err(StorageError::Foreign { path, found, expected });
+        }
+        if !found.types.types().fits(identity.types.types()) {
+            return Err(StorageError::Types {
+                path,
+                service: found.service,
+                found: found.types.types(),
+                expected: identity.types.types(),
+                change: found.types.change_to(&identity.types),
+            });
+        }
+        let engine = disk.engine(false)?;
+        Ok(Self::new(engine, disk, identity, numbers))
+    }
+
+    /// Writes a directory with this number to a disk that is empty, or has the leftovers of a failed attempt.
+    /// `fill` writes its checkpoints. No replica starts there before the last one is durable.
+    pub(crate) fn restore_on(
+        mut disk: D,
+        identity: &Identity,
+        number: u64,
+        fill: impl FnOnce(&mut Self) -> Result<(), StorageError>,
+    ) -> Result<D, StorageError> {
+        let numbers = DirectoryIds { own: number, peers: Vec::new() };
+        replace_on(&mut disk, NEXT_IDENTITY, &[identity.text(&numbers).as_bytes()])?;
+        for name in names_on(&disk)?.iter().filter(|name| is_data(name)) {
+            disk.remove(name).map_err(io_error("remove it", &disk.path(name)))?;
+        }
+        let mut storage = Self::new(disk.engine(true)?, disk, identity, numbers);
+        storage.begin_file(1)?;
+        fill(&mut storage)?;
+        take_next_identity(&mut storage.disk)?;
+        Ok(storage.into_disk())
+    }
+
+    fn new(engine: Box<dyn Engine>, disk: D, identity: &Identity, numbers: DirectoryIds) -> Self {
+        Self {
+            engine,
+            disk,
+            identity: identity.clone(),
+            numbers,
+            first_file: 1,
+            file: 1,
+            name: journal_name(1),
+            earlier_bytes: 0,
+            running: None,
+            chain: Chain::new(0, 0),
+            synced: 0,
+            end: HEADER_BYTES,
+            capacity: 0,
+            extent: JOURNAL_EXTENT,
+            reserve_bytes: 0,
+            is_short_of_space: false,
+            failed: false,
+        }
+    }
+
+    /// Sets the number of bytes by which the journal grows at a time, for tests.
+    pub fn with_extent(self, extent: usize) -> Self {
+        Self { extent, ..self }
+    }
+
+    /// Returns the types of the data.
+    pub(crate) fn types(&self) -> &Schema {
+        &self.identity.types
+    }
+
+    /// Returns the disk.
+    pub fn disk(&mut self) -> &mut D {
+        &mut self.disk
+    }
+
+    fn into_disk(self) -> D {
+        drop(self.engine);
+        self.disk
+    }
+
+    /// The identity is written last, so a directory without one has never acknowledged an update.
+    fn initialise(mut disk: D, identity: &Identity, number: u64) -> Result<Self, StorageError> {
+        for name in names_on(&disk)?.iter().filter(|name| journal_number(name).is_some()) {
+            let path = disk.path(name);
+            let bytes = disk.read(name).map_err(io_error("read it", &path))?.unwrap_or_default();
+            if *name != journal_name(1) || bytes.iter().skip(HEADER_BYTES).any(|byte| *byte != 0) {
+                return Err(StorageError::Initialised { path });
+            }
+        }
+        let engine = disk.engine(true)?;
+        if engine.rows().bytes() > 0 {
+            return Err(StorageError::Initialised { path: disk.path(TABLES) });
+        }
+        let numbers = DirectoryIds { own: number, peers: Vec::new() };
+        let text = identity.text(&numbers);
+        let mut storage = Self::new(engine, disk, identity, numbers);
+        storage.begin_file(1)?;
+        storage.replace(IDENTITY, &[text.as_bytes()])?;
+        Ok(storage)
+    }
+
+    /// Gives a loaded directory another identity, with this checkpoint and no batches. If it is interrupted
+    /// before the checkpoint is durable, nothing changes; otherwise the next start completes it.
+    pub fn change_identity(
+        mut self,
+        identity: &Identity,
+        checkpoint: Checkpoint,
+    ) -> Result<D, StorageError> {
+        self.identity = identity.clone();
+        self.replace(NEXT_IDENTITY, &[identity.text(&self.numbers).as_bytes()])?;
+        // The earlier file gets no seal, because it stays the last one if the change fails.
+        self.begin_file(self.file + 1)?;
+        self.checkpoint(checkpoint)?;
+        take_next_identity(&mut self.disk)?;
+        Ok(self.into_disk())
+    }
+
+    /// Returns the random number by which peers know this data directory. It is never zero, which means
+    /// unknown.
+    pub fn number(&self) -> u32 {
+        ((self.numbers.own & 0xffff_ffff) as u32).max(1)
+    }
+
+    /// Writes an empty file of the journal with room for a seal, and continues there.
+    fn begin_file(&mut self, number: u64) -> Result<(), StorageError> {
+        let room = FRAME_OVERHEAD;
+        let header = self.create_file(number, self.chain.sequence, room)?;
+        self.continue_in(number, &header, room);
+        Ok(())
+    }
+
+    fn create_file(&mut self, number: u64, base: u64, room: usize) -> Result<Header, StorageError> {
+        let header = Header { base, ..self.identity.header(self.numbers.own) };
+        self.replace(&journal_name(number), &[&header.bytes(), &vec![0; room]]).map(|()| header)
+    }
+
+    fn continue_in(&mut self, number: u64, header: &Header, room: usize) {
+        self.earlier_bytes += self.capacity;
+        self.file = number;
+        self.name = journal_name(number);
+        self.chain = Chain::new(header.seed(), header.base);
+        self.synced = header.base;
+        self.end = HEADER_BYTES;
+        self.capacity = HEADER_BYTES + room;
+    }
+
+    /// Continues the journal in the next file.
+    fn rotate(&mut self) -> Result<(), StorageError> {
+        let next = self.file + 1;
+        let seal = self.chain.sequence + 1;
+        // On a full disk, a whole extent would take the reserve away from the checkpoint.
+        let room = FRAME_OVERHEAD.max(self.extent / SMALL_EXTENT_ONE_IN);
+        let header = self.or_without_reserve(|storage| storage.create_file(next, seal, room))?;
+        self.write_frame(&[])?;
+        self.sync()?;
+        self.continue_in(next, &header, room);
+        Ok(())
+    }
+
+    fn write_frame(&mut self, payload: &[u8]) -> Result<(), StorageError> {
+        let unsynced = u32::try_from(self.chain.sequence - self.synced).unwrap_or(u32::MAX);
+        let frame = self.chain.frame(unsynced, payload)?;
+        let at = self.end as u64;
+        self.on_journal("append to it", |disk, name| disk.write_at(name, at, &frame))?;
+        self.end += frame.len();
+        Ok(())
+    }
+
+    /// Removes the files of the journal that a durable checkpoint has replaced. Errors cost only space.
+    fn remove_files_before(&mut self, first: u64) {
+        for name in self.disk.names().unwrap_or_default() {
+            if journal_number(&name).is_some_and(|number| number < first) {
+                let _ = self.disk.remove(&name);
+            }
+        }
+        self.first_file = first;
+        self.earlier_bytes = 0;
+    }
+
+    fn replace(&mut self, name: &str, content: &[&[u8]]) -> Result<(), StorageError> {
+        self.refuse_after_failure(name)?;
+        let result = replace_on(&mut self.disk, name, content);
+        self.failed = matches!(result, Err(StorageError::Io { .. }));
+        result
+    }
+
+    /// Runs an operation on the last file of the journal. A failure blocks all further writes, because it
+    /// leaves the content of the disk unknown.
+    fn on_journal(
+        &mut self,
+        doing: &'static str,
+        operation: impl FnOnce(&mut D, &str) -> io::Result<()>,
+    ) -> Result<(), StorageError> {
+        self.refuse_after_failure(&self.name)?;
+        operation(&mut self.disk, &self.name).map_err(|error| {
+            self.failed = true;
+            StorageError::Io { doing, path: self.disk.path(&self.name), error }
+        })
+    }
+
+    fn refuse_after_failure(&self, name: &str) -> Result<(), StorageError> {
+        if self.failed {
+            Err(StorageError::FailedBefore { path: self.disk.path(name) })
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Continues after the last frame of a file. All read data is written again, because the system may
+    /// return data that never reached the disk, for example after a failed sync. The incomplete end is
+    /// erased.
+    fn resume(&mut self, file: &JournalFile) -> Result<(), StorageError> {
+        self.continue_in(file.number, &file.header, file.bytes.len() - HEADER_BYTES);
+        self.chain = file.chain;
+        self.end = file.end;
+        self.on_journal("write it", |disk, name| {
+            disk.write_at(name, HEADER_BYTES as u64, &file.bytes[HEADER_BYTES..file.end])
+        })?;
+        self.on_journal("erase its torn end", |disk, name| {
+            disk.write_at(name, file.end as u64, &vec![0; file.bytes.len() - file.end])
+        })?;
+        self.sync()
+    }
+}
+
+impl<D: Disk> Storage for FileStorage<D> {
+    fn directories(&self) -> Vec<u32> {
+        // No member asks which directory a reader has.
+        if self.identity.replica == ReplicaId::READER {
+            return Vec::new();
+        }
+        let mut all = self.numbers.peers.clone();
+        let me = self.identity.replica.index();
+        all.resize(all.len().max(me + 1), 0);
+        all[me] = self.number();
+        all
+    }
+
+    fn pin(&mut self, peer: ReplicaId, directory: u32) -> Result<(), StorageError> {
+        let before = self.numbers.clone();
+        let peers = &mut self.numbers.peers;
+        peers.resize(peers.len().max(peer.index() + 1), 0);
+        peers[peer.index()] = directory;
+        let text = self.identity.text(&self.numbers);
+        let written = self.replace(IDENTITY, &[text.as_bytes()]);
+        if written.is_err() {
+            self.numbers = before;
+        }
+        written
+    }
+
+    fn load(&mut self) -> Result<Saved, StorageError> {
+        match self.finish_checkpoint(true) {
+            Ok(_) | Err(StorageError::NoSpace { .. } | StorageError::State(_)) => {}
+            Err(error) => return Err(error),
+        }
+        let rows = self.engine.rows();
+        let tables = self.disk.path(TABLES);
+        let position = Position::of(&*rows, &tables)?;
+        check_owner(position, &self.identity, self.numbers.own, &tables)?;
+        let mut journal = Journal::default();
+        journal.read(&self.identity.header(self.numbers.own), position, &mut |name| {
+            let path = self.disk.path(name);
+            self.disk.read(name).map_err(io_error("read it", &path)).map(|bytes| (path, bytes))
+        })?;
+        // A killed process may have left the checkpoint or the next file visible, but not durable.
+        self.on_journal("sync its directory", |disk, _| disk.sync_directory())?;
+        self.remove_files_before(position.file);
+        for name in names_on(&self.disk)?.iter().filter(|name| [COPY, SPOOL].contains(&&***name)) {
+            let _ = self.disk.remove(name);
+        }
+        self.capacity = 0;
+        for file in &journal.files {
+            self.resume(file)?;
+        }
+        Ok(Saved {
+            batches: journal.batches.into_iter().map(|batch| batch.bytes).collect(),
+            torn_bytes: journal.files.last().map_or(0, |file| file.torn_bytes as u64),
+            ..Saved::of(rows)?
+        })
+    }
+
+    fn reserve(&mut self, bytes: usize) -> Result<(), StorageError> {
+        self.or_without_reserve(|storage| storage.lengthen(bytes))
+    }
+
+    fn reserve_for_update(&mut self, bytes: usize) -> Result<(), StorageError> {
+        if self.is_short_of_space || self.end + bytes + 2 * FRAME_OVERHEAD > self.capacity {
+            self.measure_space(bytes)?;
+        }
+        self.keep_reserve()?;
+        self.lengthen(bytes)
+    }
+
+    fn append(&mut self, batch: &[u8]) -> Result<(), StorageError> {
+        assert!(frame_length(batch)? > 0, "an empty frame would seal the file");
+        self.reserve(batch.len())?;
+        self.write_frame(batch)
+    }
+
+    fn sync(&mut self) -> Result<(), StorageError> {
+        self.on_journal("sync it", D::sync)?;
+        self.synced = self.chain.sequence;
+        Ok(())
+    }
+
+    fn begin_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), StorageError> {
+        assert!(self.running.is_none(), "a checkpoint is running");
+        self.refuse_after_failure(TABLES)?;
+        if self.synced < self.chain.sequence {
+            self.sync()?;
+        }
+        // After a failed checkpoint there are two files already, and the position is inside the second one.
+        if self.file == self.first_file && self.end > HEADER_BYTES {
+            self.rotate()?;
+        }
+        let owner = Some(owner_of(&self.identity, self.numbers.own));
+        let position = Position { file: self.file, sequence: self.chain.sequence, owner };
+        self.running = Some(position);
+        self.engine.begin(Box::new(move |base, out| {
+            checkpoint.write(base, out)?;
+            out(
+                POSITION.to_vec(),
+                Some(postcard::to_allocvec(&position).expect("it has only numbers")),
+            )
+        }));
+        Ok(())
+    }
+
+    fn finish_checkpoint(&mut self, wait: bool) -> Result<Option<Arc<dyn Rows>>, StorageError> {
+        let Some(position) = self.running else { return Ok(None) };
+        let Some(result) = self.engine.finish(&mut self.disk, wait) else { return Ok(None) };
+        self.running = None;
+        match result {
+            Ok(()) => {
+                self.remove_files_before(position.file);
+                self.adapt_reserve();
+            }
+            Err(StorageError::NoSpace { .. }) => self.free_reserve(),
+            Err(StorageError::State(_)) => {}
+            Err(_) => self.failed = true,
+        }
+        result.map(|()| Some(self.engine.rows()))
+    }
+
+    fn scratch(&mut self) -> Option<&mut dyn Disk> {
+        Some(&mut self.disk)
+    }
+}
+
+/// Completes or abandons a change of the identity that was interrupted.
+pub fn finish_identity_change(disk: &mut impl Disk) -> Result<(), StorageError> {
+    let names = names_on(disk)?;
+    // Without an identity, the file marks a restore that has failed.
+    if ![IDENTITY, NEXT_IDENTITY].iter().all(|needed| names.iter().any(|name| name == needed)) {
+        return Ok(());
+    }
+    let path = disk.path(NEXT_IDENTITY);
+    let next = disk.read(NEXT_IDENTITY).map_err(io_error("read it", &path))?.unwrap_or_default();
+    let position = Position::of(&*disk.engine(false)?.rows(), &disk.path(TABLES))?;
+    if completed_change(&path, &next, position).is_none() {
+        return disk.remove(NEXT_IDENTITY).map_err(io_error("remove it", &path));
+    }
+    disk.sync_directory().map_err(io_error("sync its directory", &path))?;
+    take_next_identity(disk)
+}
+
+/// Returns the identity in the text of [`NEXT_IDENTITY`], if the checkpoint at this position names it.
+pub fn completed_change(path: &Path, text: &[u8], position: Position) -> Option<Identity> {
+    let (next, numbers) = Identity::read(path, text).ok()?;
+    (position.owner == Some(owner_of(&next, numbers.own))).then_some(next)
+}
+
+fn take_next_identity(disk: &mut impl Disk) -> Result<(), StorageError> {
+    let renamed = disk.rename(NEXT_IDENTITY, IDENTITY).and_then(|()| disk.sync_directory());
+    renamed.map_err(io_error("rename it", &disk.path(NEXT_IDENTITY)))
+}
+
+/// Fails if a checkpoint was written for another identity, or for a directory with another number.
+pub fn check_owner(
+    position: Position,
+    identity: &Identity,
+    number: u64,
+    path: &Path,
+) -> Result<(), StorageError> {
+    if position.owner.is_some_and(|owner| owner != owner_of(identity, number)) {
+        return Err(corrupt(
+            path,
+            0,
+            "the checkpoint was written for another directory or identity",
+        ));
+    }
+    Ok(())
+}
+
+fn owner_of(identity: &Identity, directory: u64) -> Owner {
+    let service_version = identity.types.types().version;
+    // A reader that becomes a member keeps its directory. Its earlier checkpoints must not count as those of
+    // the member, or an interrupted promotion would count as complete.
+    let directory = if identity.replica == ReplicaId::READER { !directory } else { directory };
+    Owner { directory, cluster: identity.cluster_id.0, service_version }
+}
+
+fn names_on(disk: &impl Disk) -> Result<Vec<String>, StorageError> {
+    disk.names().map_err(io_error("read it", &disk.path("")))
+}
+
+/// Returns whether a name is that of the checkpoint or of a file of the journal.
+pub fn is_data(name: &str) -> bool {
+    name == TABLES || journal_number(name).is_some()
+}
+
+/// The file that keeps space on a disk that is nearly full. Its size is one extent of the journal, and the
+/// space for a compaction up to 64 MiB.
+///
+/// Gossip, removals and checkpoints free a full disk, but all of them write first. So a file of zeros keeps
+/// some space that updates cannot use. It is removed when one of them finds no other space, and written again
+/// before the next update is taken.
+pub const RESERVE: &str = "reserve";
+
+/// Maximum part of [`RESERVE`] for a compaction, in bytes. A replica keeps the rest of that space free, but
+/// other programs can take it.
+const COMPACTION_RESERVE_BYTES_MAX: u64 = 64 << 20;
+
+/// If the journal cannot grow by a whole extent, it grows by an extent divided by this number.
+const SMALL_EXTENT_ONE_IN: usize = 16;
+
+impl<D: Disk> FileStorage<D> {
+    /// Fails if an update of this size would leave too little space for the next checkpoint and for a
+    /// compaction. Without these, removing data would not free any space.
+    fn measure_space(&mut self, bytes: usize) -> Result<(), StorageError> {
+        let journal = self.earlier_bytes + self.end + bytes;
+        let needed = self.engine.reserve_bytes() + (self.extent + bytes + journal) as u64;
+        let reserved = self.reserve_bytes.saturating_sub(self.extent as u64);
+        self.is_short_of_space =
+            self.disk.free_bytes().is_some_and(|free| free + reserved < needed);
+        self.engine.set_short_of_space(self.is_short_of_space);
+        if self.is_short_of_space {
+            return Err(StorageError::NoSpace { path: self.disk.path(&self.name) });
+        }
+        Ok(())
+    }
+
+    /// Runs an operation. If the disk is full, removes the reserve and runs the operation again.
+    fn or_without_reserve<T>(
+        &mut self,
+        mut attempt: impl FnMut(&mut Self) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        match attempt(self) {
+            Err(StorageError::NoSpace { .. }) => {
+                self.free_reserve();
+                attempt(self)
+            }
+            done => done,
+        }
+    }
+
+    fn free_reserve(&mut self) {
+        self.reserve_bytes = 0;
+        // The next update must not write the reserve again without a look at the free space.
+        self.is_short_of_space = true;
+        // An error means that the reserve does not exist.
+        let _ = self.disk.remove(RESERVE);
+    }
+
+    /// Lets the reserve follow the size of the data, or gives it to the compaction that can free space.
+    fn adapt_reserve(&mut self) {
+        if self.is_short_of_space {
+            self.free_reserve();
+        } else if self.reserve_bytes > 0 && self.reserve_bytes != self.wanted_reserve_bytes() {
+            // After an error, the next update tries again, and is refused.
+            let _ = self.write_reserve();
+        }
+    }
+
+    fn keep_reserve(&mut self) -> Result<(), StorageError> {
+        if self.reserve_bytes > 0 { Ok(()) } else { self.write_reserve() }
+    }
+
+    /// The result has whole extents, so that it rarely changes.
+    fn wanted_reserve_bytes(&self) -> u64 {
+        let extent = self.extent as u64;
+        extent + self.engine.reserve_bytes().min(COMPACTION_RESERVE_BYTES_MAX) / extent * extent
+    }
+
+    fn write_reserve(&mut self) -> Result<(), StorageError> {
+        let bytes = self.wanted_reserve_bytes();
+        if let Err(error) = self.disk.allocate(RESERVE, bytes) {
+            self.free_reserve();
+            return Err(io_error("write it", &self.disk.path(RESERVE))(error));
+        }
+        self.reserve_bytes = bytes;
+        Ok(())
+    }
+
+    fn lengthen(&mut self, bytes: usize) -> Result<(), StorageError> {
+        // The second frame is the seal.
+        let needed = self.end + bytes + 2 * FRAME_OVERHEAD;
+        if needed <= self.capacity {
+            return Ok(());
+        }
+        let path = self.disk.path(&self.name);
+        let at = self.capacity as u64;
+        let mut write = |extent: usize| {
+            let zeros = vec![0; extent.max(needed - self.capacity)];
+            // This part of the file has no data yet, so a failed write loses nothing.
+            let written = self.disk.write_at(&self.name, at, &zeros);
+            written.map(|()| zeros.len()).map_err(io_error("lengthen it", &path))
+        };
+        // Even a failed write can fill the disk, and the checkpoint that frees space needs some too.
+        let small = self.extent / SMALL_EXTENT_ONE_IN;
+        let length = match write(if self.is_short_of_space { small } else { self.extent }) {
+            Err(StorageError::NoSpace { .. }) => write(small),
+            done => done,
+        }?;
+        self.capacity += length;
+        self.sync()
+    }
+}

@@ -1,0 +1,180 @@
+//! The identity of a data directory, and the file headers that contain it.
+
+use crate::{
+    storage::{FORMAT_VERSION, StorageError},
+    wire::{COUNT_MAX, ClusterId, Schema},
+};
+use chinwag_proto::{Membership, ReplicaId};
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+
+/// Bytes before the first frame of a file.
+pub const HEADER_BYTES: usize = 36;
+
+const MAGIC: &[u8; 4] = b"CWJ\n";
+
+/// Identifies the cluster, service and replica of a data directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Identity {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The service's name.
+    pub service: String,
+    /// The cluster's identity.
+    pub cluster_id: ClusterId,
+    /// The founding members.
+    pub membership: Membership,
+    /// The number of the replica.
+    pub replica: ReplicaId,
+    /// The types of the data.
+    pub types: Schema,
+}
+
+/// The content of the file `identity`.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct IdentityFile {
+    format: u16,
+    cluster: String,
+    service: String,
+    cluster_id: String,
+    replicas: u16,
+    replica: u16,
+    service_version: u32,
+    /// The lines of the schema, at the end of the file.
+    #[serde(skip_serializing)]
+    schema: Vec<String>,
+    directory: String,
+    /// The low halves of the peers' directory numbers, by replica number; zero before the first contact.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    peers: Vec<u32>,
+}
+
+/// A data directory's random number, and those of the peers that it has met.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DirectoryIds {
+    pub own: u64,
+    pub peers: Vec<u32>,
+}
+
+impl Identity {
+    /// The text of the file, for a directory of this number.
+    pub(crate) fn text(&self, numbers: &DirectoryIds) -> String {
+        let Self { cluster, service, cluster_id, membership, replica, types } = self.clone();
+        let written = IdentityFile {
+            format: FORMAT_VERSION,
+            cluster,
+            service,
+            cluster_id: cluster_id.to_string(),
+            replicas: membership.replicas,
+            replica: replica.0,
+            service_version: types.types().version,
+            schema: types.to_string().lines().map(String::from).collect(),
+            directory: format!("{:016x}", numbers.own),
+            peers: numbers.peers.clone(),
+        };
+        let mut text = toml::to_string(&written).expect("it has only text and numbers");
+        let schema = std::collections::BTreeMap::from([("schema", &written.schema)]);
+        text += &toml::to_string_pretty(&schema).expect("it has only text");
+        text
+    }
+
+    /// Parses the file into the identity and the directory numbers.
+    pub fn read(path: &Path, bytes: &[u8]) -> Result<(Self, DirectoryIds), StorageError> {
+        let corrupt = |problem| StorageError::Corrupt { path: path.into(), offset: 0, problem };
+        let text = String::from_utf8_lossy(bytes);
+        if let Some(found) = other_version(&text) {
+            return Err(StorageError::Version { path: path.into(), found });
+        }
+        let written: IdentityFile = toml::from_str(&text)
+            .map_err(|_| corrupt("it does not name the replica of this directory"))?;
+        let number = |text: &str| {
+            let number = u64::from_str_radix(text, 16);
+            number.map_err(|_| corrupt("it contains an invalid number"))
+        };
+        let directory = number(&written.directory)?;
+        let cluster_id = number(&written.cluster_id)?;
+        let schema: String = written.schema.iter().flat_map(|line| [line, "\n"]).collect();
+        let identity = Self {
+            cluster: written.cluster,
+            service: written.service,
+            cluster_id: ClusterId(cluster_id),
+            membership: Membership::of(written.replicas),
+            replica: ReplicaId(written.replica),
+            types: Schema::new(written.service_version, &schema),
+        };
+        Ok((identity, DirectoryIds { own: directory, peers: written.peers }))
+    }
+
+    /// Returns the header of a journal without earlier batches, in the directory with this number.
+    pub fn header(&self, directory: u64) -> Header {
+        Header { replica: self.replica, cluster: self.cluster_id, directory, base: 0 }
+    }
+
+    /// Returns a short description for messages.
+    pub fn describe(&self) -> String {
+        let Self { cluster, service, cluster_id, membership, replica, types } = self;
+        let founders = membership.replicas;
+        format!(
+            "{replica:?} of cluster {cluster:?} ({cluster_id}), founded by {founders} replicas, \
+             service {service} {}",
+            types.types().version
+        )
+    }
+}
+
+/// Returns the format version in the text, if it differs from the supported one.
+fn other_version(text: &str) -> Option<u16> {
+    let line = text.lines().find_map(|line| line.strip_prefix("format = "))?;
+    line.trim().parse().ok().filter(|version| *version != FORMAT_VERSION)
+}
+
+/// The header of each file. It prevents that files of two directories or of two times are mixed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Header {
+    pub replica: ReplicaId,
+    pub cluster: ClusterId,
+    /// Chosen at random when the directory was made.
+    pub directory: u64,
+    /// The number of the last frame before the file.
+    pub base: u64,
+}
+
+impl Header {
+    pub fn bytes(&self) -> [u8; HEADER_BYTES] {
+        let mut bytes = [0; HEADER_BYTES];
+        bytes[..4].copy_from_slice(MAGIC);
+        bytes[4..6].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        bytes[6..8].copy_from_slice(&self.replica.0.to_le_bytes());
+        bytes[8..16].copy_from_slice(&self.cluster.0.to_le_bytes());
+        bytes[16..24].copy_from_slice(&self.directory.to_le_bytes());
+        bytes[24..32].copy_from_slice(&self.base.to_le_bytes());
+        let crc = crc32fast::hash(&bytes[..32]);
+        bytes[32..].copy_from_slice(&crc.to_le_bytes());
+        bytes
+    }
+
+    /// Where the chain of checksums starts. Nobody outside can know it, so no operation's bytes can be made
+    /// to look like a frame.
+    pub fn seed(&self) -> u32 {
+        // Leave out the header's own checksum, because a CRC over data and their CRC is a constant.
+        crc32fast::hash(&self.bytes()[..HEADER_BYTES - 4])
+    }
+
+    /// Reads the start of a file of `owner`'s directory; its `base` is the file's own.
+    pub fn read(owner: &Self, file: &[u8]) -> Result<Self, &'static str> {
+        let Some((found, _)) = file.split_first_chunk::<HEADER_BYTES>() else {
+            return Err("the file is shorter than its header");
+        };
+        let base = u64::from_le_bytes(*found[24..32].first_chunk().expect("eight bytes"));
+        let expected = Self { base, ..*owner };
+        if *found == expected.bytes() {
+            // The numbers of the following frames must not overflow.
+            if base > COUNT_MAX { Err("the header's number is impossible") } else { Ok(expected) }
+        } else if crc32fast::hash(&found[..32]).to_le_bytes() != found[32..] {
+            Err("the header's checksum is wrong")
+        } else {
+            Err("the file was written for another directory, or by another version")
+        }
+    }
+}

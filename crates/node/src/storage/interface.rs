@@ -1,0 +1,285 @@
+//! The storage interface of a host, and an implementation in memory. [`FileStorage`](super::FileStorage)
+//! uses files.
+
+use crate::{
+    storage::{Checkpoint, Disk, checkpoint::root_of, engine::MemoryRows},
+    wire::StateError,
+};
+use chinwag_proto::{ReadFailure, ReplicaId, Rows, ServiceTypes};
+use std::{cmp::Ordering, io, path::PathBuf, sync::Arc};
+
+/// The version of the disk format. A directory of another version is refused.
+pub const FORMAT_VERSION: u16 = 8;
+
+/// The advice for a damaged data directory.
+pub const REMEDY: &str = "This replica cannot run with damaged data. Give its place to a new \
+    replica with `chinwag serve --join ADDRESS --replacing NAME`, \
+    or, if it has no peers, use `chinwag restore` with a backup. \
+    `chinwag dump` shows the readable part of the journal";
+
+/// Durable storage of one replica.
+pub trait Storage {
+    /// Returns the last checkpoint and every whole batch after it. Ends a running checkpoint before.
+    fn load(&mut self) -> Result<Saved, StorageError>;
+
+    /// Reserves space for another batch of this size, in bytes. [`StorageError::NoSpace`] changes nothing,
+    /// and a later call can succeed. A batch that fits never finds a full disk.
+    fn reserve(&mut self, bytes: usize) -> Result<(), StorageError>;
+
+    /// Reserves space for a batch with client updates. It leaves a reserve for gossip, removals and
+    /// checkpoints, because these can free space. Errors are the same as for [`Storage::reserve`].
+    fn reserve_for_update(&mut self, bytes: usize) -> Result<(), StorageError> {
+        self.reserve(bytes)
+    }
+
+    /// Adds a batch that is not empty, durable once [`Storage::sync`] has returned. On error the node must
+    /// stop: whether the batch is there is unknown.
+    fn append(&mut self, batch: &[u8]) -> Result<(), StorageError>;
+
+    /// Returns when all batches would survive a power failure. After an error the replica must stop. A
+    /// failed sync is never repeated, because the system may have discarded the data.
+    fn sync(&mut self) -> Result<(), StorageError>;
+
+    /// Syncs all batches, and begins to replace them and the last checkpoint by this one. No other checkpoint
+    /// is running. Further batches can be added meanwhile.
+    ///
+    /// After [`StorageError::NoSpace`] the stored state is still complete, and no checkpoint is running.
+    fn begin_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), StorageError>;
+
+    /// Returns the rows of the running checkpoint as soon as it is durable, and else `None`. With `wait`, the
+    /// call returns only after its end.
+    ///
+    /// After [`StorageError::NoSpace`] and [`StorageError::State`] the stored state is still complete, and no
+    /// checkpoint is running.
+    fn finish_checkpoint(&mut self, wait: bool) -> Result<Option<Arc<dyn Rows>>, StorageError>;
+
+    /// Writes a checkpoint, and returns its rows when it is durable.
+    fn checkpoint(
+        &mut self,
+        checkpoint: impl Into<Checkpoint>,
+    ) -> Result<Arc<dyn Rows>, StorageError> {
+        self.begin_checkpoint(checkpoint.into())?;
+        Ok(self.finish_checkpoint(true)?.expect("a checkpoint is running"))
+    }
+
+    /// Returns a place for temporary files that need not fit into memory.
+    fn scratch(&mut self) -> Option<&mut dyn Disk> {
+        None
+    }
+
+    /// The random numbers of the replicas' data directories, by replica number, this one included; zero if it
+    /// is not known. Empty: this storage is no data directory.
+    fn directories(&self) -> Vec<u32> {
+        Vec::new()
+    }
+
+    /// Records durably which data directory a peer has.
+    fn pin(&mut self, peer: ReplicaId, directory: u32) -> Result<(), StorageError> {
+        let _ = (peer, directory);
+        Ok(())
+    }
+}
+
+/// The recovered data.
+#[derive(Clone, Debug)]
+pub struct Saved {
+    /// The root of the last checkpoint; none at first.
+    pub snapshot: Option<Vec<u8>>,
+    /// All rows of the last checkpoint.
+    pub rows: Arc<dyn Rows>,
+    /// The batches after the checkpoint.
+    pub batches: Vec<Vec<u8>>,
+    /// The size of an incomplete last batch that was discarded, in bytes.
+    pub torn_bytes: u64,
+}
+
+impl Saved {
+    /// Returns the checkpoint in these rows, without later batches.
+    pub(crate) fn of(rows: Arc<dyn Rows>) -> Result<Self, StorageError> {
+        let snapshot = super::catch_read_failure(|| root_of(&*rows))?;
+        Ok(Self { snapshot, rows, batches: Vec::new(), torn_bytes: 0 })
+    }
+}
+
+impl Default for Saved {
+    fn default() -> Self {
+        Self { snapshot: None, rows: MemoryRows::none(), batches: Vec::new(), torn_bytes: 0 }
+    }
+}
+
+/// Why a replica cannot be read or written. The node must not continue.
+#[derive(Debug, thiserror::Error)]
+pub enum StorageError {
+    /// A system call failed.
+    #[error("{path}: {doing}: {error}")]
+    Io {
+        /// The failed operation.
+        doing: &'static str,
+        /// The affected file.
+        path: PathBuf,
+        /// The error of the system.
+        error: io::Error,
+    },
+    /// The content of a file is damaged.
+    #[error("{path}: corrupt at byte {offset}: {problem}. {REMEDY}")]
+    Corrupt {
+        /// The damaged file.
+        path: PathBuf,
+        /// The offset of the damage, in bytes.
+        offset: u64,
+        /// The damage.
+        problem: &'static str,
+    },
+    /// The directory contains no replica, and initialisation was not requested.
+    #[error(
+        "{path}: no replica is here. Only for the very first start, add --init. Otherwise mount or \
+         restore the directory, because a replica that lost its data must not come back"
+    )]
+    Uninitialised {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// There is no data directory and no backup at this path.
+    #[error("{path}: is neither a backup nor the data directory of a replica")]
+    NoReplica {
+        /// The path.
+        path: PathBuf,
+    },
+    /// Initialisation was requested, but the directory already contains a replica.
+    #[error("{path}: a replica is here already. Leave out --init")]
+    Initialised {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// A replica is to be restored, and the directory is not empty.
+    #[error(
+        "{path}: already exists, but a restore needs an empty data directory. Nothing was changed. \
+         Move the directory away first"
+    )]
+    NotEmpty {
+        /// The existing file.
+        path: PathBuf,
+    },
+    /// The directory is another replica's.
+    #[error("{path}: belongs to `{found}`, but the configuration says `{expected}`")]
+    Foreign {
+        /// The file with the identity.
+        path: PathBuf,
+        /// The identity in the directory.
+        found: String,
+        /// The identity in the configuration.
+        expected: String,
+    },
+    /// The data have other types than the service.
+    #[error(
+        "{path}: nothing was changed. {}",
+        describe_types(service, found.version, expected.version, change)
+    )]
+    Types {
+        /// The file that names the types.
+        path: PathBuf,
+        /// The service's name.
+        service: String,
+        /// The types of the data.
+        found: ServiceTypes,
+        /// The types of the service.
+        expected: ServiceTypes,
+        /// The first place in which the types differ.
+        change: String,
+    },
+    /// The directory has another disk format version.
+    #[error(
+        "{path}: written in format {found}, and this program reads format {FORMAT_VERSION} only. Use \
+         the program that wrote it; nothing was changed"
+    )]
+    Version {
+        /// The file that names the version.
+        path: PathBuf,
+        /// The format version of the directory.
+        found: u16,
+    },
+    /// No space is left. Nothing was changed.
+    #[error("{path}: no space is left for it. Nothing was changed. Free some space, and try again")]
+    NoSpace {
+        /// The file that could not grow.
+        path: PathBuf,
+    },
+    /// The rows of a table cannot be read.
+    #[error(transparent)]
+    Unreadable(#[from] ReadFailure),
+    /// The service cannot encode or decode its data. Nothing was changed.
+    #[error(transparent)]
+    State(#[from] StateError),
+    /// A row or a batch exceeds [`FRAME_BYTES_MAX`](super::FRAME_BYTES_MAX). Nothing was changed.
+    #[error("a row or a batch takes {bytes} bytes, and must be smaller than 4 GiB. Split the row")]
+    TooLarge {
+        /// The size of the data, in bytes.
+        bytes: usize,
+    },
+    /// The disk failed earlier in this process, and is not tried again.
+    #[error("{path}: not written, because of an earlier disk failure")]
+    FailedBefore {
+        /// The file that was not written.
+        path: PathBuf,
+    },
+    /// Another process has locked the directory.
+    #[error("{path}: another process uses this directory")]
+    Locked {
+        /// The lock file.
+        path: PathBuf,
+    },
+}
+
+fn describe_types(service: &str, written: u32, now: u32, change: &str) -> String {
+    let remedy = match written.cmp(&now) {
+        Ordering::Less => format!(
+            "this is {service} {now}, which cannot read them. Return a migration from version {written}, \
+             with exactly its types, in `Service::migrations`"
+        ),
+        Ordering::Greater => format!("this is {service} {now}. Use the newer program"),
+        Ordering::Equal => format!(
+            "since then the types of the service have changed, but not its version: {change}. Increase \
+             `Service::VERSION` and write a migration, or undo the change"
+        ),
+    };
+    format!("The data were written by {service} {written}, and {remedy}")
+}
+
+/// Storage in memory, for tests and simulations.
+#[derive(Clone, Debug, Default)]
+pub struct MemoryStorage {
+    saved: Saved,
+    /// Whether `saved` has a checkpoint whose end was not reported yet.
+    is_running: bool,
+}
+
+impl Storage for MemoryStorage {
+    fn load(&mut self) -> Result<Saved, StorageError> {
+        self.is_running = false;
+        Ok(self.saved.clone())
+    }
+
+    fn reserve(&mut self, _: usize) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn append(&mut self, batch: &[u8]) -> Result<(), StorageError> {
+        self.saved.batches.push(batch.to_vec());
+        Ok(())
+    }
+
+    fn begin_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), StorageError> {
+        let rows = MemoryRows::after(&self.saved.rows, checkpoint.into_ingestion())?;
+        self.saved = Saved::of(Arc::new(rows))?;
+        self.is_running = true;
+        Ok(())
+    }
+
+    fn finish_checkpoint(&mut self, _wait: bool) -> Result<Option<Arc<dyn Rows>>, StorageError> {
+        Ok(std::mem::take(&mut self.is_running).then(|| Arc::clone(&self.saved.rows)))
+    }
+}

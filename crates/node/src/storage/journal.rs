@@ -1,0 +1,86 @@
+//! Encoding of journal batches.
+
+use crate::wire::{DecodeError, EncodeError, Reader, StateError, Writer, changes, sequencing};
+use chinwag_proto::{Change, Membership, Service, ServiceTypes};
+
+/// Maximum number of bytes by which journal changes exceed the message that caused them: the numbers of a
+/// record, and two timestamps of [`ENTRIES_MAX`](crate::wire::ENTRIES_MAX) entries.
+pub const CHANGE_BYTES_EXTRA: usize = 512;
+
+/// Puts changes, in order, into one batch.
+pub fn encode_changes<S: Service>(changes: &[Change<S>]) -> Result<Vec<u8>, EncodeError> {
+    let mut out = Writer::default();
+    for change in changes {
+        out.with_order(|out, ordered| write(out, change, if ordered { HAS_ORDER } else { 0 }));
+    }
+    out.finish()
+}
+
+/// Flag of a change: each timestamp has the number of ordered updates.
+const HAS_ORDER: u8 = 0x80;
+
+fn write<S: Service>(out: &mut Writer, change: &Change<S>, flags: u8) {
+    match change {
+        Change::Log { replica_ts, records } => {
+            out.put(&flags).timestamp(replica_ts).put(&records.len());
+            for record in records {
+                out.record(record);
+            }
+        }
+        Change::Discard { upto } => {
+            out.put(&(1 | flags)).timestamp(upto);
+        }
+        Change::Join { view } => {
+            out.put(&(2 | flags)).put(&view.round).put(&view.leader.0);
+        }
+        Change::Accept { proposal } => sequencing::write_proposal(out.put(&(3 | flags)), proposal),
+        Change::RaiseBarrier { position } => drop(out.put(&(4 | flags)).put(position)),
+        Change::PassGap { gap } => drop(out.put(&(5 | flags)).put(gap)),
+        Change::Enter { group, is_member } => drop(out.put(&(6 | flags)).put(group).put(is_member)),
+        Change::Leave { command } => drop(out.put(&(7 | flags)).put(command)),
+        Change::Trim { upto } => drop(out.put(&(8 | flags)).timestamp(upto)),
+    }
+}
+
+/// Reads a batch back.
+pub fn decode_changes<S: Service>(
+    membership: Membership,
+    bytes: &[u8],
+) -> Result<Vec<Change<S>>, DecodeError> {
+    read(&mut Reader::new(bytes, membership))
+}
+
+/// Reads a batch that this version of the service has written. The error names the place in the data.
+pub fn read_batch<S: Service>(
+    membership: Membership,
+    version: u32,
+    bytes: &[u8],
+) -> Result<Vec<Change<S>>, StateError> {
+    let mut reader = Reader::new(bytes, membership);
+    reader.of_types(ServiceTypes { version, fingerprint: 0 }, false);
+    read(&mut reader).map_err(|error| {
+        let why = reader.into_problem().map_or(error.to_string(), |problem| problem.to_string());
+        StateError::Unreadable { what: "journal", why }
+    })
+}
+
+fn read<S: Service>(reader: &mut Reader<'_>) -> Result<Vec<Change<S>>, DecodeError> {
+    let mut changes = Vec::new();
+    while !reader.is_empty() {
+        let first: u8 = reader.take()?;
+        reader.with_order(first & HAS_ORDER != 0);
+        changes.push(match first & !HAS_ORDER {
+            0 => Change::Log { replica_ts: reader.timestamp()?, records: reader.records()? },
+            1 => Change::Discard { upto: reader.timestamp()? },
+            2 => Change::Join { view: sequencing::read_view(reader)? },
+            3 => Change::Accept { proposal: sequencing::read_proposal(reader)? },
+            4 => Change::RaiseBarrier { position: reader.count()? },
+            5 => Change::PassGap { gap: changes::read_gap(reader)? },
+            6 => Change::Enter { group: changes::read_group(reader)?, is_member: reader.take()? },
+            7 => Change::Leave { command: changes::read_command(reader)?.into() },
+            8 => Change::Trim { upto: reader.timestamp()? },
+            _ => return Err(DecodeError::Kind),
+        });
+    }
+    Ok(changes)
+}

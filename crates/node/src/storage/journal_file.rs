@@ -1,0 +1,182 @@
+//! The files `journal.1`, `journal.2` and so on: a header, and a frame for each batch.
+//!
+//! A file that has a successor ends with an empty frame, its *seal*. The seal is written after the successor
+//! is durable, and is durable before the successor gets a batch. So a start notices each missing file.
+
+use crate::storage::{
+    Chain, Frames, HEADER_BYTES, Header, StorageError, checkpoint::POSITION, frames::read_frames,
+};
+use chinwag_proto::Rows;
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+
+/// The place in the journal up to which a checkpoint contains all batches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    /// The number of the first file with later batches.
+    pub file: u64,
+    /// The number of the last frame that the checkpoint contains.
+    pub sequence: u64,
+    /// The identity for which the checkpoint was written. `None` before the first checkpoint.
+    pub owner: Option<Owner>,
+}
+
+/// The parts of an identity that tell whether a checkpoint belongs to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Owner {
+    pub directory: u64,
+    pub cluster: u64,
+    pub service_version: u32,
+}
+
+impl Position {
+    /// Returns the position of the checkpoint in these rows. `path` names them in an error.
+    pub fn of(rows: &dyn Rows, path: &Path) -> Result<Self, StorageError> {
+        let Some(bytes) = super::catch_read_failure(|| rows.get(POSITION))? else {
+            return Ok(Self { file: 1, sequence: 0, owner: None });
+        };
+        postcard::from_bytes(&bytes).map_err(|_| corrupt(path, 0, "its position is invalid"))
+    }
+}
+
+/// The readable part of a file of the journal.
+#[derive(Debug)]
+pub struct JournalFile {
+    pub number: u64,
+    pub header: Header,
+    pub bytes: Vec<u8>,
+    /// Where the last whole frame ends.
+    pub end: usize,
+    pub chain: Chain,
+    /// The size of an incomplete last frame, in bytes.
+    pub torn_bytes: usize,
+    is_sealed: bool,
+}
+
+/// A batch of the journal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FoundBatch {
+    /// The sequence number of the batch.
+    pub sequence: u64,
+    /// The number of its file.
+    pub file: u64,
+    /// Where its frame starts in the file.
+    pub offset: u64,
+    /// The encoded changes of the batch.
+    pub bytes: Vec<u8>,
+}
+
+/// The journal after a checkpoint, as far as it can be read.
+#[derive(Debug, Default)]
+pub struct Journal {
+    pub files: Vec<JournalFile>,
+    pub batches: Vec<FoundBatch>,
+}
+
+/// Returns the path and the content of a file, or no content if the file does not exist.
+pub(super) type ReadFile<'a> =
+    dyn FnMut(&str) -> Result<(PathBuf, Option<Vec<u8>>), StorageError> + 'a;
+
+impl Journal {
+    /// Reads the files from a position on. After an error, the journal has all batches before the damage.
+    pub fn read(
+        &mut self,
+        owner: &Header,
+        position: Position,
+        read: &mut ReadFile<'_>,
+    ) -> Result<(), StorageError> {
+        for number in position.file.. {
+            let (path, bytes) = read(&journal_name(number))?;
+            let before = self.files.last();
+            if before.is_some_and(|before| !before.is_sealed) {
+                // A power failure can leave an empty successor, which the next checkpoint replaces.
+                let is_used =
+                    |bytes: Vec<u8>| bytes.iter().skip(HEADER_BYTES).any(|byte| *byte != 0);
+                if bytes.is_some_and(is_used) {
+                    return Err(corrupt(
+                        &path,
+                        0,
+                        "the file before it ends early, as in an incomplete copy",
+                    ));
+                }
+                break;
+            }
+            let bytes = bytes.ok_or_else(|| {
+                corrupt(&path, 0, "the file is missing, as in an incomplete copy")
+            })?;
+            let header =
+                Header::read(owner, &bytes).map_err(|problem| corrupt(&path, 0, problem))?;
+            let continues = before.map_or(header.base <= position.sequence, |before| {
+                header.base == before.chain.sequence
+            });
+            if !continues {
+                return Err(corrupt(&path, 0, "the batches before it are missing"));
+            }
+            let file = self.read_file(&path, (number, header), bytes, position.sequence)?;
+            if file.chain.sequence < position.sequence {
+                return Err(corrupt(
+                    &path,
+                    file.end,
+                    "it ends before the checkpoint, as in an incomplete copy",
+                ));
+            }
+            self.files.push(file);
+        }
+        Ok(())
+    }
+
+    fn read_file(
+        &mut self,
+        path: &Path,
+        (number, header): (u64, Header),
+        bytes: Vec<u8>,
+        after: u64,
+    ) -> Result<JournalFile, StorageError> {
+        let chain = Chain::new(header.seed(), header.base);
+        let body = &bytes[HEADER_BYTES..];
+        let whole = read_frames(body, chain);
+        let damage = whole.as_ref().err().copied();
+        let Frames { frames, end, chain, torn, lacks_room } = whole
+            .or_else(|at| read_frames(&body[..at], chain))
+            .expect("the first damage is at this byte");
+        let is_sealed = frames.last().is_some_and(|(_, _, batch)| batch.is_empty());
+        for (sequence, offset, batch) in frames {
+            if sequence > after && !batch.is_empty() {
+                let offset = (HEADER_BYTES + offset) as u64;
+                self.batches.push(FoundBatch {
+                    sequence,
+                    file: number,
+                    offset,
+                    bytes: batch.to_vec(),
+                });
+            }
+        }
+        if let Some(at) = damage {
+            return Err(corrupt(
+                path,
+                HEADER_BYTES + at,
+                "a batch is damaged or missing, and it was synced",
+            ));
+        }
+        let end = HEADER_BYTES + end;
+        // The room for a frame and a seal is durable before the frame is written, so this is no torn write.
+        if lacks_room && !is_sealed {
+            return Err(corrupt(path, end, "the file is cut off, as in an incomplete copy"));
+        }
+        Ok(JournalFile { number, header, bytes, end, chain, torn_bytes: torn, is_sealed })
+    }
+}
+
+/// Returns the name of the file of the journal with this number.
+pub fn journal_name(number: u64) -> String {
+    format!("journal.{number}")
+}
+
+/// Returns the number of a file of the journal, or `None` for another name.
+pub fn journal_number(name: &str) -> Option<u64> {
+    name.strip_prefix("journal.")?.parse().ok()
+}
+
+pub(crate) fn corrupt(path: &Path, offset: usize, problem: &'static str) -> StorageError {
+    StorageError::Corrupt { path: path.into(), offset: offset as u64, problem }
+}

@@ -1,0 +1,42 @@
+//! The data directory of a replica, which survives a power failure.
+
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
+pub mod background;
+mod backup;
+pub mod checkpoint;
+pub mod disk;
+mod durability;
+pub mod engine;
+mod faulty_disk;
+pub mod file_storage;
+pub(crate) mod frames;
+pub(crate) mod identity;
+mod interface;
+pub mod journal;
+pub mod journal_file;
+pub mod migration;
+pub mod progress;
+pub(crate) mod recovery;
+pub mod snapshot;
+mod stream;
+
+pub use background::{Background, catch_read_failure};
+pub use backup::{Backup, BackupError, BackupHeader, BackupWriter, StoredReplica};
+pub use checkpoint::{Checkpoint, RowSink, verify_tables};
+pub use disk::Disk;
+pub use durability::{Durability, DurabilityConfig};
+pub use engine::{Engine, Ingestion, TABLES};
+pub use faulty_disk::FaultyDisk;
+pub use file_storage::{FileStorage, RESERVE};
+pub use frames::FRAME_BYTES_MAX;
+pub use identity::Identity;
+pub use interface::{FORMAT_VERSION, MemoryStorage, REMEDY, Saved, Storage, StorageError};
+pub use journal::{CHANGE_BYTES_EXTRA, decode_changes, encode_changes};
+pub use journal_file::{FoundBatch, journal_name, journal_number};
+pub use progress::{Progress, no_progress};
+pub use stream::{ReadAt, StreamReader, StreamWriter};
+
+pub(crate) use frames::{Chain, FRAME_OVERHEAD, Frames};
+pub use identity::{DirectoryIds, HEADER_BYTES, Header};

@@ -1,0 +1,38 @@
+//! Reports how far a command has read the rows of a replica. The command draws the progress bar.
+
+use chinwag_proto::{EncodedRows, Rows};
+use std::{ops::Range, sync::Arc};
+
+/// Receives the number of further bytes that were read. Any thread can call it.
+pub type Progress = Arc<dyn Fn(u64) + Send + Sync>;
+
+/// Returns a [`Progress`] that does nothing.
+pub fn no_progress() -> Progress {
+    Arc::new(|_| {})
+}
+
+/// Returns rows that report the size of each row in a range.
+pub fn counted(rows: Arc<dyn Rows>, progress: &Progress) -> Arc<dyn Rows> {
+    Arc::new(Counted { rows, progress: Arc::clone(progress) })
+}
+
+struct Counted {
+    rows: Arc<dyn Rows>,
+    progress: Progress,
+}
+
+impl Rows for Counted {
+    fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.rows.get(key)
+    }
+
+    fn range(&self, keys: Range<Vec<u8>>) -> EncodedRows<'_> {
+        let report =
+            |(key, row): &(Vec<u8>, Vec<u8>)| (self.progress)((key.len() + row.len()) as u64);
+        Box::new(self.rows.range(keys).inspect(report))
+    }
+
+    fn bytes(&self) -> u64 {
+        self.rows.bytes()
+    }
+}

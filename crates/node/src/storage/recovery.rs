@@ -1,0 +1,82 @@
+//! Rebuilds a replica from its snapshot and its journal. `migration.rs` does so for earlier versions.
+
+use crate::{
+    storage::{Saved, checkpoint::attach, journal::read_batch, snapshot},
+    wire::StateError,
+};
+use chinwag_proto::{
+    Change, Digests, Feed, Interruption, ReadFailure, Replica, ReplicaManager, Service,
+    panic_message,
+};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+/// Recovers a replica from a checkpoint and the batches after it.
+pub(crate) fn recover<S: Service>(
+    node: &ReplicaManager,
+    saved: &Saved,
+) -> Result<Replica<S>, StateError> {
+    replay(node, saved, &[], Vec::new()).map(|(replica, _)| replica)
+}
+
+/// Recovers a replica from a snapshot, the batches after it, and further changes. Also returns the updates in
+/// these batches and changes.
+///
+/// After a panic of the service, the recovery begins again and leaves out that call, as it does `failures`.
+pub(crate) fn replay<S: Service>(
+    node: &ReplicaManager,
+    saved: &Saved,
+    further: &[Change<S>],
+    mut failures: Vec<Interruption>,
+) -> Result<(Replica<S>, Feed<S>), StateError> {
+    let rules = node.rules();
+    let attempt = |failures| {
+        let mut replica = match &saved.snapshot {
+            None => Replica::empty(node.membership.replicas.into()),
+            Some(snapshot) => snapshot::decode(snapshot).map_err(|why| StateError::Unreadable {
+                what: "checkpoint",
+                why: why.to_string(),
+            })?,
+        };
+        attach(&mut replica, &saved.rows)?;
+        replica.resume(rules, failures);
+        let mut feed = Feed::starting_at(rules, replica.value_ts());
+        let mut commit = |changes: &[Change<S>]| {
+            let mut processed = Vec::new();
+            for change in changes {
+                replica.commit_noting(rules, change, &mut processed);
+            }
+            Digests::add(&mut replica, changes);
+            Digests::discard(&mut replica);
+            feed.note_within_limit(rules, &processed);
+            feed.reach(replica.value_ts(), replica.gaps().to_vec());
+        };
+        for batch in &saved.batches {
+            commit(&read_batch(node.membership, S::version(), batch)?);
+        }
+        commit(further);
+        Ok((replica, feed))
+    };
+    loop {
+        match catch_interruption(|| attempt(failures.clone()))? {
+            Ok(recovered) => return recovered,
+            Err(interruption) => {
+                let is_new = failures.iter().all(|known| known.record != interruption.record);
+                assert!(is_new, "a replica does not repeat a failed call");
+                failures.push(interruption);
+            }
+        }
+    }
+}
+
+/// Runs code that changes a replica. Errors: a panic outside the service, which is a bug of chinwag.
+pub(crate) fn catch_interruption<T>(
+    change: impl FnOnce() -> T,
+) -> Result<Result<T, Interruption>, StateError> {
+    // Unwinding is safe, because the caller drops the replica after a panic.
+    let result = catch_unwind(AssertUnwindSafe(change)).map_err(ReadFailure::pass_on);
+    match result.map_err(|cause| cause.downcast::<Interruption>()) {
+        Ok(result) => Ok(Ok(result)),
+        Err(Ok(interruption)) => Ok(Err(*interruption)),
+        Err(Err(cause)) => Err(StateError::Panicked { why: panic_message(&*cause) }),
+    }
+}

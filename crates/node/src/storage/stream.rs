@@ -1,0 +1,297 @@
+//! A replica as a stream of bytes, for backups and for the copy that a new replica receives. Neither side
+//! holds more than a few blocks in memory.
+//!
+//! A block is `length u32 | inverted length u32 | content | CRC-32`. The second length keeps a reader from
+//! buffering gigabytes after damage to the first. Each checksum continues the one before. The first block is
+//! the [`Preamble`], the last one is empty, and the others have rows in ascending order of their keys.
+
+use crate::{
+    storage::{Checkpoint, StorageError, checkpoint::POSITION, engine::Overlay},
+    wire::{Schema, StateError},
+};
+use chinwag_proto::{EncodedRows, ReadFailure, Replica, Rows, Service, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::{fs::File, io, iter, mem, ops::Range, os::unix::fs::FileExt, path::PathBuf, sync::Arc};
+
+/// A block ends with the row that reaches this size, in bytes.
+const BLOCK_BYTES: usize = 128 << 10;
+
+const LENGTH_BYTES: usize = 8;
+const CHECKSUM_BYTES: usize = 4;
+
+/// The description of the replica in a stream.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Preamble {
+    version: u32,
+    schema: String,
+    /// The records that the replica has received.
+    pub holds: Timestamp,
+}
+
+impl Preamble {
+    /// Returns the types of the data.
+    pub fn types(&self) -> Schema {
+        Schema::new(self.version, &self.schema)
+    }
+}
+
+/// Produces the stream of a replica, a part at a time. Any thread can use it.
+pub struct StreamWriter {
+    /// The beginning of the stream, and the changes that `rows` lacks, until the first part is made.
+    first: Option<(Preamble, Checkpoint)>,
+    rows: Arc<dyn Rows>,
+    /// The next key, or `None` after the last block.
+    next: Option<Vec<u8>>,
+    checksum: u32,
+}
+
+impl StreamWriter {
+    /// Begins the stream of a replica whose tables rest on these rows. It copies the recent changes.
+    pub fn new<S: Service>(
+        replica: &mut Replica<S>,
+        rows: &Arc<dyn Rows>,
+    ) -> Result<Self, StateError> {
+        let schema = Schema::of::<S>().to_string();
+        let preamble =
+            Preamble { version: S::version(), schema, holds: replica.replica_ts().clone() };
+        let first = Some((preamble, Checkpoint::of(replica)?));
+        Ok(Self { first, rows: Arc::clone(rows), next: Some(vec![0]), checksum: 0 })
+    }
+
+    /// Returns an estimate of the size of the stream, in bytes.
+    pub fn bytes(&self) -> u64 {
+        self.rows.bytes()
+    }
+
+    /// Returns whether all parts were made.
+    pub fn has_ended(&self) -> bool {
+        self.next.is_none()
+    }
+
+    /// Returns the next whole blocks. They have at least this number of bytes, unless the stream ends.
+    pub fn read(&mut self, bytes_min: usize) -> Result<Vec<u8>, StorageError> {
+        let mut out = Vec::new();
+        if let Some((preamble, checkpoint)) = self.first.take() {
+            self.rows = Arc::new(Overlay::new(&self.rows, checkpoint.into_ingestion())?);
+            self.put_block(&mut encode(&preamble, Vec::new()), &mut out)?;
+        }
+        let Some(next) = self.next.take() else { return Ok(out) };
+        let rows = Arc::clone(&self.rows);
+        let mut block = Vec::new();
+        for (key, row) in rows.range(next..POSITION.to_vec()) {
+            for part in [&key, &row] {
+                block = encode(&part.len(), block);
+                block.extend_from_slice(part);
+            }
+            if block.len() >= BLOCK_BYTES {
+                self.put_block(&mut block, &mut out)?;
+                if out.len() >= bytes_min {
+                    self.next = Some([key, vec![0]].concat());
+                    return Ok(out);
+                }
+            }
+        }
+        if !block.is_empty() {
+            self.put_block(&mut block, &mut out)?;
+        }
+        self.put_block(&mut block, &mut out)?;
+        Ok(out)
+    }
+
+    /// Moves the content of a block to the end of `out`.
+    fn put_block(&mut self, content: &mut Vec<u8>, out: &mut Vec<u8>) -> Result<(), StorageError> {
+        let start = out.len();
+        let length = super::frames::frame_length(content)?;
+        out.extend([length, !length].map(u32::to_le_bytes).as_flattened());
+        out.append(content);
+        self.checksum = super::frames::crc(self.checksum, &out[start..]);
+        out.extend(self.checksum.to_le_bytes());
+        Ok(())
+    }
+}
+
+/// Verifies a stream while it arrives, and notes where its blocks are.
+#[derive(Debug, Default)]
+pub struct StreamReader {
+    /// The bytes of an incomplete block.
+    buffer: Vec<u8>,
+    /// The place of the next block.
+    offset: u64,
+    checksum: u32,
+    preamble: Option<Preamble>,
+    blocks: Vec<Block>,
+    last_key: Vec<u8>,
+    is_complete: bool,
+}
+
+#[derive(Debug)]
+struct Block {
+    first_key: Vec<u8>,
+    offset: u64,
+    bytes: usize,
+    /// The checksum of the block before.
+    seed: u32,
+}
+
+impl StreamReader {
+    /// Takes the next bytes. After an error, which describes the damage, the stream is useless.
+    pub fn push(&mut self, bytes: &[u8]) -> Result<(), String> {
+        let mut buffer = mem::take(&mut self.buffer);
+        buffer.extend_from_slice(bytes);
+        let mut rest = buffer.as_slice();
+        while !self.is_complete
+            && let ([length, inverted, ..], _) = rest.as_chunks()
+        {
+            let offset = self.offset;
+            let damage = || format!("damaged: the block at byte {offset} is invalid");
+            let length = u32::from_le_bytes(*length);
+            if !length != u32::from_le_bytes(*inverted) {
+                return Err(damage());
+            }
+            let bytes = LENGTH_BYTES + length as usize + CHECKSUM_BYTES;
+            let Some(block) = rest.split_off(..bytes) else { break };
+            self.take_block(block).ok_or_else(damage)?;
+        }
+        if self.is_complete && !rest.is_empty() {
+            return Err("damaged: further bytes follow its end".into());
+        }
+        buffer.drain(..buffer.len() - rest.len());
+        self.buffer = buffer;
+        Ok(())
+    }
+
+    /// Returns whether the last block has arrived.
+    pub fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    /// Returns the description of the replica, as soon as it has arrived.
+    pub(crate) fn preamble(&self) -> Option<&Preamble> {
+        self.preamble.as_ref()
+    }
+
+    /// Returns the types and the rows of a complete stream, which begins at the byte `start` of `file`.
+    pub(crate) fn into_rows(
+        self,
+        file: Arc<dyn ReadAt>,
+        start: u64,
+        path: PathBuf,
+    ) -> (Schema, Arc<dyn Rows>) {
+        let preamble = self.preamble.filter(|_| self.is_complete).expect("the stream is complete");
+        (preamble.types(), Arc::new(StreamRows { file, start, path, blocks: self.blocks }))
+    }
+
+    fn take_block(&mut self, block: &[u8]) -> Option<()> {
+        let (content, checksum) = open_block(self.checksum, block)?;
+        if self.preamble.is_none() {
+            self.preamble = Some(postcard::from_bytes(content).ok()?);
+        } else if let Some((first_key, _)) = rows_in(content)?.first() {
+            let first_key = first_key.to_vec();
+            self.blocks.push(Block {
+                first_key,
+                offset: self.offset,
+                bytes: block.len(),
+                seed: self.checksum,
+            });
+            for (key, _) in rows_in(content)? {
+                if *key <= *self.last_key || key >= POSITION {
+                    return None;
+                }
+                key.clone_into(&mut self.last_key);
+            }
+        } else {
+            self.is_complete = true;
+        }
+        self.checksum = checksum;
+        self.offset += block.len() as u64;
+        Some(())
+    }
+}
+
+/// A file that several threads can read.
+pub trait ReadAt: Send + Sync {
+    /// Fills the buffer with the bytes from this offset on.
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
+}
+
+impl ReadAt for File {
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.read_exact_at(buffer, offset)
+    }
+}
+
+impl ReadAt for Vec<u8> {
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let rest = usize::try_from(offset).ok().and_then(|offset| self.get(offset..));
+        io::Read::read_exact(&mut rest.unwrap_or_default(), buffer)
+    }
+}
+
+/// The rows in a stored stream.
+struct StreamRows {
+    file: Arc<dyn ReadAt>,
+    start: u64,
+    /// The name of the file, for messages.
+    path: PathBuf,
+    blocks: Vec<Block>,
+}
+
+impl StreamRows {
+    fn read(&self, block: &Block, keys: &Range<Vec<u8>>) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let fail = |problem: &dyn std::fmt::Display| -> ! {
+            ReadFailure(format!(
+                "{}: {problem}. Check the disk, and try again",
+                self.path.display()
+            ))
+            .unwind()
+        };
+        let mut bytes = vec![0; block.bytes];
+        self.file
+            .read_at(self.start + block.offset, &mut bytes)
+            .unwrap_or_else(|error| fail(&error));
+        let rows = open_block(block.seed, &bytes).and_then(|(content, _)| rows_in(content));
+        let rows = rows.unwrap_or_else(|| fail(&"the file has changed since it was verified"));
+        let wanted = rows.into_iter().filter(|(key, _)| (&*keys.start..&*keys.end).contains(key));
+        wanted.map(|(key, row)| (key.to_vec(), row.to_vec())).collect()
+    }
+}
+
+impl Rows for StreamRows {
+    fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.range(key.to_vec()..[key, &[0]].concat()).next().map(|(_, row)| row)
+    }
+
+    fn range(&self, keys: Range<Vec<u8>>) -> EncodedRows<'_> {
+        let first =
+            self.blocks.partition_point(|block| block.first_key <= keys.start).saturating_sub(1);
+        let end = self.blocks.partition_point(|block| block.first_key < keys.end);
+        Box::new(self.blocks[first..end].iter().flat_map(move |block| self.read(block, &keys)))
+    }
+
+    fn bytes(&self) -> u64 {
+        self.blocks.iter().map(|block| block.bytes as u64).sum()
+    }
+}
+
+/// Returns the content and the checksum of an intact block.
+fn open_block(seed: u32, block: &[u8]) -> Option<(&[u8], u32)> {
+    let (rest, found) = block.split_last_chunk()?;
+    let checksum = super::frames::crc(seed, rest);
+    (checksum.to_le_bytes() == *found).then(|| (&rest[LENGTH_BYTES..], checksum))
+}
+
+/// Splits the content of a block into keys and rows.
+fn rows_in(mut content: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
+    let next = || {
+        (!content.is_empty()).then(|| {
+            let (row, rest) = postcard::take_from_bytes(content).ok()?;
+            content = rest;
+            Some(row)
+        })
+    };
+    iter::from_fn(next).collect()
+}
+
+fn encode(value: &impl Serialize, out: Vec<u8>) -> Vec<u8> {
+    postcard::to_extend(value, out).expect("it has only texts and numbers")
+}

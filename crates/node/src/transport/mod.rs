@@ -1,0 +1,151 @@
+//! The interface to the network and the clock. The runtime implements it with sockets, and the simulator with
+//! virtual time.
+
+mod shares;
+
+pub use shares::{Shares, machine};
+
+use crate::wire::LinkError;
+use serde::{Deserialize, Serialize};
+use std::{
+    fmt, io,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
+
+/// Sends and receives messages. A message arrives at most once, and is lost if its connection breaks.
+pub trait Transport {
+    /// Queues a message, and connects to a replica if necessary. An error means that the message is lost.
+    /// Messages that the transport drops by itself are counted in [`Transport::dropped`].
+    fn send(&mut self, to: Address, bytes: Vec<u8>) -> io::Result<()>;
+
+    /// Begins to transmit the queued messages, so that several of them can share a datagram. A call of
+    /// [`Transport::receive`] that has to wait does so too.
+    ///
+    /// Errors: the system has refused a datagram since the last call. The transport repeats it.
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Waits at most `wait` for a message, and returns it with its sender. Errors can be temporary.
+    fn receive(&mut self, wait: Duration) -> io::Result<Option<(Address, Vec<u8>)>>;
+
+    /// Returns whether the socket can send to IPv6 addresses.
+    fn is_ipv6(&self) -> bool {
+        false
+    }
+
+    /// Returns the state of the connection to a replica, if there ever was one.
+    fn link(&self, to: SocketAddr) -> Option<Link> {
+        let _ = to;
+        None
+    }
+
+    /// Returns the next replica with which the transport cannot connect, and the reason.
+    fn link_error(&mut self) -> Option<(SocketAddr, LinkError)> {
+        None
+    }
+
+    /// Discards the messages that wait for a connection to these addresses, if none was ever sent to any of
+    /// them. Returns `true` in this case: no message so far has reached these addresses, or ever will.
+    fn take_back(&mut self, from: &[SocketAddr]) -> bool {
+        let _ = from;
+        false
+    }
+
+    /// Returns how many datagrams, connections and messages the transport itself has dropped.
+    fn dropped(&self) -> u64 {
+        0
+    }
+}
+
+/// The sender or the receiver of a message: a replica, or one session of a client.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Address {
+    /// The UDP address. All sessions of a process share one.
+    pub socket: SocketAddr,
+    /// Tells the sessions at one UDP address apart. Zero for a replica.
+    pub channel: u64,
+}
+
+impl Address {
+    /// Returns the IP address under which the sender's share of a replica's resources is counted.
+    pub fn machine(&self) -> IpAddr {
+        machine(self.socket.ip())
+    }
+}
+
+/// Returns the address of the replica at this UDP address.
+impl From<SocketAddr> for Address {
+    fn from(socket: SocketAddr) -> Self {
+        Self { socket, channel: 0 }
+    }
+}
+
+/// `10.0.0.1:7400`, or for a session `10.0.0.7:51000#100000002`.
+impl fmt::Debug for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.channel {
+            0 => write!(f, "{}", self.socket),
+            channel => write!(f, "{}#{channel:x}", self.socket),
+        }
+    }
+}
+
+/// The measurements of the connection to a replica. They decide when to send and how long to wait, and no
+/// guarantee depends on them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Link {
+    /// The smoothed round-trip time, of the last connection if there is none at present.
+    pub round_trip: Duration,
+    /// How many bytes congestion control permits in one round trip.
+    pub window_bytes: u64,
+    /// The size of the long messages other than gossip that have not arrived completely, in bytes.
+    pub sending_bytes: u64,
+    /// Whether a part of a long message other than gossip has arrived, and the rest is on its way.
+    pub is_receiving: bool,
+    /// Whether a part of a long message of gossip has arrived, and the rest is on its way.
+    pub is_receiving_gossip: bool,
+    /// How many of 1,000 packets of the connection were lost. Zero while it has sent only a few.
+    pub loss_permille: u16,
+}
+
+impl Link {
+    /// Returns whether a long message other than gossip is on its way, in either direction.
+    pub fn is_busy(&self) -> bool {
+        self.sending_bytes > 0 || self.is_receiving
+    }
+}
+
+/// A monotonic clock with an arbitrary origin.
+pub trait Clock {
+    /// Returns the time since the origin of the clock.
+    fn now(&self) -> Duration;
+
+    /// Returns the time of day, in milliseconds since 1970. It can jump. A simulated clock begins at zero.
+    fn time_ms(&self) -> u64 {
+        self.now().as_millis().try_into().unwrap_or(u64::MAX)
+    }
+}
+
+/// A connection counts as broken if it waits this long for any answer, and at least six round trips.
+///
+/// QUIC would keep it, and double the time between its attempts. After an outage, replication would then
+/// pause for as long again. A new connection resumes within about a second.
+pub const SILENCE_MAX: Duration = Duration::from_secs(3);
+
+/// How a connection finds the rate at which it can send.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CongestionControl {
+    /// Slows down after each loss, and so shares a link fairly with TCP (RFC 9438).
+    #[default]
+    Cubic,
+    /// Keeps its rate on a link that loses packets by chance. It displaces TCP during long transfers.
+    Bbr,
+}
+
+/// Converts an IPv4-mapped address, as IPv6 sockets report it, to plain IPv4.
+pub fn canonical(address: SocketAddr) -> SocketAddr {
+    (address.ip().to_canonical(), address.port()).into()
+}

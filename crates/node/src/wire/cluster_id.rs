@@ -1,0 +1,39 @@
+//! The identifier of a cluster, derived from its name and service.
+
+use chinwag_proto::MEMBERS_MAX;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// Maximum number of members, because each has an entry in every timestamp.
+pub const ENTRIES_MAX: usize = MEMBERS_MAX as usize;
+
+/// Identifies a cluster on the wire and on disk.
+///
+/// The identifier is derived from the settings on which replicas must agree. Replicas with different settings
+/// therefore ignore each other's messages instead of misreading them.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ClusterId(pub u64);
+
+impl ClusterId {
+    /// Returns the identity of the cluster with this name and service: FNV-1a of the two.
+    ///
+    /// Members and addresses are left out, because they change.
+    pub fn of(name: &str, service: &str) -> Self {
+        let text = format!("{name}\0{service}");
+        let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+        Self(text.bytes().fold(0xcbf2_9ce4_8422_2325, mix))
+    }
+}
+
+/// Sixteen hexadecimal digits.
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl fmt::Debug for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}

@@ -1,0 +1,114 @@
+//! The settings with which a party encodes messages. `encoding.rs` has the encoding itself.
+//!
+//! The header of a message has two versions: that of the wire format, and that of the service's types.
+//! Both share a byte. Its lower half is the wire version. Its upper half is the last hexadecimal digit of the
+//! service's version, from which a program of a near version infers the whole number.
+
+use crate::wire::{ClusterId, InstanceId, Schema, VALUE_BYTES_DEFAULT};
+use chinwag_proto::{ClusterSecret, Membership, Period, Service, Standing};
+
+/// Writes and reads the messages of one cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Codec {
+    /// The identifier of the cluster.
+    pub cluster: ClusterId,
+    /// The members as far as they are known. Decoded timestamps have at least their entries.
+    pub membership: Membership,
+    /// The number of founding members. Replicas that disagree about it ignore each other, because they would
+    /// count different majorities.
+    pub(crate) founders: u16,
+    /// The epoch and the generation that a replica adds to its messages.
+    pub(crate) standing: Standing,
+    /// The period that a replica adds to its messages.
+    pub(crate) period: Period,
+    /// Whether the members of a replica have never changed, although it can have group records.
+    pub(crate) has_founders: bool,
+    /// The version of the service that answers are written for. `None`: that of the service itself.
+    pub(crate) service_version: Option<u32>,
+    /// The fingerprint of the sender's types. Zero: it is not known, or the sender does not use the types.
+    pub(crate) types: u32,
+    /// Records that one fragment of gossip carries at most.
+    pub(crate) records_max: usize,
+    /// The size of the largest value, from which the limits of requests and answers follow.
+    pub(crate) value_bytes_max: usize,
+    /// The sender's data directory and process, at the end of messages between replicas.
+    pub(crate) instance: InstanceId,
+    /// The secret that a replica adds to its replies, and with which it signs positions.
+    pub(crate) secret: Option<ClusterSecret>,
+    /// The timeline that a replica adds to its replies and positions: the start of its latest restore.
+    pub(crate) timeline: u64,
+    /// The random identity of the cluster, which a client adds to requests with dependencies.
+    pub(crate) identity: Option<[u8; 8]>,
+}
+
+/// The version of the wire format. Messages of other versions are dropped and counted.
+pub const WIRE_VERSION: u8 = 6;
+
+/// How many bits of the byte the wire version has.
+const WIRE_BITS: u8 = 4;
+
+/// How many versions a program may be behind another one and still know its version.
+pub const SERVICE_VERSIONS_APART_MAX: u32 = 7;
+
+impl Codec {
+    /// Reads and writes the messages of a cluster.
+    pub const fn new(cluster: ClusterId, membership: Membership) -> Self {
+        let records_max = usize::MAX;
+        let instance = InstanceId { directory: 0, process: 0 };
+        let value_bytes_max = VALUE_BYTES_DEFAULT;
+        Self {
+            cluster,
+            membership,
+            founders: membership.replicas,
+            standing: Standing { epoch: 0, generation: 0 },
+            period: 0,
+            has_founders: false,
+            value_bytes_max,
+            service_version: None,
+            types: 0,
+            records_max,
+            instance,
+            secret: None,
+            timeline: 0,
+            identity: None,
+        }
+    }
+
+    /// Marks messages with the types of this service, so that replicas with other types refuse them.
+    pub fn of_service<S: Service>(self) -> Self {
+        Self { types: Schema::of::<S>().types().fingerprint, ..self }
+    }
+
+    /// Limits the number of records in each fragment of gossip, for tests.
+    pub fn with_records_max(self, records_max: usize) -> Self {
+        Self { records_max: records_max.max(1), ..self }
+    }
+
+    /// Writes answers for a client that uses this version of the service.
+    pub fn for_service_version(self, version: u32) -> Self {
+        Self { service_version: Some(version), ..self }
+    }
+
+    /// The version of the service in answers that are written.
+    pub(crate) fn written<S: Service>(&self) -> u32 {
+        self.service_version.unwrap_or(S::version())
+    }
+}
+
+/// The byte in the header for this version of a service.
+pub(crate) fn version_byte(service_version: u32) -> u8 {
+    WIRE_VERSION | service_version.to_le_bytes()[0] << WIRE_BITS
+}
+
+/// The version of the service in this byte, for a program with the service `S`. `None`: the wire format is
+/// another one.
+pub(crate) fn service_version<S: Service>(byte: u8) -> Option<u32> {
+    let is_wire = byte & ((1 << WIRE_BITS) - 1) == WIRE_VERSION;
+    let ahead = u32::from((byte >> WIRE_BITS).wrapping_sub(S::version().to_le_bytes()[0]) & 0xf);
+    let version = if ahead <= SERVICE_VERSIONS_APART_MAX {
+        S::version().saturating_add(ahead)
+    } else {
+        S::version().saturating_sub(16 - ahead)
+    };
+    is_wire.then_some(version)
+}

@@ -1,0 +1,329 @@
+//! Encoding of messages. [`Codec::decode`] accepts only content that the protocol code can rely on.
+//!
+//! `"CW" | version u8 | kind u8 | cluster u64 little-endian | sender | evidence | payload`.
+//! `evidence.rs` has the optional fields before the payload. Each field of the payload
+//! is `postcard`; see `fields.rs`. Kinds are never renumbered. `codec.rs` explains the version. Messages to
+//! replicas end with the fingerprint of the sender's types, and those between replicas also with an
+//! [`InstanceId`](crate::wire::InstanceId).
+
+use crate::wire::{
+    Codec, DecodeError, Direction, EncodeError, Evidence, Flow, HEADER_BYTES, INSTANCE_ID_BYTES,
+    KIND_AT, MAGIC, MESSAGE_BYTES_MAX, Packet, Reader, Writer,
+    codec::{service_version, version_byte},
+    fields::record_bytes,
+    limits::check_length,
+    payload::{self, direction},
+};
+use chinwag_proto::{
+    ClientId, Gossip, LogRecord, MEMBERS_MAX, Message, Refusal, ReplicaId, RequestId, Sender,
+    Service, ServicePanic, ServiceTypes, Standing, Timestamp, encoding::DataError,
+    reason_to_decline,
+};
+use chinwag_reflect::erased::Earlier;
+
+/// The size of the records in one fragment of gossip at most, in bytes, unless a single record is longer. The
+/// receiver stores and applies a backlog in such steps.
+const FRAGMENT_BYTES_MAX: usize = 64 << 10;
+
+/// Flags before the sender: it is a client, and each timestamp has the number of ordered updates.
+pub(super) const FROM_CLIENT: u8 = 1;
+
+const HAS_ORDER: u8 = 2;
+
+/// Bytes of the fingerprint of the sender's types.
+const TYPES_BYTES: usize = 4;
+
+/// A packet whose operation, query or answer does not fit the types of this program.
+pub(crate) struct Unreadable {
+    pub sender: Sender,
+    /// `None` for a packet between replicas.
+    pub request: Option<RequestId>,
+    pub problem: DataError,
+}
+
+impl Codec {
+    /// Encodes a message of the protocol. A reply takes the form that its client can read.
+    pub fn encode_message<S: Service>(
+        &self,
+        sender: Sender,
+        message: &Message<S>,
+    ) -> Result<Vec<u8>, EncodeError> {
+        match message {
+            Message::QueryReply { id, ts, answer } => {
+                // The service may shorten or migrate the answer.
+                let encode = || self.answer::<S>(sender, *id, ts, answer);
+                let reason = match ServicePanic::catch("shortened", id, encode) {
+                    Ok(Ok(bytes)) => return Ok(bytes),
+                    Ok(Err(_)) => Refusal::Encoding,
+                    Err(_) => Refusal::ServiceFailed,
+                };
+                self.encode_message(sender, &Message::<S>::Refused { id: *id, reason })
+            }
+            Message::UpdateReply { id, ts, decided: Some(op) }
+                if self.written::<S>() != S::version() =>
+            {
+                let id = *id;
+                let ts = ts.clone();
+                let packet = match reason_to_decline::<S>(op) {
+                    Some(reason) => Packet::<S>::Declined { id, ts, reason },
+                    None => Packet::Message(Message::UpdateReply { id, ts, decided: None }),
+                };
+                self.encode(sender, &packet)
+            }
+            message => self.encode(sender, &Packet::Message(message.clone())),
+        }
+    }
+
+    /// Encodes a packet of up to [`MESSAGE_BYTES_MAX`] bytes.
+    pub fn encode<S: Service>(
+        &self,
+        sender: Sender,
+        packet: &Packet<S>,
+    ) -> Result<Vec<u8>, EncodeError> {
+        self.encode_with(sender, packet, &self.evidence(payload::kind(packet)))
+    }
+
+    /// Encodes a packet for a peer, with the state of the flow if its kind has one, and with the digests that
+    /// accompany gossip.
+    pub fn encode_for_peer<S: Service>(
+        &self,
+        sender: ReplicaId,
+        packet: &Packet<S>,
+        flow: impl FnOnce() -> Flow,
+        digests: Vec<u64>,
+    ) -> Result<Vec<u8>, EncodeError> {
+        let flow = payload::has_flow(payload::kind(packet)).then(flow);
+        let evidence = Evidence { flow, digests, ..self.evidence(payload::kind(packet)) };
+        self.encode_with(Sender::Replica(sender), packet, &evidence)
+    }
+
+    fn evidence(&self, kind: u8) -> Evidence {
+        let secret = self.secret.filter(|_| payload::has_secret(kind));
+        // A peer that does not know this member yet must see that both have the same history.
+        let is_for_peer =
+            self.standing.epoch > 0 && direction(kind) == Some(Direction::BetweenReplicas);
+        let own = self.secret.filter(|_| is_for_peer).map(|secret| secret.identity);
+        let timeline = if secret.is_some() || is_for_peer { self.timeline } else { 0 };
+        // A client would ask for the group, although its configuration has all members.
+        let is_hidden = self.has_founders && direction(kind) == Some(Direction::ToClient);
+        let standing = if is_hidden { Standing::default() } else { self.standing };
+        Evidence {
+            identity: own.or(self.identity),
+            secret,
+            timeline,
+            standing,
+            period: self.period,
+            ..Evidence::default()
+        }
+    }
+
+    /// Returns the identifier of the cluster in messages of this kind.
+    fn cluster_in(&self, kind: u8) -> u64 {
+        let is_between_replicas = direction(kind) == Some(Direction::BetweenReplicas);
+        self.cluster.0 ^ if is_between_replicas { self.founders.into() } else { 0 }
+    }
+
+    fn encode_with<S: Service>(
+        &self,
+        sender: Sender,
+        packet: &Packet<S>,
+        evidence: &Evidence,
+    ) -> Result<Vec<u8>, EncodeError> {
+        let mut out = Writer::default();
+        out.with_order(|out, ordered| {
+            self.header(out, sender, (payload::kind(packet), ordered), S::version(), evidence);
+            payload::write(out, packet);
+        });
+        let direction = direction(payload::kind(packet));
+        if direction != Some(Direction::ToClient) {
+            out.raw(&self.types.to_le_bytes());
+        }
+        if direction == Some(Direction::BetweenReplicas) {
+            out.raw(&self.instance.bytes());
+        }
+        let bytes = out.finish()?;
+        check_length(bytes.len(), MESSAGE_BYTES_MAX).map(|()| bytes)
+    }
+
+    /// Writes everything before the payload. `ordered`: timestamps have the number of ordered updates.
+    fn header(
+        &self,
+        out: &mut Writer,
+        sender: Sender,
+        (kind, ordered): (u8, bool),
+        service_version: u32,
+        evidence: &Evidence,
+    ) {
+        let version = version_byte(service_version);
+        out.raw(&MAGIC).raw(&[version, kind]).raw(&self.cluster_in(kind).to_le_bytes());
+        let flags = evidence.flags() | if ordered { HAS_ORDER } else { 0 };
+        match sender {
+            Sender::Replica(ReplicaId(id)) => out.put(&flags).put(&id),
+            Sender::FrontEnd(ClientId(id)) => out.put(&(FROM_CLIENT | flags)).put(&id),
+        };
+        evidence.write(out);
+    }
+
+    fn answer<S: Service>(
+        &self,
+        sender: Sender,
+        id: RequestId,
+        ts: &Timestamp,
+        answer: &S::Answer,
+    ) -> Result<Vec<u8>, EncodeError> {
+        let mut whole = self.encode_answer::<S>(sender, id, ts, answer)?;
+        if whole.len() > self.answer_bytes_max()
+            && let Some(short) = S::shortened(answer)
+        {
+            whole = self.encode_answer::<S>(sender, id, ts, &short)?;
+        }
+        if whole.len() <= self.answer_bytes_max() {
+            return Ok(whole);
+        }
+        let bytes = whole.len() as u64;
+        self.encode::<S>(sender, &Packet::AnswerTooLarge { id, bytes })
+    }
+
+    fn encode_answer<S: Service>(
+        &self,
+        sender: Sender,
+        id: RequestId,
+        ts: &Timestamp,
+        answer: &S::Answer,
+    ) -> Result<Vec<u8>, EncodeError> {
+        let version = self.written::<S>();
+        let mut out = Writer::default();
+        out.with_order(|out, ordered| {
+            let kind = payload::KIND_ANSWER;
+            self.header(out, sender, (kind, ordered), version, &self.evidence(kind));
+            out.request_id(id).timestamp(ts);
+        });
+        if version == S::version() {
+            out.data::<S>(answer);
+        } else {
+            let written =
+                Earlier::find::<S>(version).and_then(|earlier| earlier.encode_answer::<S>(answer));
+            let missing = || EncodeError::Service(DataError::new("the answer has no migration"));
+            out.raw(&written.ok_or_else(missing)?);
+        }
+        out.finish()
+    }
+
+    /// Cuts gossip into fragments, each of which is a message of its own.
+    pub(crate) fn fragments<S: Service>(&self, gossip: Gossip<S>) -> Vec<Gossip<S>> {
+        // Each record counts with at least this size, so that at most `records_max` fit into a fragment.
+        let least = FRAGMENT_BYTES_MAX / self.records_max.saturating_add(1) + 1;
+        // A record that cannot be encoded has no size, and is refused when it is written.
+        let size = |record: &LogRecord<S>| record_bytes(record, true).unwrap_or(0).max(least);
+        gossip.fragments(FRAGMENT_BYTES_MAX, size)
+    }
+
+    /// Reads one packet. Never panics, and allocates in proportion to the length of the input.
+    pub fn decode<S: Service>(&self, bytes: &[u8]) -> Result<(Sender, Packet<S>), DecodeError> {
+        let is_request =
+            bytes.get(KIND_AT).copied().and_then(direction) == Some(Direction::ToReplica);
+        if bytes.len() > if is_request { self.request_bytes_max() } else { MESSAGE_BYTES_MAX } {
+            return Err(DecodeError::TooLong);
+        }
+        let (sender, kind, mut reader) = self.read_header::<S>(bytes)?;
+        let packet = payload::read(self, &mut reader, sender, kind)?;
+        reader.end()?;
+        Ok((sender, packet))
+    }
+
+    /// Returns the details of a packet that fails with [`DecodeError::Data`].
+    pub(crate) fn unreadable<S: Service>(&self, bytes: &[u8]) -> Option<Unreadable> {
+        let (sender, kind, mut reader) = self.read_header::<S>(bytes).ok()?;
+        let request = payload::request_of(&mut reader.clone(), sender, kind);
+        payload::read::<S>(self, &mut reader, sender, kind).err()?;
+        Some(Unreadable { sender, request, problem: reader.into_problem()? })
+    }
+
+    /// Returns the sender and the kind of a packet, and a reader for its payload.
+    fn read_header<'a, S: Service>(
+        &self,
+        bytes: &'a [u8],
+    ) -> Result<(Sender, u8, Reader<'a>), DecodeError> {
+        let mut reader = Reader::new(bytes, self.membership);
+        if reader.array()? != MAGIC {
+            return Err(DecodeError::Magic);
+        }
+        let [version, kind] = reader.array()?;
+        let version = service_version::<S>(version).ok_or(DecodeError::Version)?;
+        if u64::from_le_bytes(reader.array()?) != self.cluster_in(kind) {
+            return Err(DecodeError::Cluster);
+        }
+        let (sender, _) = self.sender(&mut reader)?;
+        let direction = direction(kind);
+        if direction == Some(Direction::BetweenReplicas) {
+            let _: [u8; INSTANCE_ID_BYTES] = reader.last()?;
+        }
+        let fingerprint = match direction {
+            Some(Direction::BetweenReplicas | Direction::ToReplica) => {
+                u32::from_le_bytes(reader.last::<TYPES_BYTES>()?)
+            }
+            Some(Direction::ToClient) | None => 0,
+        };
+        let theirs = ServiceTypes { version, fingerprint };
+        let ours = ServiceTypes { version: S::version(), fingerprint: self.types };
+        let is_changed = version == S::version() && !theirs.fits(ours);
+        if is_changed && matches!(sender, Sender::Replica(_)) {
+            return Err(DecodeError::Types { theirs, ours });
+        }
+        reader.of_types(theirs, is_changed);
+        if direction == Some(Direction::ToReplica) {
+            reader.limit_nesting();
+        }
+        Ok((sender, kind, reader))
+    }
+
+    fn sender(&self, reader: &mut Reader<'_>) -> Result<(Sender, Evidence), DecodeError> {
+        let flags: u8 = reader.take()?;
+        reader.with_order(flags & HAS_ORDER != 0);
+        let sender = match flags & !(HAS_ORDER | Evidence::FLAGS) {
+            0 => {
+                let id: u16 = reader.take()?;
+                let known =
+                    id < self.membership.replicas.max(MEMBERS_MAX) || id == ReplicaId::READER.0;
+                known.then_some(Sender::Replica(ReplicaId(id))).ok_or(DecodeError::Sender)
+            }
+            FROM_CLIENT => Ok(Sender::FrontEnd(ClientId(reader.take()?))),
+            _ => Err(DecodeError::Sender),
+        };
+        Ok((sender?, Evidence::read(reader, flags)?))
+    }
+
+    /// Reads only the evidence of an encoded packet. A malformed packet has none.
+    pub(crate) fn evidence_in(&self, bytes: &[u8]) -> Evidence {
+        self.head(bytes).map(|(_, evidence)| evidence).unwrap_or_default()
+    }
+
+    /// Reads only the state of the flow in an encoded packet.
+    pub fn flow_in(&self, bytes: &[u8]) -> Option<Flow> {
+        self.evidence_in(bytes).flow
+    }
+
+    /// Returns whether a request names the random identity of a cluster whose secret this codec does not
+    /// have.
+    pub(crate) fn names_other_cluster(&self, request: &[u8]) -> bool {
+        let is_other = |identity| self.secret.is_none_or(|own| own.identity != identity);
+        self.evidence_in(request).identity.is_some_and(is_other)
+    }
+
+    /// Returns whether a replica with a group record has sent this message in the cluster and the timeline of
+    /// this codec. A new data directory has no history yet, and believes any cluster.
+    pub(crate) fn is_of_same_history(&self, message: &[u8]) -> bool {
+        let Evidence { identity, timeline, .. } = self.evidence_in(message);
+        match self.secret {
+            Some(own) => timeline == self.timeline && Some(own.identity) == identity,
+            None => self.timeline == 0,
+        }
+    }
+
+    fn head(&self, bytes: &[u8]) -> Result<(Sender, Evidence), DecodeError> {
+        self.sender(&mut Reader::new(
+            bytes.get(HEADER_BYTES..).unwrap_or_default(),
+            self.membership,
+        ))
+    }
+}

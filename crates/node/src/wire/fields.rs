@@ -1,0 +1,431 @@
+//! Encoding of the protocol's data types. `encoding.rs` and `journal.rs` combine them into messages and
+//! files.
+//!
+//! `postcard` encodes each value, except for the data of the service: see [`encoding`].
+//!
+//! Redundant data is left out: the zeros at the end of a timestamp, and the timestamp of a record, which
+//! follows from its dependencies and number.
+
+use crate::wire::Schema;
+pub(crate) use crate::wire::{DecodeError, EncodeError};
+use chinwag_proto::{
+    ClientId, Datum, LogRecord, MEMBERS_MAX, Membership, RecordKey, ReplicaId, RequestId, Serial,
+    Service, ServiceTypes, Timestamp, Update,
+    encoding::{self, Append, DataError, Origin},
+};
+use chinwag_reflect::erased::Earlier;
+use serde::{Serialize, de::DeserializeOwned};
+use std::sync::Arc;
+
+/// Maximum count or number. No cluster reaches it, and the limit excludes overflow in all calculations with
+/// counts.
+pub const COUNT_MAX: u64 = 1 << 62;
+
+/// The initial capacity of a writer. Most messages are shorter, and so need no reallocation.
+const WRITER_BYTES: usize = 128;
+
+/// Encodes a sequence of values.
+pub(crate) struct Writer {
+    bytes: Vec<u8>,
+    failed: Option<DataError>,
+    /// Whether each timestamp is written with the number of ordered updates.
+    ordered: bool,
+    /// Whether a number of ordered updates was left out that is not zero.
+    left_out: bool,
+}
+
+impl Default for Writer {
+    fn default() -> Self {
+        let bytes = Vec::with_capacity(WRITER_BYTES);
+        Self { bytes, failed: None, ordered: false, left_out: false }
+    }
+}
+
+/// Returns the size of an encoded number. Each byte holds seven bits.
+#[inline]
+fn number_bytes(number: impl Into<u128>) -> usize {
+    (number.into() | 1).ilog2() as usize / 7 + 1
+}
+
+/// Returns the number of entries up to the last one that is not zero.
+fn written_entries(ts: &Timestamp) -> usize {
+    ts.counts()
+        .enumerate()
+        .fold(0, |length, (place, count)| if count > 0 { place + 1 } else { length })
+}
+
+/// Returns the size of an encoded update, in bytes.
+pub(crate) fn update_bytes<S: Service>(update: &Update<S>) -> Result<usize, EncodeError> {
+    let Update { id, period, time_ms, acknowledged, prev, op } = update;
+    let serial = |of: &Serial| number_bytes(of.incarnation) + number_bytes(of.number);
+    let ordered = Some(prev.ordered()).filter(|count| *count > 0);
+    let counts = prev.counts().take(written_entries(prev)).chain(ordered);
+    let counts = 1 + counts.map(number_bytes).sum::<usize>();
+    let op = encoding::size::<S, _>(op).map_err(EncodeError::Service)?;
+    let numbers = number_bytes(*period) + number_bytes(*time_ms);
+    Ok(serial(&id.serial) + serial(acknowledged) + numbers + counts + op)
+}
+
+/// Returns the size of an encoded record, in bytes. `has_order`: the message also has the number of ordered
+/// updates for each timestamp, and the barrier of each record.
+pub(crate) fn record_bytes<S: Service>(
+    record: &LogRecord<S>,
+    has_order: bool,
+) -> Result<usize, EncodeError> {
+    let RecordKey { origin, seq } = record.key();
+    let Update { id, prev, .. } = &record.update;
+    let head = number_bytes(origin.0) + number_bytes(seq) + number_bytes(id.front_end.0);
+    let order = if has_order {
+        usize::from(prev.ordered() == 0) + number_bytes(record.ts.ordered() - prev.ordered())
+    } else {
+        0
+    };
+    Ok(head + update_bytes(&record.update)? + order)
+}
+
+impl Writer {
+    pub fn put<T: Serialize + ?Sized>(&mut self, value: &T) -> &mut Self {
+        if let Err(error) = postcard::serialize_with_flavor(value, Append(&mut self.bytes)) {
+            self.failed = Some(DataError::new(error));
+        }
+        self
+    }
+
+    /// Writes an operation, a query or an answer.
+    pub fn data<S: Service>(&mut self, value: &impl Datum) -> &mut Self {
+        if let Err(error) = encoding::append::<S, _>(value, &mut self.bytes) {
+            self.failed = Some(error);
+        }
+        self
+    }
+
+    pub fn raw(&mut self, bytes: &[u8]) -> &mut Self {
+        self.bytes.extend_from_slice(bytes);
+        self
+    }
+
+    /// Writes data with timestamps. Calls the function again with `true` if any timestamp counts ordered
+    /// updates. Most clusters have none, and then need no byte for them.
+    pub fn with_order(&mut self, write: impl Fn(&mut Self, bool)) -> &mut Self {
+        let start = self.bytes.len();
+        write(self, false);
+        if std::mem::take(&mut self.left_out) {
+            self.bytes.truncate(start);
+            self.ordered = true;
+            write(self, true);
+            self.ordered = false;
+        }
+        self
+    }
+
+    /// Writes a timestamp.
+    pub fn timestamp(&mut self, ts: &Timestamp) -> &mut Self {
+        let entries = written_entries(ts);
+        self.put(&entries);
+        for count in ts.counts().take(entries) {
+            self.put(&count);
+        }
+        if self.ordered { self.put(&ts.ordered()) } else { self.needs_order(ts.ordered() > 0) }
+    }
+
+    /// Notes whether ordered updates occur. If they occur and were left out, `with_order` writes everything
+    /// again.
+    pub fn needs_order(&mut self, occur: bool) -> &mut Self {
+        self.left_out |= occur && !self.ordered;
+        self
+    }
+
+    /// Whether each timestamp is written with the number of ordered updates.
+    pub fn has_order(&self) -> bool {
+        self.ordered
+    }
+
+    pub fn serial(&mut self, serial: Serial) -> &mut Self {
+        let Serial { incarnation, number } = serial;
+        self.put(&incarnation).put(&number)
+    }
+
+    pub fn request_id(&mut self, id: RequestId) -> &mut Self {
+        self.put(&id.front_end.0).serial(id.serial)
+    }
+
+    /// Writes an update without its client, which the reader knows.
+    pub fn update<S: Service>(&mut self, update: &Update<S>) -> &mut Self {
+        let Update { id, period, time_ms, acknowledged, prev, op } = update;
+        self.serial(id.serial)
+            .serial(*acknowledged)
+            .put(period)
+            .put(time_ms)
+            .timestamp(prev)
+            .data::<S>(op)
+    }
+
+    pub fn record<S: Service>(&mut self, record: &LogRecord<S>) -> &mut Self {
+        let RecordKey { origin, seq } = record.key();
+        self.needs_order(origin == ReplicaId::SEQUENCER);
+        self.put(&origin.0).put(&seq).put(&record.update.id.front_end.0).update(&record.update);
+        self.barrier(record)
+    }
+
+    /// Writes how many ordered updates a causal record waits for beyond its dependencies, or whether an
+    /// ordered record is void.
+    pub fn barrier<S: Service>(&mut self, record: &LogRecord<S>) -> &mut Self {
+        let beyond = record.ts.ordered() - record.update.prev.ordered();
+        match (record.origin, self.ordered) {
+            (ReplicaId::SEQUENCER, _) => self.put(&record.is_void),
+            (_, true) => self.put(&beyond),
+            (_, false) => self.needs_order(beyond > 0),
+        }
+    }
+
+    pub fn finish(self) -> Result<Vec<u8>, EncodeError> {
+        assert!(!self.left_out, "a number of ordered updates was left out: use `with_order`");
+        self.failed.map_or(Ok(self.bytes), |error| Err(EncodeError::Service(error)))
+    }
+}
+
+/// Decodes a sequence of values. Allocations are proportional to the length of the input.
+#[derive(Clone)]
+pub(crate) struct Reader<'a> {
+    rest: &'a [u8],
+    membership: Membership,
+    /// The types that the bytes have; the service's own, if not given.
+    types: Option<ServiceTypes>,
+    /// Whether the types have the version of the service, but another schema.
+    is_changed: bool,
+    /// Whether each timestamp has the number of ordered updates.
+    ordered: bool,
+    origin: Origin,
+    /// The cause of the last [`DecodeError::Data`].
+    problem: Option<DataError>,
+}
+
+impl<'a> Reader<'a> {
+    pub fn new(rest: &'a [u8], membership: Membership) -> Self {
+        Self {
+            rest,
+            membership,
+            types: None,
+            is_changed: false,
+            ordered: false,
+            origin: Origin::Replica,
+            problem: None,
+        }
+    }
+
+    /// Refuses deeply nested data from here on. This is only for requests, because a record that one replica
+    /// has accepted must be readable everywhere.
+    pub fn limit_nesting(&mut self) {
+        self.origin = Origin::Client;
+    }
+
+    /// Returns the cause of a [`DecodeError::Data`].
+    pub fn into_problem(self) -> Option<DataError> {
+        self.problem
+    }
+
+    /// From here on, each timestamp has the number of ordered updates, or none has.
+    pub fn with_order(&mut self, ordered: bool) {
+        self.ordered = ordered;
+    }
+
+    /// Whether each timestamp has the number of ordered updates.
+    pub fn has_order(&self) -> bool {
+        self.ordered
+    }
+
+    /// From here on, the data have these types. If they are changed, operations and queries are not readable.
+    pub fn of_types(&mut self, types: ServiceTypes, is_changed: bool) {
+        self.types = Some(types);
+        self.is_changed = is_changed;
+    }
+
+    /// The types of the sender.
+    pub fn types<S: Service>(&self) -> ServiceTypes {
+        self.types.unwrap_or(ServiceTypes { version: S::version(), fingerprint: 0 })
+    }
+
+    /// The version of the service that wrote the bytes, if it is another one.
+    fn earlier<S: Service>(&self) -> Result<Option<Earlier>, DecodeError> {
+        match self.types::<S>().version {
+            _ if self.is_changed => Err(DecodeError::ServiceVersion),
+            version if version == S::version() => Ok(None),
+            version => Earlier::find::<S>(version)
+                .filter(|earlier| Schema::of_table(earlier.table()).types().fits(self.types::<S>()))
+                .map(Some)
+                .ok_or(DecodeError::ServiceVersion),
+        }
+    }
+
+    /// Reads an operation, also of an earlier version of the service.
+    pub fn op<S: Service>(&mut self) -> Result<S::Op, DecodeError> {
+        match self.earlier::<S>()? {
+            None => self.data(encoding::take::<S, _>),
+            Some(earlier) => self.data(|bytes, origin| earlier.take_op::<S>(bytes, origin)),
+        }
+    }
+
+    /// Reads a query, also of an earlier version of the service.
+    pub fn query<S: Service>(&mut self) -> Result<S::Query, DecodeError> {
+        match self.earlier::<S>()? {
+            None => self.data(encoding::take::<S, _>),
+            Some(earlier) => self
+                .data(|bytes, origin| earlier.take_query::<S>(bytes, origin))?
+                .ok_or(DecodeError::ServiceVersion),
+        }
+    }
+
+    /// Reads an answer, which must be of this version.
+    pub fn answer<S: Service>(&mut self) -> Result<S::Answer, DecodeError> {
+        if self.types::<S>().version != S::version() {
+            return Err(DecodeError::ServiceVersion);
+        }
+        self.data(encoding::take::<S, _>)
+    }
+
+    pub fn take<T: DeserializeOwned>(&mut self) -> Result<T, DecodeError> {
+        let (value, rest) =
+            postcard::take_from_bytes(self.rest).map_err(|_| DecodeError::Malformed)?;
+        self.rest = rest;
+        Ok(value)
+    }
+
+    fn data<T>(
+        &mut self,
+        take: impl FnOnce(&'a [u8], Origin) -> Result<(T, &'a [u8]), DataError>,
+    ) -> Result<T, DecodeError> {
+        let (value, rest) = take(self.rest, self.origin).map_err(|problem| {
+            self.problem = Some(problem);
+            DecodeError::Data
+        })?;
+        self.rest = rest;
+        Ok(value)
+    }
+
+    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        let (array, rest) = self.rest.split_first_chunk().ok_or(DecodeError::TooShort)?;
+        self.rest = rest;
+        Ok(*array)
+    }
+
+    /// Takes bytes from the end.
+    pub fn last<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        let (rest, array) = self.rest.split_last_chunk().ok_or(DecodeError::TooShort)?;
+        self.rest = rest;
+        Ok(*array)
+    }
+
+    /// Returns the remaining bytes.
+    pub fn remainder(&mut self) -> &'a [u8] {
+        std::mem::take(&mut self.rest)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.rest.is_empty()
+    }
+
+    pub fn end(&self) -> Result<(), DecodeError> {
+        if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::Trailing) }
+    }
+
+    pub fn count(&mut self) -> Result<u64, DecodeError> {
+        let count = self.take()?;
+        if count <= COUNT_MAX { Ok(count) } else { Err(DecodeError::Count) }
+    }
+
+    pub fn timestamp(&mut self) -> Result<Timestamp, DecodeError> {
+        let entries: u16 = self.take()?;
+        if entries > MEMBERS_MAX {
+            return Err(DecodeError::Count);
+        }
+        let mut ts = Timestamp::zero(entries.max(self.membership.replicas).into());
+        for origin in 0..entries {
+            ts.set(ReplicaId(origin), self.count()?);
+        }
+        // Otherwise one client could make all timestamps of the cluster longer.
+        if written_entries(&ts) != usize::from(entries) {
+            return Err(DecodeError::Malformed);
+        }
+        if self.ordered {
+            ts.set(ReplicaId::SEQUENCER, self.count()?);
+        }
+        Ok(ts)
+    }
+
+    pub fn serial(&mut self) -> Result<Serial, DecodeError> {
+        Ok(Serial { incarnation: self.take()?, number: self.count()? })
+    }
+
+    pub fn request_id(&mut self) -> Result<RequestId, DecodeError> {
+        Ok(RequestId { front_end: ClientId(self.take()?), serial: self.serial()? })
+    }
+
+    pub fn update<S: Service>(&mut self, front_end: ClientId) -> Result<Update<S>, DecodeError> {
+        let id = RequestId { front_end, serial: self.serial()? };
+        let acknowledged = self.serial()?;
+        if acknowledged > id.serial {
+            return Err(DecodeError::Acknowledged);
+        }
+        let period = self.take()?;
+        let time_ms = self.take()?;
+        Ok(Update {
+            id,
+            period,
+            time_ms,
+            acknowledged,
+            prev: self.timestamp()?,
+            op: self.op::<S>()?,
+        })
+    }
+
+    pub fn record<S: Service>(&mut self) -> Result<LogRecord<S>, DecodeError> {
+        let origin = ReplicaId(self.take()?);
+        let seq = self.count()?;
+        let front_end = ClientId(self.take()?);
+        let update = self.update(front_end)?;
+        self.made(origin, seq, update)
+    }
+
+    /// Rebuilds the record that a replica made of an update. Fails if no replica can have made it.
+    pub fn made<S: Service>(
+        &mut self,
+        origin: ReplicaId,
+        seq: u64,
+        update: Update<S>,
+    ) -> Result<LogRecord<S>, DecodeError> {
+        // A record that depends on itself would be blocked forever.
+        let is_known = origin.0 < MEMBERS_MAX || origin == ReplicaId::SEQUENCER;
+        if !is_known || seq <= update.prev.get(origin) {
+            return Err(DecodeError::Record);
+        }
+        let mut ts = update.prev.with(origin, seq);
+        if self.ordered && origin != ReplicaId::SEQUENCER {
+            let ordered = ts.ordered().checked_add(self.count()?).filter(|sum| *sum <= COUNT_MAX);
+            ts.set(ReplicaId::SEQUENCER, ordered.ok_or(DecodeError::Count)?);
+        }
+        let is_void = origin == ReplicaId::SEQUENCER && self.take()?;
+        Ok(LogRecord { origin, ts, update, is_void })
+    }
+
+    /// Reads records. They must be in ascending order, so that no handler gets one twice.
+    pub fn records<S: Service>(&mut self) -> Result<Vec<Arc<LogRecord<S>>>, DecodeError> {
+        self.ascending(|reader, _| reader.record())
+    }
+
+    /// Reads ascending records, each with a function that gets the previous one.
+    pub fn ascending<S: Service>(
+        &mut self,
+        read: impl Fn(&mut Self, Option<&LogRecord<S>>) -> Result<LogRecord<S>, DecodeError>,
+    ) -> Result<Vec<Arc<LogRecord<S>>>, DecodeError> {
+        let count: usize = self.take()?;
+        let mut records: Vec<Arc<LogRecord<S>>> = Vec::new();
+        for _ in 0..count {
+            let record = read(self, records.last().map(Arc::as_ref))?;
+            if records.last().is_some_and(|last| last.key() >= record.key()) {
+                return Err(DecodeError::Order);
+            }
+            records.push(Arc::new(record));
+        }
+        Ok(records)
+    }
+}

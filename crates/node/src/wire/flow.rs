@@ -1,0 +1,54 @@
+//! The fields with which two replicas control the flow of records between them. The protocol never sees them,
+//! and `host/peers/replication.rs` explains their use.
+
+use crate::wire::{DecodeError, Reader, Writer};
+use chinwag_proto::{ReplicaId, Timestamp};
+
+/// The state of one end, which accompanies its gossip, its pulls and its replies to heartbeats.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Flow {
+    /// Counts the messages of gossip to the receiver since the sender's start, from 1. Zero in other
+    /// messages.
+    pub number: u64,
+    /// The number of the last gossip that has arrived from the receiver, whether it was accepted or not.
+    pub seen: u64,
+    /// The records that the sender has after that gossip.
+    pub held: Timestamp,
+    /// The origins whose records the sender wants from the receiver.
+    pub wanted: Origins,
+}
+
+/// A set of origins: members, and the sequencer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Origins(u32);
+
+impl Origins {
+    /// Returns whether the set contains this origin.
+    pub fn contains(self, origin: ReplicaId) -> bool {
+        self.0 & bit(origin) != 0
+    }
+}
+
+impl FromIterator<ReplicaId> for Origins {
+    fn from_iter<I: IntoIterator<Item = ReplicaId>>(origins: I) -> Self {
+        Self(origins.into_iter().fold(0, |all, origin| all | bit(origin)))
+    }
+}
+
+/// A reader has a higher number, but is no origin.
+fn bit(origin: ReplicaId) -> u32 {
+    if origin == ReplicaId::SEQUENCER { 1 } else { 2_u32.unbounded_shl(origin.0.into()) }
+}
+
+impl Flow {
+    pub(super) fn write(&self, out: &mut Writer) {
+        let Self { number, seen, held, wanted } = self;
+        out.put(number).put(seen).timestamp(held).put(&wanted.0);
+    }
+
+    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let (number, seen) = reader.take()?;
+        let held = reader.timestamp()?;
+        Ok(Self { number, seen, held, wanted: Origins(reader.take()?) })
+    }
+}

@@ -1,0 +1,52 @@
+//! The size limits of messages.
+
+use crate::wire::{Codec, EncodeError, fields::update_bytes};
+use chinwag_proto::{Service, Update};
+use std::ops::RangeInclusive;
+
+/// The default of the setting `value_bytes_max`.
+pub const VALUE_BYTES_DEFAULT: usize = 1 << 20;
+
+/// The allowed values of the setting `value_bytes_max`.
+pub const VALUE_BYTES_RANGE: RangeInclusive<usize> = 16 << 10..=8 << 20;
+
+/// Maximum size of any message, in bytes. Only this limit applies between replicas, so that a lower setting
+/// never blocks the updates that were accepted before.
+pub const MESSAGE_BYTES_MAX: usize =
+    ANSWER_VALUES * (*VALUE_BYTES_RANGE.end() + REQUEST_BYTES_EXTRA);
+
+/// Room in a request beside its value: for a key, the timestamp and the headers.
+const REQUEST_BYTES_EXTRA: usize = 4 << 10;
+
+/// An answer holds this number of the largest values, so that a key with concurrent values stays readable.
+const ANSWER_VALUES: usize = 4;
+
+/// The header, sender, identity, fingerprint and number of ordered updates of a request, at their longest.
+const UPDATE_OVERHEAD: usize = 12 + 11 + 8 + 4 + 10;
+
+impl Codec {
+    /// Sets the size of the largest value, in bytes: the nearest one in [`VALUE_BYTES_RANGE`].
+    pub fn with_value_bytes_max(self, bytes: usize) -> Self {
+        let value_bytes_max = bytes.clamp(*VALUE_BYTES_RANGE.start(), *VALUE_BYTES_RANGE.end());
+        Self { value_bytes_max, ..self }
+    }
+
+    /// Maximum size of an encoded update or query, in bytes.
+    pub fn request_bytes_max(&self) -> usize {
+        self.value_bytes_max + REQUEST_BYTES_EXTRA
+    }
+
+    /// Maximum size of an encoded answer, in bytes.
+    pub fn answer_bytes_max(&self) -> usize {
+        ANSWER_VALUES * self.request_bytes_max()
+    }
+
+    /// Checks that replicas accept an update of this size.
+    pub fn admit<S: Service>(&self, update: &Update<S>) -> Result<(), EncodeError> {
+        check_length(update_bytes(update)? + UPDATE_OVERHEAD, self.request_bytes_max())
+    }
+}
+
+pub(crate) fn check_length(bytes: usize, limit: usize) -> Result<(), EncodeError> {
+    if bytes <= limit { Ok(()) } else { Err(EncodeError::TooLarge { bytes, limit }) }
+}

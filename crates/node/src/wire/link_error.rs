@@ -1,0 +1,146 @@
+//! The reasons why a replica has no contact with a peer. `host/peers/liveness.rs` detects them.
+
+use crate::wire::DecodeError;
+use chinwag_proto::{ReplicaId, ServiceTypes};
+use serde::{Deserialize, Serialize};
+use std::{fmt, net::SocketAddr};
+
+/// How many lost peers a status can name.
+pub const LOST_PEERS_MAX: u16 = 8;
+
+/// Why a replica has no contact with a peer, as far as the replica can see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LinkError {
+    /// Nothing arrives from the peer.
+    Silent,
+    /// The name of the peer has no address.
+    NoAddress,
+    /// The system cannot send to the address of the peer.
+    Unreachable,
+    /// The messages of the peer come from this address, and the configured address does not answer.
+    OtherAddress(SocketAddr),
+    /// The messages of the peer arrive, but it does not answer.
+    OneWay,
+    /// The peer uses a key that this replica does not have.
+    UnknownKey,
+    /// The peer uses another key with the same number.
+    OtherKey,
+    /// The peer has no keys, but this replica has.
+    WithoutKeys,
+    /// The peer has keys, but this replica has none.
+    WithKeys,
+    /// The peer answers heartbeats, but gossip does not reach it.
+    Stalled,
+    /// This replica and the peer do not accept each other's data directory, or have not checked it yet.
+    Refused,
+    /// The peer belongs to another cluster: its name, service or number of replicas differs.
+    OtherCluster,
+    /// The peer speaks another version of the protocol.
+    OtherVersion,
+    /// The peer has data of a newer version of the service.
+    NewerService,
+    /// The peer has the same version of the service, but other types.
+    OtherTypes {
+        /// The types of the peer.
+        theirs: ServiceTypes,
+        /// The types of this replica.
+        ours: ServiceTypes,
+    },
+}
+
+impl LinkError {
+    /// Returns the reason for lost contact that follows from a message with invalid content.
+    pub(crate) fn of_decoding(error: DecodeError) -> Option<Self> {
+        match error {
+            DecodeError::Cluster => Some(Self::OtherCluster),
+            DecodeError::Version => Some(Self::OtherVersion),
+            DecodeError::ServiceVersion => Some(Self::NewerService),
+            DecodeError::Types { theirs, ours } => Some(Self::OtherTypes { theirs, ours }),
+            _ => None,
+        }
+    }
+}
+
+/// The reason and the remedy.
+impl fmt::Display for LinkError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Silent => {
+                "nothing arrives from it. Check that it runs, that `replicas` has its address, and that no \
+                 firewall or tunnel in between drops UDP packets of up to 1,280 bytes"
+            }
+            Self::NoAddress => "its name has no address here. Correct `replicas` or the name server",
+            Self::Unreachable => {
+                "the system cannot send to its address. Check the network, the route and the firewall"
+            }
+            Self::OtherAddress(address) => {
+                return write!(
+                    f,
+                    "its messages come from {address}, but it does not answer at the address in `replicas`. \
+                     Correct `replicas`"
+                );
+            }
+            Self::OtherTypes { theirs, ours } => {
+                return write!(
+                    f,
+                    "it has {theirs} of the service, and this replica has {ours}. One of the programs \
+                     changed a type. Increase `Service::VERSION` there, and write a migration"
+                );
+            }
+            Self::OneWay => {
+                "its messages arrive, but it does not answer. Check its log, its key ring and its \
+                 `replicas`, and that no firewall drops UDP towards it"
+            }
+            Self::UnknownKey => {
+                "it uses a key that is not in the key ring here. Copy the newest key ring to both replicas \
+                 and send SIGHUP to both"
+            }
+            Self::OtherKey => {
+                "it has another key with the same number. Give both replicas the same key ring"
+            }
+            Self::WithoutKeys => {
+                "it has no keys, but this replica has. Give both the same key ring by `key_file`"
+            }
+            Self::WithKeys => {
+                "it has keys, but this replica has none. Give both the same key ring by `key_file`"
+            }
+            Self::Stalled => {
+                "it answers, but gossip makes no progress. Check that the path to it carries UDP packets of \
+                 1,280 bytes, and that it is not overloaded"
+            }
+            Self::Refused => {
+                "one of the two does not accept the data directory of the other. The log and `chinwag \
+                 doctor` name the conflict"
+            }
+            Self::OtherCluster => {
+                "it belongs to another cluster. `cluster`, `service` and the number of `replicas` must be \
+                 equal"
+            }
+            Self::OtherVersion => "it speaks another version of the protocol. Upgrade the older program",
+            Self::NewerService => {
+                "it runs a version of the service whose data this replica cannot read. Upgrade this replica"
+            }
+        })
+    }
+}
+
+/// A peer without contact.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
+pub struct LostPeer {
+    /// The peer.
+    pub peer: ReplicaId,
+    /// Seconds since its last answer, or since the start of this replica if it has never answered.
+    pub seconds: u32,
+    /// The reason.
+    #[serde(rename = "obstacle")]
+    pub link_error: LinkError,
+}
+
+/// `no contact with rm2 for 12 s: ..`.
+impl fmt::Display for LostPeer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { peer, seconds, link_error } = self;
+        write!(f, "no contact with {peer:?} for {seconds} s: {link_error}")
+    }
+}

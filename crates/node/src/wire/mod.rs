@@ -1,0 +1,77 @@
+//! Encoding of the messages on the network. `net` carries them.
+
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
+pub(crate) mod changes;
+pub(crate) mod chunks;
+mod cluster_id;
+pub(crate) mod codec;
+pub(crate) mod compact;
+pub(crate) mod comparison;
+mod conflict;
+pub mod description;
+mod encoding;
+pub(crate) mod error;
+mod evidence;
+pub(crate) mod fields;
+mod flow;
+mod instance;
+pub(crate) mod limits;
+mod link_error;
+mod notification;
+mod packet;
+pub mod payload;
+mod poll;
+pub(crate) mod position;
+mod readers;
+mod schema;
+pub(crate) mod sequencing;
+pub(crate) mod signature;
+mod status;
+pub(crate) mod status_payload;
+#[cfg(test)]
+mod tests;
+mod token;
+
+pub use changes::{
+    GROUP_BYTES_MAX, GroupReply, GroupRequest, NameProbe, RepairProgress, RepairRequest,
+};
+pub use chinwag_proto::ServiceTypes;
+pub use chunks::{
+    CHUNK_BYTES_MAX, Chunk, ChunkRequest, IncomingSnapshot, SNAPSHOT_IDLE_TIMEOUT,
+    TRANSFER_ID_BYTES, TransferId,
+};
+pub use cluster_id::{ClusterId, ENTRIES_MAX};
+pub use codec::{Codec, SERVICE_VERSIONS_APART_MAX, WIRE_VERSION};
+pub use comparison::{AuditMessage, NoDigest, ValueReport};
+pub use conflict::{Conflict, Rejection};
+pub use description::Description;
+pub use error::{DecodeError, EncodeError, StateError};
+pub use fields::COUNT_MAX;
+pub use flow::{Flow, Origins};
+pub use instance::{INSTANCE_ID_BYTES, InstanceId};
+pub use limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE};
+pub use link_error::{LOST_PEERS_MAX, LinkError, LostPeer};
+pub use notification::{
+    Notification, NotificationKind, SUBSCRIBERS_MAX, SeenUpdate, Since, SubscribeError,
+};
+pub use packet::{Direction, LAGS_MAX, Packet, PeerReport, RestoreOffer};
+pub use poll::{POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, Poll};
+pub use position::Position;
+pub use readers::{Pace, ReaderAnswer, ReaderPoll};
+pub use schema::Schema;
+pub use status::{
+    DATA_PROBLEM_BYTES_MAX, Divergence, DurabilityLevel, PanicReport, PeerLink, Readiness, Status,
+};
+pub use token::{SessionError, SessionToken};
+
+pub(crate) use encoding::Unreadable;
+pub(crate) use evidence::Evidence;
+pub(crate) use fields::{Reader, Writer};
+pub(crate) use notification::PROGRESS_INTERVAL_MIN;
+pub use packet::{HEADER_BYTES, KIND_AT, MAGIC, VERSION_AT};
+pub(crate) use poll::{Cursor, PollError, PollResult};
+pub(crate) use position::{ResumePoint, digest};
+pub(crate) use signature::Signature;
+pub use token::Claim;

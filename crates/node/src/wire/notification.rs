@@ -1,0 +1,103 @@
+//! Subscriptions to the answer of a query: positions, notifications, and subscribers inside the process of a
+//! replica. `host/subscriptions/mod.rs` decides what a subscriber gets.
+
+use crate::wire::{POLL_QUERY_BYTES_MAX, Position, SessionError, SessionToken};
+use chinwag_proto::{RequestId, Service, encoding::DataError};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// A subscriber is told its new position after at least this number of updates that do not concern it.
+pub(crate) const PROGRESS_INTERVAL_MIN: u64 = 1_000;
+
+/// Where a subscription begins.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Since {
+    /// Start with the current answer, and then every later change.
+    #[default]
+    Now,
+    /// Start with an answer that reflects everything that this session has seen, and then every later change.
+    Session(SessionToken),
+    /// After the notification with this position, which can be from another replica.
+    Position(Position),
+}
+
+/// A message to a subscriber.
+///
+/// In JSON:
+/// `{"kind":"changed","updates":[{"id":"7a59e1c4.0.3","op":{"Put":…}}],"answer":…,"position":"cw…"}`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(bound = "")]
+pub struct Notification<S: Service> {
+    /// The reason for the message.
+    pub kind: NotificationKind,
+    /// The updates since the previous notification that can have changed the answer, in causal order.
+    /// Only for [`NotificationKind::Changed`].
+    pub updates: Vec<SeenUpdate<S>>,
+    /// The answer now. It reflects all updates that were reported so far. `None` only for
+    /// [`NotificationKind::Progress`], [`NotificationKind::Isolated`] and [`NotificationKind::Connected`].
+    pub answer: Option<S::Answer>,
+    /// The position from which to resume after this notification, at any replica: see [`Since::Position`].
+    pub position: Position,
+}
+
+/// The reason for a notification.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NotificationKind {
+    /// The subscription begins. Later changes follow.
+    Started,
+    /// Updates were applied.
+    Changed,
+    /// The replica does not have all updates since the given position any more. This is the current
+    /// answer. Later changes follow. Also if the updates are too long for one message.
+    TooOld,
+    /// Nothing concerned the query for a long time. Only the position is new, so that it does not become
+    /// too old.
+    Progress,
+    /// The replica has lost contact with a majority of the members, so the last answer can be out of date.
+    /// The subscription continues, and gets the missing updates when the contact returns.
+    Isolated,
+    /// After [`NotificationKind::Isolated`], a replica with contact to a majority serves the subscription.
+    Connected,
+}
+
+impl<S: Service> Notification<S> {
+    /// Returns the notification that the replica of a subscriber at this position is isolated, or no longer.
+    pub(crate) fn of_contact(is_isolated: bool, position: Position) -> Self {
+        let kind =
+            if is_isolated { NotificationKind::Isolated } else { NotificationKind::Connected };
+        Self { kind, updates: Vec::new(), answer: None, position }
+    }
+}
+
+/// An update in a notification.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(bound = "")]
+pub struct SeenUpdate<S: Service> {
+    /// The identifier of the update, the same at every replica.
+    pub id: RequestId,
+    /// The operation.
+    pub op: Arc<S::Op>,
+}
+
+/// Maximum number of subscribers in the process of a replica.
+pub const SUBSCRIBERS_MAX: usize = 20_000;
+
+/// The reason why a subscription did not begin.
+#[derive(Debug, thiserror::Error)]
+pub enum SubscribeError {
+    /// The token or position cannot be used in this cluster.
+    #[error(transparent)]
+    Token(SessionError),
+    /// The replica has 20,000 subscribers already.
+    #[error(
+        "this replica has {SUBSCRIBERS_MAX} subscribers, the maximum; subscribe at another replica"
+    )]
+    TooMany,
+    /// The query of a subscriber in another process is too large. The message names the limit.
+    #[error("the query of a subscription can have at most {POLL_QUERY_BYTES_MAX} bytes")]
+    QueryTooLarge,
+    /// The query cannot be encoded and decoded again.
+    #[error("the query cannot be encoded: {0}")]
+    Encoding(DataError),
+}

@@ -1,0 +1,178 @@
+//! The kinds of packets. `encoding.rs` encodes and decodes them.
+
+use crate::wire::{
+    AuditMessage, Chunk, ChunkRequest, GroupReply, GroupRequest, InstanceId, Poll, ReaderAnswer,
+    ReaderPoll, Rejection, Status, ValueReport,
+};
+use chinwag_proto::{
+    ClusterSecret, Hashable, Message, Promises, RecordKey, RequestId, Restore, Service,
+    ServiceTypes, Timestamp,
+};
+use derive_where::derive_where;
+use std::net::SocketAddr;
+
+/// Maximum number of replicas whose lag a status reports.
+pub const LAGS_MAX: u16 = 64;
+
+pub const MAGIC: [u8; 2] = *b"CW";
+
+/// Bytes before the sender.
+pub const HEADER_BYTES: usize = 12;
+
+/// Where the kind is in the header; the versions are before it.
+pub const KIND_AT: usize = 3;
+pub const VERSION_AT: usize = 2;
+
+/// The sender and the receiver of a message. They decide which key may send it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Direction {
+    /// From a replica to a peer.
+    BetweenReplicas,
+    /// From a client to a replica.
+    ToReplica,
+    /// From a replica to a client.
+    ToClient,
+}
+
+/// The content of a message, for the protocol or for the runtime.
+#[derive(Clone, Debug, PartialEq)]
+#[derive_where(Eq, Hash; S: Hashable)]
+#[allow(clippy::large_enum_variant, reason = "a packet lives only while it is encoded or handled")]
+pub enum Packet<S: Service> {
+    /// A message of the protocol.
+    Message(Message<S>),
+    /// An answer is longer than [`Codec::answer_bytes_max`](super::Codec::answer_bytes_max).
+    AnswerTooLarge {
+        /// The query.
+        id: RequestId,
+        /// The size of the answer, in bytes.
+        bytes: u64,
+    },
+    /// A request of a client with data of another version of the service, or of changed types.
+    OtherVersion {
+        /// The request.
+        id: RequestId,
+        /// The types of the client.
+        types: ServiceTypes,
+    },
+    /// A subscriber asks for its next notification.
+    Poll(Poll),
+    /// The reply to a poll.
+    PollReply {
+        /// The poll.
+        id: RequestId,
+        /// The encoded notification or error.
+        result: Vec<u8>,
+    },
+    /// The reply to a declined ordered update, for a client of an earlier version of the service. Such a
+    /// client cannot read the decided operation.
+    Declined {
+        /// The update.
+        id: RequestId,
+        /// The timestamp of the update.
+        ts: Timestamp,
+        /// The reason that the service gave.
+        reason: String,
+    },
+    /// A client asks for the status of a replica.
+    StatusRequest {
+        /// A number that the reply repeats, so that the client recognises late replies.
+        round: u32,
+    },
+    /// The status of a replica, after the `round` of its request.
+    Status(u32, Status),
+    /// A client asks a replica to capture its value, or for the digest of this value at a later timestamp.
+    ValueRequest {
+        /// A number that the reply repeats, so that the client recognises late replies.
+        round: u32,
+        /// The timestamp for which the client wants the digest. `None` asks for the capture.
+        at: Option<Timestamp>,
+    },
+    /// The reply to a request for a digest, after the `round` of this request.
+    ValueReport(u32, ValueReport),
+    /// Members compare their values.
+    Audit(AuditMessage),
+    /// A replica asks which of its updates the peer knows: after a start, and then regularly to test the
+    /// link.
+    Heartbeat {
+        /// The updates that the sender has.
+        replica_ts: Timestamp,
+    },
+    /// A reader asks a member for its next records.
+    ReaderPoll(ReaderPoll),
+    /// The answer of a member to a reader.
+    ReaderAnswer(ReaderAnswer<S>),
+    /// A reader asks for a chunk of a snapshot.
+    SnapshotRequest(ChunkRequest),
+    /// A chunk of a snapshot.
+    SnapshotChunk(Chunk),
+    /// A client asks for a chunk of a backup. A request for no bytes frees the snapshot.
+    BackupRequest(ChunkRequest),
+    /// A chunk of a backup.
+    BackupChunk(Chunk),
+    /// A restored replica asks a peer after which number it wants to count updates.
+    OfferRequest,
+    /// The reply to a request for an offer.
+    Offer {
+        /// The process that has asked. Any other one ignores the offer, which can be from before its restore.
+        to: InstanceId,
+        /// The stored offer of the sender.
+        offer: RestoreOffer,
+    },
+    /// A client asks which updates the restores of the cluster have lost.
+    RestoresRequest,
+    /// The restores of the cluster, oldest first.
+    Restores(Vec<Restore>),
+    /// An operator or a new replica asks a member for a change of the members.
+    GroupRequest(GroupRequest),
+    /// The reply of the member.
+    GroupReply(GroupReply),
+    /// The receiver is no member any more.
+    Removed {
+        /// The process that was heard. A later process at the same address ignores the notice.
+        to: InstanceId,
+        /// The number of members in the group of the sender.
+        members: u16,
+        /// The number of the last record of the receiver that the cluster has.
+        kept: u64,
+        /// The number of commands in the group of the sender.
+        changes: u64,
+    },
+    /// The receiver is not accepted as the replica that it claims to be.
+    Rejected {
+        /// The process that is not accepted. A later process at the same address ignores the rejection.
+        to: InstanceId,
+        /// The reason.
+        why: Rejection,
+        /// The address of the process that is accepted, if it was heard.
+        other: Option<SocketAddr>,
+        /// The start of the sender's latest restore, or zero without one.
+        timeline: u64,
+    },
+    /// The state that the receiver must have, according to its peer.
+    HeartbeatReply(PeerReport),
+}
+
+/// The knowledge of a peer, with which a replica checks that it has not lost state.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct PeerReport {
+    /// The receiver has lost data if it lacks any of these updates.
+    pub replica_ts: Timestamp,
+    /// For each origin, the last record that both replicas have, and the digest of all records up to it.
+    pub digests: Vec<(RecordKey, u64)>,
+    /// The votes that the receiver has sent to the peer.
+    pub promises: Promises,
+    /// The secret of the peer's cluster, unless the cluster is just being created.
+    pub secret: Option<ClusterSecret>,
+}
+
+/// After which number a replica of a restored cluster wants to count updates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct RestoreOffer {
+    /// The identifier of the backup, or zero if the replica was never restored.
+    pub backup: u64,
+    /// The number after which updates are counted.
+    pub start: u64,
+    /// Whether all replicas have agreed on `start`, so that updates may have followed.
+    pub agreed: bool,
+}

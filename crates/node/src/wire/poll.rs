@@ -1,0 +1,96 @@
+//! The messages of a subscription over the network. `host/subscriptions/polls.rs` and
+//! `session/subscription.rs` exchange them.
+//!
+//! A *poll* asks for the next notification after a position. Only the subscriber stores its position, so lost
+//! messages, repeated messages and crashes of replicas cannot lose or repeat an update.
+
+use crate::wire::{DecodeError, Reader, ResumePoint, Writer};
+use chinwag_proto::{ClientId, ClusterSecret, Refusal, RequestId, ServiceTypes, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// How long a replica holds a poll without a change. Then it sends the current position, which also shows
+/// that it still runs.
+pub const POLL_HELD_FOR: Duration = Duration::from_secs(1);
+
+/// Maximum size of the encoded query in a poll, in bytes, because a replica holds thousands of polls.
+pub const POLL_QUERY_BYTES_MAX: usize = 900;
+
+/// Where a subscriber is.
+#[derive(Clone, Debug)]
+pub(crate) enum Cursor {
+    /// The subscriber gets an answer that reflects these updates.
+    Session(Timestamp),
+    /// The subscriber has received all updates up to this place.
+    ResumePoint(ResumePoint),
+}
+
+/// A request for the next notification.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Poll {
+    /// The identifier, which all repetitions of this request share.
+    pub id: RequestId,
+    /// The types in which the subscriber writes the query and reads the notification.
+    pub types: ServiceTypes,
+    /// The timestamp of the position, or of the session before the first notification.
+    pub ts: Timestamp,
+    /// The digest of the answer in the position. `None` before the first notification.
+    pub answer: Option<u64>,
+    /// The digest of the signatures in the position. Zero if there are none.
+    pub proof: u128,
+    /// The encoded query.
+    pub query: Vec<u8>,
+}
+
+/// The beginning of the reply to a poll, which clients of every version of a service can read.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum PollResult {
+    /// The notification follows, in the encoding of the service.
+    Served,
+    Failed(PollError),
+    /// The notification follows, from a replica without contact to a majority of the members.
+    ServedInIsolation,
+}
+
+/// The reason why a replica sends no notification.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum PollError {
+    Refused(Refusal),
+    AnswerTooLarge { bytes: u64 },
+}
+
+impl Poll {
+    /// Returns whether the cluster with this secret has issued the position, if the poll has one.
+    pub(crate) fn is_issued_with(&self, secret: Option<ClusterSecret>) -> bool {
+        match self.start() {
+            Cursor::Session(_) => true,
+            Cursor::ResumePoint(place) => place.is_issued_with(secret, self.proof),
+        }
+    }
+
+    pub(crate) fn start(&self) -> Cursor {
+        let ts = self.ts.clone();
+        match self.answer {
+            None => Cursor::Session(ts),
+            Some(answer) => Cursor::ResumePoint(ResumePoint { ts, answer }),
+        }
+    }
+
+    pub(crate) fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        let Self { id, types, ts, answer, proof, query } = self;
+        out.serial(id.serial).put(types).timestamp(ts).put(answer).put(proof).raw(query)
+    }
+
+    pub(crate) fn read(reader: &mut Reader<'_>, front_end: ClientId) -> Result<Self, DecodeError> {
+        let id = RequestId { front_end, serial: reader.serial()? };
+        let types = reader.take()?;
+        let ts = reader.timestamp()?;
+        let answer = reader.take()?;
+        let proof = reader.take()?;
+        let query = reader.remainder();
+        if query.len() > POLL_QUERY_BYTES_MAX {
+            return Err(DecodeError::TooLong);
+        }
+        Ok(Self { id, types, ts, answer, proof, query: query.to_vec() })
+    }
+}

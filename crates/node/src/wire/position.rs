@@ -1,0 +1,122 @@
+//! The position of a subscriber: which updates it has seen, and the answer that it got last.
+
+use crate::wire::{Claim, Codec, SessionError, SessionToken, Signature, signature::sign};
+use chinwag_proto::{ClusterSecret, Service, Timestamp};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use std::{fmt, str::FromStr};
+
+/// The position of a subscriber after a notification, as one word.
+///
+/// A position is valid at every replica, and stays valid as long as the replica has the later updates. It is
+/// more than a [`SessionToken`]: a session covers the updates that it depends on, and a position exactly
+/// those that the subscriber has received.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct Position {
+    seen: SessionToken,
+    answer: u64,
+    signature: Signature,
+}
+
+impl Position {
+    /// Returns the token of a session that has seen the notification.
+    pub fn session(&self) -> &SessionToken {
+        &self.seen
+    }
+
+    pub(crate) fn new(codec: Codec, place: &ResumePoint) -> Self {
+        let claim = Claim::new(codec.secret, &place.ts).in_timeline(codec.timeline);
+        let seen = SessionToken::of(codec.cluster, &[claim]);
+        Self { seen, answer: place.answer, signature: place.sign(codec.secret) }
+    }
+
+    /// Returns the unverified place, and the proof for [`ResumePoint::is_issued_with`].
+    pub(crate) fn open(&self, codec: Codec) -> Result<(ResumePoint, u128), SessionError> {
+        let mut claims = self.seen.claims(codec)?;
+        let claim = claims.pop().unwrap_or_else(|| Claim::new(None, &codec.membership.zero()));
+        if !claims.is_empty() {
+            return Err(SessionError::NotAPosition);
+        }
+        Ok((
+            ResumePoint { ts: claim.ts().clone(), answer: self.answer },
+            proof(&claim, self.signature),
+        ))
+    }
+}
+
+/// Condenses the signatures of a position, so that they fit into a poll.
+fn proof(claim: &Claim, signature: Signature) -> u128 {
+    if !claim.is_signed() && signature == 0 {
+        return 0;
+    }
+    let mut digest = Sha256::new_with_prefix(claim.identity());
+    digest.update(claim.signature().to_le_bytes());
+    digest.update(signature.to_le_bytes());
+    u128::from_le_bytes(*digest.finalize().first_chunk().expect("a digest has 32 bytes"))
+}
+
+/// The content of a position.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct ResumePoint {
+    /// The value timestamp of the replica that sent the last notification.
+    pub ts: Timestamp,
+    /// The digest of the answer in it.
+    pub answer: u64,
+}
+
+impl ResumePoint {
+    /// Returns whether the cluster with this secret has issued a position with this place and this proof.
+    ///
+    /// The place before all updates needs no signature, because a new cluster has no secret at first.
+    pub fn is_issued_with(&self, secret: Option<ClusterSecret>, given: u128) -> bool {
+        given == 0 && self.ts.weight() == 0
+            || secret.is_some() && given == proof(&Claim::new(secret, &self.ts), self.sign(secret))
+    }
+
+    fn sign(&self, secret: Option<ClusterSecret>) -> Signature {
+        sign(secret, &self.ts, Some(self.answer))
+    }
+}
+
+/// Returns a short digest of an answer, the same at every replica.
+pub(crate) fn digest<S: Service>(answer: &S::Answer) -> u64 {
+    // An answer that cannot be encoded cannot be sent either.
+    let bytes = chinwag_proto::encoding::encode::<S, _>(answer).unwrap_or_default();
+    let digest = Sha256::digest(&bytes);
+    u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))
+}
+
+/// The session, a hyphen, the digest of the answer, and the signature.
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{:016x}{:032x}", self.seen, self.answer, self.signature)
+    }
+}
+
+impl FromStr for Position {
+    type Err = SessionError;
+
+    fn from_str(text: &str) -> Result<Self, SessionError> {
+        let (seen, rest) = text.split_once('-').ok_or(SessionError::NotAPosition)?;
+        let (answer, signature) = rest.split_at_checked(16).ok_or(SessionError::NotAPosition)?;
+        let signature =
+            u128::from_str_radix(signature, 16).map_err(|_| SessionError::NotAPosition)?;
+        let answer = u64::from_str_radix(answer, 16).map_err(|_| SessionError::NotAPosition)?;
+        Ok(Self { seen: seen.parse()?, answer, signature })
+    }
+}
+
+impl From<Position> for String {
+    fn from(position: Position) -> Self {
+        position.to_string()
+    }
+}
+
+impl TryFrom<String> for Position {
+    type Error = SessionError;
+
+    fn try_from(text: String) -> Result<Self, SessionError> {
+        text.parse()
+    }
+}

@@ -1,0 +1,249 @@
+//! The status of a replica, for operators and clients.
+
+use crate::wire::{Conflict, LostPeer};
+use chinwag_proto::{RecordKey, ReplicaId, ServicePanic, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::{fmt, time::Duration};
+
+/// Maximum length of [`Status::data_problem`], in bytes.
+pub const DATA_PROBLEM_BYTES_MAX: usize = 240;
+
+/// The status of a replica.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
+pub struct Status {
+    /// The updates that the replica has received.
+    pub replica_ts: Timestamp,
+    /// The updates that the replica has applied.
+    pub value_ts: Timestamp,
+    /// The timestamp of the records that have left the log because every member has them.
+    pub discarded: Timestamp,
+    /// Records in the log.
+    pub log: u64,
+    /// The number of log records that are blocked on missing dependencies.
+    pub pending: u64,
+    /// Queries that are blocked on missing dependencies.
+    pub waiting: u64,
+    /// Identifiers in the deduplication table.
+    pub dedup_entries: u64,
+    /// Number of dropped messages, datagrams and connections, for any reason.
+    pub dropped: u64,
+    /// The number of dropped messages with another version of the protocol or the service.
+    pub other_versions: u64,
+    /// The durability of acknowledged updates.
+    pub durability: DurabilityLevel,
+    /// How many replicas hold an update when it is acknowledged.
+    pub ack_replicas: u16,
+    /// Whether the replica refuses updates because its disk is full.
+    pub full: bool,
+    /// Whether the replica refuses updates because its log is full of records that an absent replica lacks.
+    pub log_full: bool,
+    /// Whether the replica has refused an update within the last minute because its disk was full.
+    pub was_full: bool,
+    /// Whether the replica refuses updates until its peers have answered after a start.
+    pub recovering: bool,
+    /// Whether the replica leads the vote on ordered updates, as far as it knows.
+    pub leads: bool,
+    /// The number of client updates that the replica has recorded since its start.
+    pub updates: u64,
+    /// The number of queries that the replica has answered since its start.
+    pub queries: u64,
+    /// How many of its updates each replica is not known to have, for the first
+    /// [`LAGS_MAX`](crate::wire::LAGS_MAX) replicas.
+    pub lag: Vec<u32>,
+    /// Why the replica cannot make a checkpoint or cannot read the data of a peer, in at most
+    /// [`DATA_PROBLEM_BYTES_MAX`] bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_problem: Option<String>,
+    /// The worst panic of the service since the start of the replica, or the last one among equals.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub panic: Option<Box<PanicReport>>,
+    /// The version of the service's types.
+    pub service_version: u32,
+    /// The first [`LOST_PEERS_MAX`](crate::wire::LOST_PEERS_MAX) peers without contact.
+    pub lost: Vec<LostPeer>,
+    /// Peers that it refuses or that refuse it, within the last minute; at most
+    /// [`LAGS_MAX`](crate::wire::LAGS_MAX).
+    pub conflicts: Vec<(ReplicaId, Conflict)>,
+    /// The measurements for the first [`LAGS_MAX`](crate::wire::LAGS_MAX) peers that were ever connected.
+    pub links: Vec<PeerLink>,
+    /// How often the replica has followed or become another leader of the vote since its start.
+    pub leader_changes: u64,
+    /// The members whose values were different at the last audit that compared them with this replica.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub divergence: Option<Divergence>,
+}
+
+/// A difference between the value of a member and those of its peers.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Divergence {
+    /// The members with another value, at least one.
+    pub peers: Vec<ReplicaId>,
+    /// Whether a majority of the members agrees on another value.
+    pub is_outvoted: bool,
+}
+
+/// Names the peers and the remedy.
+impl fmt::Display for Divergence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let peers: Vec<_> = self.peers.iter().map(|peer| format!("{peer:?}")).collect();
+        write!(
+            f,
+            "an audit has found another value on {} after the same updates. ",
+            peers.join(", ")
+        )?;
+        f.write_str(if self.is_outvoted {
+            "A majority agrees on that value, so this replica is not ready. Find the cause, and replace its \
+             value with `chinwag repair`"
+        } else {
+            "Find the cause, and replace the wrong value with `chinwag repair`"
+        })
+    }
+}
+
+/// The measurements of a replica's connection to one peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct PeerLink {
+    /// The peer.
+    pub peer: ReplicaId,
+    /// The smoothed round-trip time, in microseconds.
+    pub round_trip_us: u32,
+    /// The size of the gossip that was sent and has not been acknowledged, in bytes.
+    pub in_flight_bytes: u64,
+    /// How many of 1,000 packets to the peer were lost. Zero while only a few were sent.
+    pub loss_permille: u16,
+}
+
+impl PeerLink {
+    /// Returns the smoothed round-trip time.
+    pub fn round_trip(&self) -> Duration {
+        Duration::from_micros(self.round_trip_us.into())
+    }
+}
+
+impl Status {
+    /// Returns whether the replica accepts updates, or the reason why it does not.
+    pub fn readiness(&self) -> Readiness {
+        let is_outvoted = self.divergence.as_ref().is_some_and(|found| found.is_outvoted);
+        Readiness::of(self.recovering, is_outvoted, self.full, self.log_full)
+    }
+}
+
+/// A durability level without its interval, as the configuration names it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DurabilityLevel {
+    /// An acknowledged update is synced.
+    #[default]
+    Fsync,
+    /// An acknowledged update is synced within an interval.
+    Interval,
+    /// The operating system chooses when to write an update to disk.
+    Os,
+}
+
+impl fmt::Display for DurabilityLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Fsync => "fsync",
+            Self::Interval => "interval",
+            Self::Os => "os",
+        })
+    }
+}
+
+/// A panic of the service, with its consequence for the replica.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PanicReport {
+    /// A stored update is not applied, and neither are the updates after it.
+    Blocked {
+        /// The record of the update.
+        record: RecordKey,
+        /// The panic, which names the operation.
+        panic: ServicePanic,
+    },
+    /// The replica no longer calls [`Service::settled`](chinwag_proto::Service::settled).
+    Settling(ServicePanic),
+    /// One request has failed, and the replica has no problem.
+    Request(ServicePanic),
+}
+
+/// Names the panic, its consequence and the remedy.
+impl fmt::Display for PanicReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Blocked { record, panic } => write!(
+                f,
+                "{panic}. This update, {record:?}, is stored but stays blocked here, and so do the updates \
+                 after it. Correct the service, and restart the replica with the same data directory"
+            ),
+            Self::Settling(panic) => write!(
+                f,
+                "{panic}. The replica keeps all tombstones from now on. Correct the service, and restart \
+                 the replica"
+            ),
+            Self::Request(panic) => write!(f, "{panic}. Only that request failed"),
+        }
+    }
+}
+
+/// Whether a replica takes updates, and why not.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Readiness {
+    /// The replica has started, and its peers may still report that it has lost data.
+    #[default]
+    Recovering,
+    /// A majority of the members agrees on another value. The replica still serves clients that ask it.
+    Diverged,
+    /// The disk is full.
+    Full,
+    /// The log is full, because a member is absent.
+    LogFull,
+    /// The replica accepts updates, unless it is a reader, and answers queries.
+    Ready,
+}
+
+impl Readiness {
+    /// All states.
+    pub const ALL: [Self; 5] =
+        [Self::Recovering, Self::Diverged, Self::Full, Self::LogFull, Self::Ready];
+
+    /// Combines four conditions into one state.
+    pub(crate) fn of(recovering: bool, outvoted: bool, disk_full: bool, log_full: bool) -> Self {
+        match (recovering, outvoted, disk_full, log_full) {
+            (true, _, _, _) => Self::Recovering,
+            (_, true, _, _) => Self::Diverged,
+            (_, _, true, _) => Self::Full,
+            (_, _, _, true) => Self::LogFull,
+            _ => Self::Ready,
+        }
+    }
+
+    /// Returns the readiness as a short text, for metrics and tables.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Recovering => "recovering",
+            Self::Diverged => "diverged",
+            Self::Full => "full",
+            Self::LogFull => "log full",
+            Self::Ready => "ready",
+        }
+    }
+}
+
+impl fmt::Display for Readiness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Recovering => {
+                "recovering: waiting for its peers to send a copy, or to confirm that it lost no data"
+            }
+            Self::Diverged => "its value differs from that of a majority: see `chinwag doctor`",
+            Self::Full => "its disk is full: updates are refused",
+            Self::LogFull => {
+                "its log is full of updates that an absent replica lacks: updates are refused"
+            }
+            Self::Ready => "ready",
+        })
+    }
+}

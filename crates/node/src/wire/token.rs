@@ -1,0 +1,253 @@
+//! Session tokens: the updates that a session has seen, signed by its cluster.
+//!
+//! A token can be copied, and another session can continue after it. `session/trust.rs` verifies tokens.
+
+use crate::wire::{ClusterId, Codec, Reader, Signature, Writer, signature::sign};
+use chinwag_proto::{ClusterSecret, Period, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::{fmt, str::FromStr};
+
+/// Identifies a cluster and the updates that a client has seen there. Opaque; prints, parses and is
+/// serialised as one word.
+///
+/// A token is signed, so it is safe to accept one from an untrusted user.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct SessionToken(Vec<u8>);
+
+/// The first byte of each claim in a token. The second kind also has the number of ordered updates.
+const TOKEN_KINDS: [u8; 2] = [5, 6];
+
+/// A flag in the first byte of a claim: a timeline follows the signature.
+const HAS_TIMELINE: u8 = 0x10;
+
+/// A flag in the first byte of a claim: a period follows the timeline.
+const HAS_PERIOD: u8 = 0x20;
+
+/// A flag in the first byte of a claim: a time follows the period.
+const HAS_TIME: u8 = 0x40;
+const TOKEN_PREFIX: &str = "cw";
+
+/// A signed timestamp in a token. A token has several only if its session could not verify them yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Claim {
+    identity: [u8; 8],
+    signature: Signature,
+    /// The timeline in which the updates were seen. It needs no signature, because it only tells a session
+    /// when to look for lost updates, and replicas check each request themselves.
+    timeline: u64,
+    /// The period of an update that has an idempotency key and this token. It needs no signature, because the
+    /// identifier of that update covers it.
+    period: Period,
+    /// The time of that update, unless its client names one. It needs no signature for the same reason.
+    time_ms: u64,
+    ts: Timestamp,
+}
+
+impl Claim {
+    /// Signs a timestamp. Without a secret, the claim is valid only if it contains no updates.
+    pub fn new(secret: Option<ClusterSecret>, ts: &Timestamp) -> Self {
+        let identity = secret.unwrap_or_default().identity;
+        Self {
+            identity,
+            signature: sign(secret, ts, None),
+            timeline: 0,
+            period: 0,
+            time_ms: 0,
+            ts: ts.clone(),
+        }
+    }
+
+    /// Returns this claim for a cluster whose latest restore has this start.
+    pub fn in_timeline(self, timeline: u64) -> Self {
+        Self { timeline, ..self }
+    }
+
+    /// Returns this claim for a session that is in this period.
+    pub fn in_period(self, period: Period) -> Self {
+        Self { period, ..self }
+    }
+
+    /// Returns this claim with a time of day.
+    pub fn at(self, time_ms: u64) -> Self {
+        Self { time_ms, ..self }
+    }
+
+    /// Checks that the cluster with this secret has issued the claim.
+    pub fn verify(&self, secret: ClusterSecret) -> Result<(), SessionError> {
+        let issued = Self::new(Some(secret), &self.ts).in_timeline(self.timeline);
+        if *self == issued.in_period(self.period).at(self.time_ms) {
+            Ok(())
+        } else {
+            Err(SessionError::NotIssued)
+        }
+    }
+
+    /// Returns the updates in all claims, as a timestamp with this number of entries.
+    pub fn merged(claims: &[Self], entries: usize) -> Timestamp {
+        let mut ts = Timestamp::zero(entries);
+        for claim in claims.iter() {
+            ts.merge(&claim.ts);
+        }
+        ts
+    }
+
+    pub fn is_signed(&self) -> bool {
+        self.signature != 0 || self.identity != [0; 8]
+    }
+
+    pub fn identity(&self) -> [u8; 8] {
+        self.identity
+    }
+
+    pub fn signature(&self) -> Signature {
+        self.signature
+    }
+
+    pub fn timeline(&self) -> u64 {
+        self.timeline
+    }
+
+    pub fn period(&self) -> Period {
+        self.period
+    }
+
+    pub fn time_ms(&self) -> u64 {
+        self.time_ms
+    }
+
+    pub fn ts(&self) -> &Timestamp {
+        &self.ts
+    }
+}
+
+impl SessionToken {
+    pub fn of(cluster: ClusterId, claims: &[Claim]) -> Self {
+        let mut out = Writer::default();
+        for Claim { identity, signature, timeline, period, time_ms, ts } in claims {
+            out.with_order(|out, ordered| {
+                let flag = if *timeline == 0 { 0 } else { HAS_TIMELINE };
+                let flag = if *period == 0 { flag } else { flag | HAS_PERIOD };
+                let flag = if *time_ms == 0 { flag } else { flag | HAS_TIME };
+                out.raw(&[TOKEN_KINDS[usize::from(ordered)] | flag]).raw(&cluster.0.to_le_bytes());
+                out.raw(identity).raw(&signature.to_le_bytes());
+                if *timeline != 0 {
+                    out.put(timeline);
+                }
+                if *period != 0 {
+                    out.put(period);
+                }
+                if *time_ms != 0 {
+                    out.put(time_ms);
+                }
+                out.timestamp(ts);
+            });
+        }
+        Self(out.finish().expect("numbers can be encoded"))
+    }
+
+    /// Returns the claims that must be verified, if the token names this cluster. The token of a session that
+    /// never had a reply has none.
+    pub fn claims(&self, codec: Codec) -> Result<Vec<Claim>, SessionError> {
+        let mut claims = Vec::new();
+        let mut reader = Reader::new(&self.0, codec.membership);
+        while !reader.is_empty() {
+            let [first, cluster @ ..] = reader.array::<9>().map_err(SessionError::Malformed)?;
+            let kind = first & !(HAS_TIMELINE | HAS_PERIOD | HAS_TIME);
+            if codec.cluster.0.to_le_bytes() != cluster || !TOKEN_KINDS.contains(&kind) {
+                return Err(SessionError::Foreign);
+            }
+            reader.with_order(kind == TOKEN_KINDS[1]);
+            let identity = reader.array().map_err(SessionError::Malformed)?;
+            let signature = u128::from_le_bytes(reader.array().map_err(SessionError::Malformed)?);
+            let timeline = if first & HAS_TIMELINE == 0 { Ok(0) } else { reader.count() };
+            let timeline = timeline.map_err(SessionError::Malformed)?;
+            let period = if first & HAS_PERIOD == 0 { Ok(0) } else { reader.take() };
+            let period = period.map_err(SessionError::Malformed)?;
+            let time_ms = if first & HAS_TIME == 0 { Ok(0) } else { reader.take() };
+            let time_ms = time_ms.map_err(SessionError::Malformed)?;
+            let ts = reader.timestamp().map_err(SessionError::Malformed)?;
+            claims.push(Claim { identity, signature, timeline, period, time_ms, ts });
+        }
+        claims.retain(|claim| claim.is_signed() || claim.ts.weight() > 0);
+        Ok(claims)
+    }
+}
+
+impl fmt::Display for SessionToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Every HTTP response has a token, and `{:02x}` for each byte is several times slower.
+        let digit = |half: u8| char::from(b"0123456789abcdef"[usize::from(half)]);
+        let digits = self.0.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 0xf)]);
+        f.write_str(TOKEN_PREFIX)?;
+        f.write_str(&digits.collect::<String>())
+    }
+}
+
+impl From<SessionToken> for String {
+    fn from(token: SessionToken) -> Self {
+        token.to_string()
+    }
+}
+
+impl TryFrom<String> for SessionToken {
+    type Error = SessionError;
+
+    fn try_from(text: String) -> Result<Self, SessionError> {
+        text.parse()
+    }
+}
+
+impl FromStr for SessionToken {
+    type Err = SessionError;
+
+    fn from_str(text: &str) -> Result<Self, SessionError> {
+        let digits = text.strip_prefix(TOKEN_PREFIX).unwrap_or("").as_bytes();
+        let byte = |pair: &[u8]| {
+            let text = std::str::from_utf8(pair).ok().filter(|pair| pair.len() == 2)?;
+            u8::from_str_radix(text, 16).ok()
+        };
+        let bytes: Option<Vec<u8>> = digits.chunks(2).map(byte).collect();
+        bytes.filter(|bytes| !bytes.is_empty()).map(Self).ok_or(SessionError::NotAToken)
+    }
+}
+
+/// Why a session cannot be continued. Nothing was sent.
+#[derive(Debug, thiserror::Error)]
+pub enum SessionError {
+    /// The text is not a token.
+    #[error("not a session token")]
+    NotAToken,
+    /// The text is not the position of a subscription.
+    #[error("not the position of a subscription")]
+    NotAPosition,
+    /// The token is damaged.
+    #[error("the session token is damaged: {0}")]
+    Malformed(crate::wire::DecodeError),
+    /// The session belongs to another cluster.
+    #[error(
+        "this session belongs to another cluster, perhaps one that was deleted. To start a new session, \
+         delete its file or name another one"
+    )]
+    Foreign,
+    /// The token or position was edited, or belongs to another cluster with the same name.
+    #[error(
+        "this cluster has not issued the token or position: it was edited, or its cluster was deleted. Start \
+         again without it"
+    )]
+    NotIssued,
+    /// The token or position contains updates that the cluster lost in a restore, or with a removed member.
+    #[error(
+        "the token or position has updates that are lost, because the cluster was restored from an older \
+         backup, or their only replica was removed. Start again without it"
+    )]
+    Lost,
+    /// The token or position cannot be verified yet, because no replica that knows the secret has answered.
+    #[error(
+        "the token or position cannot be verified, because replicas are starting or do not answer. Try again"
+    )]
+    Unverified,
+    /// The session has got too many tokens before its first contact with a replica.
+    #[error("the session has too many tokens that no replica has verified. Make a request first")]
+    TooMany,
+}

@@ -1,0 +1,144 @@
+//! Malicious members of the cluster: their messages are rejected and counted, or have a limited effect.
+
+use crate::common::hosts::{self, MemoryHost, config, open};
+use chinwag_node::{
+    config::MissingDependencies,
+    host::{DropReason, HostConfig, Input, WAITING_UPDATES_MAX},
+    storage::MemoryStorage,
+    wire::{Codec, Packet},
+};
+use chinwag_proto::{
+    ClientId, Membership, Message, Refusal, ReplicaId, RequestId, Sender, Serial, Timestamp, Update,
+};
+use chinwag_services::Counter;
+use std::{net::SocketAddr, time::Duration};
+
+const GROUP: Membership = Membership::of(2);
+
+fn codec() -> Codec {
+    hosts::codec(GROUP)
+}
+
+/// The first replica.
+fn host() -> MemoryHost {
+    host_with(MissingDependencies::Wait)
+}
+
+fn host_with(missing_dependencies: MissingDependencies) -> MemoryHost {
+    let config = HostConfig { missing_dependencies, ..config(0, GROUP) };
+    let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
+    host.handle(Duration::ZERO, Input::Tick).unwrap();
+    host
+}
+
+/// Delivers a packet, and returns the replies.
+fn give(host: &mut MemoryHost, sender: Sender, message: Message<Counter>) -> Vec<Packet<Counter>> {
+    let bytes = codec().encode(sender, &Packet::Message(message)).unwrap();
+    let from = SocketAddr::from(([127, 0, 0, 1], 7));
+    let now = Duration::from_secs(1);
+    let output = host.handle(now, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
+    output.messages.iter().map(|(_, bytes)| codec().decode(bytes).unwrap().1).collect()
+}
+
+fn update(front_end: u64, number: u64, prev: [u64; 2]) -> (Sender, Message<Counter>) {
+    let front_end = ClientId(front_end);
+    let id = RequestId { front_end, serial: Serial { incarnation: 0, number } };
+    let prev = Timestamp::from_iter(prev);
+    let update = Update { id, period: 0, acknowledged: Serial::default(), prev, op: 1, time_ms: 0 };
+    (Sender::FrontEnd(front_end), Message::Update(update))
+}
+
+fn is_refused(said: &[Packet<Counter>]) -> bool {
+    let overloaded = |packet: &Packet<Counter>| {
+        matches!(packet, Packet::Message(Message::Refused { reason: Refusal::Overloaded, .. }))
+    };
+    said.iter().any(overloaded)
+}
+
+#[test]
+fn client_with_false_dependencies_fills_only_its_quota() {
+    let mut host = host();
+    let mut say = |front_end, number, prev| {
+        let (sender, message) = update(front_end, number, prev);
+        is_refused(&give(&mut host, sender, message))
+    };
+    let share = WAITING_UPDATES_MAX as u64;
+    assert!((0..share).all(|number| !say(1, number, [0, 1 << 40])));
+    assert!((share..2 * share).all(|number| say(1, number, [0, 1 << 40])));
+    assert!(!say(1, 3 * share, [0, 0]), "an unblocked update is accepted");
+    assert!(!say(1, 0, [0, 1 << 40]), "a recorded update is answered again");
+    assert!(!say(2, 0, [0, 1 << 40]), "others have their own share");
+    assert_eq!(host.status().pending, share + 1);
+    assert_eq!(host.observer().dropped[&DropReason::MissingDependency], share);
+}
+
+#[test]
+fn replica_can_reject_updates_with_missing_dependencies() {
+    let mut host = host_with(MissingDependencies::Reject);
+    let (sender, message) = update(1, 0, [0, 1]);
+    let said = give(&mut host, sender, message.clone());
+    let asks = |packet: &Packet<Counter>| matches!(packet, Packet::Message(Message::Pull { .. }));
+    assert!(is_refused(&said) && said.iter().any(asks), "{said:?}");
+    assert_eq!(host.status().pending, 0);
+
+    let mut peer = open(config(1, GROUP), MemoryStorage::default(), Duration::ZERO);
+    let (other, first) = update(2, 0, [0, 0]);
+    give(&mut peer, other, first);
+    let pull = Message::Pull { replica_ts: GROUP.zero() };
+    for packet in give(&mut peer, Sender::Replica(ReplicaId(0)), pull) {
+        if let Packet::Message(message @ Message::Gossip(_)) = packet {
+            give(&mut host, Sender::Replica(ReplicaId(1)), message);
+        }
+    }
+    assert!(!is_refused(&give(&mut host, sender, message)));
+    assert_eq!(host.status().value_ts, Timestamp::from_iter([1, 1]));
+}
+
+#[test]
+fn pull_with_nonexistent_updates_changes_nothing() {
+    let mut host = host();
+    let before = host.state().clone();
+    let pull = Message::Pull { replica_ts: Timestamp::from_iter([1, 0]) };
+    assert_eq!(give(&mut host, Sender::Replica(ReplicaId(1)), pull), []);
+    assert_eq!(*host.state(), before);
+    assert_eq!(host.observer().dropped[&DropReason::Impossible], 1);
+}
+
+#[test]
+fn refusal_for_a_missing_ordered_update_does_not_panic() {
+    let mut host = host_with(MissingDependencies::Reject);
+    let (sender, Message::Update(update)) = update(1, 0, [0, 0]) else { unreachable!() };
+    let update = Update { prev: GROUP.zero().with(ReplicaId::SEQUENCER, 1), ..update };
+
+    assert!(is_refused(&give(&mut host, sender, Message::Update(update))));
+}
+
+#[test]
+fn waiting_queries_fill_only_their_own_share() {
+    let mut host = host();
+    let waiting_after = |host: &mut MemoryHost, clients: std::ops::Range<u64>, port, seconds| {
+        for id in clients.map(hosts::request) {
+            let query =
+                Message::<Counter>::Query { id, prev: Timestamp::from_iter([0, 9]), query: () };
+            let bytes =
+                codec().encode(Sender::FrontEnd(id.front_end), &Packet::Message(query)).unwrap();
+            host.handle_input(
+                Duration::from_secs(seconds),
+                Input::Message { from: hosts::address(port).into(), bytes: &bytes },
+            )
+            .unwrap();
+        }
+        host.state().waiting.len()
+    };
+
+    assert_eq!(waiting_after(&mut host, 0..10_000, 7, 1), 5_000);
+    assert_eq!(waiting_after(&mut host, 10_000..10_010, 8, 1), 5_010);
+    for seconds in [100, 200] {
+        host.handle(Duration::from_secs(seconds), Input::Tick).unwrap();
+    }
+    assert_eq!(
+        waiting_after(&mut host, 20_000..30_000, 7, 200),
+        5_000,
+        "dropped queries free their share"
+    );
+}

@@ -1,0 +1,356 @@
+//! Strategies of proptest for every packet that a node can send.
+
+use chinwag_node::wire::{
+    COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, DurabilityLevel,
+    GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NameProbe, NoDigest, Packet,
+    PanicReport, PeerLink, PeerReport, Poll, Rejection, RestoreOffer, Status, TRANSFER_ID_BYTES,
+    ValueReport,
+};
+use chinwag_proto::{
+    Ballot, ClientId, ClusterSecret, Gossip, Group, GroupAction, GroupCommand, GroupReport,
+    LogRecord, Membership, Message, RecordKey, Refusal, ReplicaId, RequestId, Restore, Sender,
+    Sequencing, Serial, ServicePanic, ServiceTypes, Standing, Timestamp, Update, View,
+};
+use chinwag_services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
+use proptest::{collection::vec, prelude::*};
+use std::sync::Arc;
+
+pub const GROUP: Membership = Membership::of(3);
+
+const TYPES: ServiceTypes = ServiceTypes { version: 3, fingerprint: 7 };
+
+pub fn codec() -> Codec {
+    Codec::new(ClusterId::of("test", "kv"), GROUP)
+}
+
+pub fn count() -> impl Strategy<Value = u64> {
+    prop_oneof![0..5u64, 0..=COUNT_MAX]
+}
+
+pub fn timestamp() -> impl Strategy<Value = Timestamp> {
+    (vec(count(), 3), prop_oneof![Just(0), count()])
+        .prop_map(|(counts, ordered)| sequenced(&Timestamp::from_iter(counts), ordered))
+}
+
+fn sequenced(ts: &Timestamp, ordered: u64) -> Timestamp {
+    ts.with(ReplicaId::SEQUENCER, ordered)
+}
+
+pub fn serial() -> impl Strategy<Value = Serial> {
+    (prop_oneof![0..3u128, any::<u128>()], count())
+        .prop_map(|(incarnation, number)| Serial { incarnation, number })
+}
+
+pub fn request_id() -> impl Strategy<Value = RequestId> {
+    (any::<u64>(), serial())
+        .prop_map(|(front_end, serial)| RequestId { front_end: ClientId(front_end), serial })
+}
+
+pub fn op() -> impl Strategy<Value = StoreOp> {
+    prop_oneof![
+        ("[a-z]{0,8}", ".{0,20}").prop_map(|(key, value)| StoreOp::Put { key, value }),
+        "[a-z]{0,8}".prop_map(StoreOp::Delete),
+    ]
+}
+
+pub fn update() -> impl Strategy<Value = Update<Store>> {
+    (request_id(), serial(), timestamp(), op()).prop_map(|(id, acknowledged, prev, op)| Update {
+        id,
+        period: 0,
+        acknowledged: acknowledged.min(id.serial),
+        prev,
+        op,
+        time_ms: 0,
+    })
+}
+
+pub fn record() -> impl Strategy<Value = Arc<LogRecord<Store>>> {
+    (update(), 0..4u16, 1..100u64).prop_map(|(mut update, origin, seq)| {
+        let origin = if origin == 3 { ReplicaId::SEQUENCER } else { ReplicaId(origin) };
+        let before = update.prev.get(origin) % seq;
+        update.prev.set(origin, before);
+        Arc::new(LogRecord::new(origin, update.prev.with(origin, seq), update))
+    })
+}
+
+pub fn gossip() -> impl Strategy<Value = Gossip<Store>> {
+    let table = prop_oneof![Just(Vec::new()), vec(timestamp(), 3)];
+    (vec(record(), 0..6), timestamp(), any::<bool>(), any::<bool>(), table, report()).prop_map(
+        |(mut log, ts, complete, asks, table, group)| {
+            log.sort_by_key(|record| record.key());
+            log.dedup_by_key(|record| record.key());
+            let mut ts = ts;
+            for record in &log {
+                ts.set(record.origin, ts.get(record.origin).max(record.key().seq));
+            }
+            let mut table = table;
+            for row in &mut table {
+                Timestamp::meet(row, &ts);
+            }
+            Gossip { log, ts, complete, asks, table, group }
+        },
+    )
+}
+
+fn report() -> impl Strategy<Value = GroupReport> {
+    let changed = (1..99u64, 0..3u32, any::<bool>()).prop_map(|(epoch, generation, has_record)| {
+        let group = Group { epoch, ..Group::founding(GROUP, &["a.example.org:7400".into()]) };
+        GroupReport {
+            sender: Standing { epoch, generation },
+            record: has_record.then(|| Arc::new(group)),
+            trimmed: (generation > 1).then(|| GROUP.zero().with(ReplicaId(1), epoch)),
+        }
+    });
+    prop_oneof![Just(GroupReport::default()), changed]
+}
+
+fn command() -> impl Strategy<Value = GroupCommand> {
+    let id = || (0..16u16).prop_map(ReplicaId);
+    let action = prop_oneof![
+        ("[a-z]{1,9}:7", 1..u32::MAX)
+            .prop_map(|(address, directory)| GroupAction::Join { address, directory }),
+        (id(), vec(0..99u64, 3))
+            .prop_map(|(id, held)| GroupAction::Leave { id, held: Timestamp::from_iter(held) }),
+        id().prop_map(|id| GroupAction::RemoveLost { id }),
+        (vec(id(), 0..4), 0..1u64 << 60)
+            .prop_map(|(survivors, floor)| GroupAction::Recover { survivors, floor }),
+    ];
+    (any::<u64>(), action).prop_map(|(changes, action)| GroupCommand { changes, action })
+}
+
+fn ballot() -> impl Strategy<Value = Ballot> {
+    (0..1_000u64, 0..3u16, 1..1_000u64).prop_map(|(round, leader, count)| Ballot {
+        view: View { round, leader: ReplicaId(leader) },
+        count,
+    })
+}
+
+fn sequencing() -> impl Strategy<Value = Sequencing<Store>> {
+    let proposal = || {
+        (ballot(), vec(update(), 1..5), 0..99u64).prop_map(|(ballot, updates, held)| {
+            let records = (held..).zip(updates).map(|(before, mut update)| {
+                update.prev = sequenced(&update.prev, before);
+                let ts = sequenced(&update.prev, before + 1);
+                Arc::new(LogRecord {
+                    origin: ReplicaId::SEQUENCER,
+                    ts,
+                    is_void: update.id.serial.number % 2 == 1,
+                    update,
+                })
+            });
+            Arc::new(chinwag_proto::Proposal { ballot, records: records.collect(), group: None })
+        })
+    };
+    prop_oneof![
+        update().prop_map(Sequencing::Forward),
+        ballot().prop_map(|ballot| Sequencing::NewView { view: ballot.view }),
+        (ballot(), proptest::option::of(proposal()))
+            .prop_map(|(ballot, accepted)| Sequencing::Joined { view: ballot.view, accepted }),
+        command().prop_map(Sequencing::Command),
+        proposal().prop_map(Sequencing::Propose),
+        ballot().prop_map(|ballot| Sequencing::Accepted { ballot }),
+        ballot().prop_map(|ballot| Sequencing::Chosen { ballot }),
+        (0..99u64).prop_map(|position| Sequencing::RaiseBarrier { position }),
+        (0..99u64, timestamp()).prop_map(|(position, replica_ts)| Sequencing::BarrierRaised {
+            position,
+            replica_ts,
+            epoch: position
+        }),
+    ]
+}
+
+fn lost_peer(seconds: u32) -> LostPeer {
+    let address = ([2, 0, 0, 1, 0, 0, 0, seconds as u16], 7_400).into();
+    LostPeer { peer: ReplicaId(300), seconds, link_error: LinkError::OtherAddress(address) }
+}
+
+pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
+    let reasons = [
+        Refusal::ReadOnly,
+        Refusal::MissingDependency,
+        Refusal::Overloaded,
+        Refusal::DiskFull,
+        Refusal::Restored,
+        Refusal::UnknownSession,
+        Refusal::OtherVersion { client: TYPES, replica: TYPES },
+    ];
+    let message = prop_oneof![
+        (request_id(), timestamp(), proptest::option::of(op()))
+            .prop_map(|(id, ts, decided)| Message::UpdateReply { id, ts, decided }),
+        sequencing().prop_map(Message::Sequencing),
+        (request_id(), timestamp(), vec(".{0,9}", 0..4)).prop_map(|(id, ts, values)| {
+            let values = values.into_iter().map(StoreValue::from).collect();
+            Message::QueryReply { id, ts, answer: StoreAnswer::Values(values) }
+        }),
+        (request_id(), prop::sample::select(reasons.to_vec()))
+            .prop_map(|(id, reason)| Message::Refused { id, reason }),
+        gossip().prop_map(Message::Gossip),
+        timestamp().prop_map(|replica_ts| Message::Pull { replica_ts }),
+    ];
+    let status = (timestamp(), timestamp(), timestamp(), any::<[u64; 6]>()).prop_map(
+        |(
+            replica_ts,
+            value_ts,
+            discarded,
+            [log, pending, waiting, dedup_entries, dropped, other_versions],
+        )| {
+            Packet::Status(
+                log as u32,
+                Status {
+                    leads: dedup_entries % 2 == 1,
+                    replica_ts,
+                    value_ts,
+                    discarded,
+                    log,
+                    pending,
+                    waiting,
+                    dedup_entries,
+                    dropped,
+                    other_versions,
+                    durability: [
+                        DurabilityLevel::Fsync,
+                        DurabilityLevel::Interval,
+                        DurabilityLevel::Os,
+                    ][dropped as usize % 3],
+                    ack_replicas: pending as u16,
+                    full: waiting % 2 == 1,
+                    log_full: true,
+                    was_full: true,
+                    recovering: dedup_entries % 2 == 1,
+                    updates: dedup_entries,
+                    queries: waiting,
+                    lag: vec![log as u32; (pending % 64) as usize],
+                    data_problem: (log % 2 == 0).then(|| "a problem".into()),
+                    panic: (log % 3 == 0).then(|| {
+                        let method = "apply".into();
+                        let input = "Add(1)".into();
+                        PanicReport::Request(ServicePanic { method, input, message: "no".into() })
+                            .into()
+                    }),
+                    service_version: log as u32,
+                    links: vec![
+                        PeerLink {
+                            peer: ReplicaId(1),
+                            round_trip_us: log as u32,
+                            in_flight_bytes: pending,
+                            loss_permille: 7
+                        };
+                        (waiting % 3) as usize
+                    ],
+                    leader_changes: dropped,
+                    divergence: (log % 2 == 1)
+                        .then(|| Divergence { peers: vec![ReplicaId(2)], is_outvoted: true }),
+                    lost: vec![lost_peer(log as u32); (dedup_entries % 8) as usize],
+                    conflicts: vec![
+                        (ReplicaId(log as u16), Conflict::OtherDirectory);
+                        (dropped % 64) as usize
+                    ],
+                },
+            )
+        },
+    );
+    let start = prop_oneof![
+        timestamp().prop_map(|replica_ts| Packet::Heartbeat { replica_ts }),
+        (timestamp(), proptest::option::of(request_id())).prop_map(|(replica_ts, id)| {
+            let number = id.map_or(0, |id| id.serial.number);
+            Packet::HeartbeatReply(PeerReport {
+                replica_ts,
+                digests: vec![(RecordKey { origin: ReplicaId(1), seq: number }, number)],
+                promises: chinwag_proto::Promises { barrier: number, ..Default::default() },
+                secret: id.map(|_| ClusterSecret::new([7; 24])),
+            })
+        }),
+    ];
+    let copy = prop_oneof![
+        wanted().prop_map(Packet::SnapshotRequest),
+        copy_part().prop_map(Packet::SnapshotChunk),
+        copy_part().prop_map(Packet::BackupChunk),
+        (request_id(), any::<Vec<u8>>()).prop_map(|(id, result)| Packet::PollReply { id, result }),
+        (instance(), any::<u64>(), count(), any::<bool>()).prop_map(
+            |(to, backup, start, agreed)| {
+                Packet::Offer { to, offer: RestoreOffer { backup, start, agreed } }
+            }
+        ),
+        vec((any::<u64>(), timestamp(), count()), 0..3).prop_map(|restores| {
+            let restore = |(backup, kept, start)| Restore { backup, kept, start, agreed: true };
+            Packet::Restores(restores.into_iter().map(restore).collect())
+        }),
+        (any::<u32>(), timestamp(), "[a-z]{0,240}").prop_map(|(round, value_ts, why)| {
+            let digest = Err(NoDigest::Failed(why));
+            Packet::ValueReport(round, ValueReport { types: TYPES, value_ts, digest })
+        }),
+        prop_oneof![
+            instance().prop_map(|to| Packet::Removed { to, members: 3, kept: 7, changes: 2 }),
+            command().prop_map(|command| Packet::GroupRequest(GroupRequest::Submit(command))),
+            any::<u32>()
+                .prop_map(|directory| Packet::GroupReply(GroupReply::Reached { directory })),
+            ("[a-z]{1,60}:7400", any::<u32>()).prop_map(|(name, directory)| {
+                Packet::GroupRequest(GroupRequest::ProbeName(NameProbe { name, directory }))
+            }),
+            Just(Packet::OfferRequest),
+        ],
+        (instance(), any::<Option<(u32, u16)>>()).prop_map(|(to, other)| Packet::Rejected {
+            to,
+            why: Rejection::Checking,
+            timeline: u64::from(to.directory),
+            other: other.map(|(ip, port)| (std::net::Ipv4Addr::from(ip), port).into()),
+        }),
+    ];
+    prop_oneof![5 => message.prop_map(Packet::Message).boxed(), 1 => status, 1 => start, 1 => copy]
+        .boxed()
+}
+
+fn instance() -> impl Strategy<Value = InstanceId> {
+    any::<(u32, u16)>().prop_map(|(directory, process)| InstanceId { directory, process })
+}
+
+fn wanted() -> impl Strategy<Value = ChunkRequest> {
+    any::<([u8; TRANSFER_ID_BYTES], u64, u32)>()
+        .prop_map(|(transfer, offset, length)| ChunkRequest { transfer, offset, length })
+}
+
+pub fn copy_part() -> impl Strategy<Value = Chunk> {
+    let bytes = vec(any::<u8>(), 0..1_000);
+    (any::<[u8; TRANSFER_ID_BYTES]>(), 0..1u64 << 40, 0..1u64 << 40, bytes).prop_map(
+        |(transfer, offset, beyond, bytes)| {
+            let total = offset + bytes.len() as u64 + beyond;
+            Chunk { transfer, total, offset, bytes }
+        },
+    )
+}
+
+pub fn from_front_end() -> impl Strategy<Value = Packet<Store>> {
+    prop_oneof![
+        update().prop_map(|update| Packet::Message(Message::Update(update))),
+        (request_id(), timestamp(), "[a-z]{0,8}").prop_map(|(id, prev, key)| {
+            Packet::Message(Message::Query { id, prev, query: StoreQuery::Get(key) })
+        }),
+        (timestamp(), vec(any::<u8>(), 0..40))
+            .prop_map(|(ts, body)| Packet::Message(Message::Tell { ts, body })),
+        any::<u32>().prop_map(|round| Packet::StatusRequest { round }),
+        (request_id(), timestamp(), any::<(Option<u64>, Vec<u8>)>()).prop_map(
+            |(id, ts, (answer, query))| {
+                Packet::Poll(Poll { id, types: TYPES, ts, answer, proof: u128::MAX, query })
+            }
+        ),
+        (any::<u32>(), proptest::option::of(timestamp()))
+            .prop_map(|(round, at)| Packet::ValueRequest { round, at }),
+        wanted().prop_map(Packet::BackupRequest),
+    ]
+}
+
+/// Returns a packet and a possible sender.
+pub fn packet() -> impl Strategy<Value = (Sender, Packet<Store>)> {
+    prop_oneof![
+        (0..3u16, from_replica()).prop_map(|(id, packet)| (Sender::Replica(ReplicaId(id)), packet)),
+        (any::<u64>(), from_front_end()).prop_map(|(other, packet)| {
+            let front_end = match &packet {
+                Packet::Message(Message::Update(update)) => update.id.front_end,
+                Packet::Message(Message::Query { id, .. }) => id.front_end,
+                Packet::Poll(poll) => poll.id.front_end,
+                _ => ClientId(other),
+            };
+            (Sender::FrontEnd(front_end), packet)
+        }),
+    ]
+}

@@ -1,0 +1,335 @@
+//! The erased service must give the same results as the service itself, byte for byte.
+
+use chinwag_node::{
+    storage::{Saved, encode_changes, migration::recover_from, snapshot},
+    wire::Schema,
+};
+use chinwag_proto::{
+    AppliedUpdate, Change, Encoding, Keys, LogRecord, Membership, MigrateFrom, Migrations, Order,
+    Replica, ReplicaId, ReplicaManager, RequestId, Service, ServicePanic, Timestamp, Update,
+    encoding::{self, Origin},
+    model,
+    rules::STANDARD,
+    validate,
+};
+use chinwag_reflect::ValueDigest;
+use chinwag_reflect::erased::{Earlier, ErasedOp, ErasedQuery, ErasedService, ServiceTable};
+use chinwag_services::{
+    BankAccount, BankOp, BulletinBoard, Counter, OrSet, OrSetOp, Page, Post, Store, StoreOp,
+    StoreQuery,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    panic::catch_unwind,
+    sync::Arc,
+    thread,
+};
+
+/// The first version of a user's service.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Titles(BTreeSet<String>);
+
+impl Service for Titles {
+    const ENCODING: Encoding = Encoding::Compact;
+    type Op = String;
+    type Query = ();
+    type Answer = u64;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, String>) {
+        self.0.insert(update.op.clone());
+    }
+
+    fn answer(&self, (): &()) -> u64 {
+        self.0.len() as u64
+    }
+}
+
+/// The second version, with another encoding. It has the methods that the ready-made services leave out.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Notes {
+    notes: BTreeMap<String, Value>,
+    /// The digest ignores the order of a set, and knows a set only by the name of its type.
+    titles: BTreeSet<String>,
+    calls: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "kind")]
+enum NoteOp {
+    Write {
+        title: String,
+        content: Value,
+        size: u64,
+    },
+    Lost {
+        #[serde(skip)]
+        number: u8,
+    },
+    Panic,
+}
+
+fn write(title: &str, content: Value) -> NoteOp {
+    NoteOp::Write { title: title.into(), content, size: u64::MAX }
+}
+
+impl Service for Notes {
+    const VERSION: u32 = 2;
+    type Op = NoteOp;
+    type Query = String;
+    type Answer = Option<Value>;
+
+    fn validate(op: &NoteOp) -> Result<(), String> {
+        assert!(*op != NoteOp::Panic, "a panic in `validate`");
+        if Self::keys_of_update(op)[0].prefix().is_empty() {
+            Err("no title".into())
+        } else {
+            Ok(())
+        }
+    }
+
+    fn apply(&mut self, update: AppliedUpdate<'_, NoteOp>) {
+        let NoteOp::Write { title, content, .. } = update.op else { panic!("{update:?}") };
+        self.titles.insert(title.clone());
+        self.notes.insert(title.clone(), content.clone());
+    }
+
+    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, NoteOp>) {
+        self.calls.push(format!("{update:?}"));
+    }
+
+    fn settled(&mut self, everywhere: &Timestamp) {
+        self.calls.push(format!("settled at {everywhere:?}"));
+    }
+
+    fn declined(op: &NoteOp) -> Option<NoteOp> {
+        Some(op.clone())
+    }
+
+    fn answer(&self, title: &String) -> Option<Value> {
+        self.notes.get(title).cloned()
+    }
+
+    fn keys_of_update(op: &NoteOp) -> Vec<Keys<'_>> {
+        vec![if let NoteOp::Write { title, .. } = op { Keys::One(title) } else { Keys::ALL }]
+    }
+
+    fn keys_of_condition(_: &NoteOp) -> Vec<Keys<'_>> {
+        vec![Keys::One("condition")]
+    }
+
+    fn narrow(op: &NoteOp, _: &String) -> Option<NoteOp> {
+        Some(op.clone())
+    }
+
+    fn tick(&self, _: u64) -> Option<NoteOp> {
+        Some(NoteOp::Panic)
+    }
+
+    fn is_tick_urgent(&self) -> bool {
+        true
+    }
+
+    fn migrations() -> Migrations<Self> {
+        chinwag_reflect::erased::migrations_from::<Titles, _>()
+    }
+
+    fn samples() -> chinwag_proto::Samples<Self> {
+        let update = chinwag_proto::Request::Update(write("a", json!(1)));
+        let model = model("one note").replicas(3).client([update]);
+        let samples = chinwag_proto::Samples::new().operations(|_| vec![write("b", json!(2))]);
+        samples.model(model.always("is empty", |value: &Self| value.notes.is_empty()))
+    }
+}
+
+impl MigrateFrom<Titles> for Notes {
+    fn migrate_value(old: Titles) -> Self {
+        Self { titles: old.0, ..Self::default() }
+    }
+
+    fn migrate_op(old: String) -> NoteOp {
+        write(&old, Value::Null)
+    }
+
+    fn migrate_query((): ()) -> Option<String> {
+        Some("first".into())
+    }
+
+    fn migrate_answer(new: Option<Value>) -> Option<u64> {
+        new?.as_u64()
+    }
+}
+
+/// Returns the record with this number, from 1, in a cluster of two replicas.
+fn record<S: Service>(number: u64, op: &S::Op) -> Change<S> {
+    let id = RequestId::in_model(0, number);
+    let prev = Timestamp::from_iter([number - 1, 0]);
+    let ts = Timestamp::from_iter([number, 0]);
+    let update =
+        Update { id, period: 0, acknowledged: id.serial, prev, op: op.clone(), time_ms: 0 };
+    let records = vec![Arc::new(LogRecord::new(ReplicaId(0), ts.clone(), update))];
+    Change::Log { replica_ts: ts, records }
+}
+
+/// Runs the requests, and returns a line for each result that the runtime could get from the service.
+fn observe<S: Service>(ops: &[S::Op], queries: &[S::Query]) -> Vec<String> {
+    let mut lines = Vec::new();
+    macro_rules! note {
+        ($($result:expr),*) => { $(lines.push(format!("{}: {:?}", stringify!($result), $result));)* };
+    }
+    macro_rules! note_data {
+        ($data:expr, $type:ty) => {
+            let bytes = encoding::encode::<S, $type>($data).unwrap();
+            let json = serde_json::to_string($data).unwrap();
+            note!($data, bytes, json, encoding::size::<S, $type>($data));
+            note!(encoding::check_request::<S, $type>($data));
+            note!(encoding::decode::<S, $type>(&bytes[..bytes.len().saturating_sub(1)]));
+            note!(serde_json::from_str::<$type>(&json).map(|read| read == *$data).ok());
+            note!(serde_json::from_str::<$type>("[[null]]").map_err(|error| error.to_string()));
+        };
+    }
+    note!(S::name(), S::version(), S::encoding(), S::is_store(), S::fence(), Schema::of::<S>());
+    let ts = Timestamp::from_iter([9, 9]);
+    let mut replica = Replica::<S>::empty(2);
+    let mut applied = 0;
+    for op in ops {
+        note_data!(op, S::Op);
+        note!(*op == ops[0], validate::<S>(op), S::order(op), S::refusal(op), S::declined(op));
+        note!(S::keys_of_update(op), S::keys_of_condition(op), S::narrow(op, &queries[0]));
+        note!(replica.value().tick(7), replica.value().is_tick_urgent());
+        note!(replica.value().decide(&[], op), replica.value().decide(ops, op));
+        let update =
+            AppliedUpdate { op, id: RequestId::in_model(1, 0), prev: &ts, ts: &ts, time_ms: 0 };
+        let mut copy = replica.value().clone();
+        let result = ServicePanic::catch("apply", op, || copy.apply(update));
+        copy.merge_duplicate(update);
+        copy.settled(&ts);
+        note!(result, copy, replica.value());
+        if result.is_ok() && S::order(op) == Order::Causal {
+            applied += 1;
+            replica.commit(&STANDARD, &record(applied, op));
+        }
+    }
+    for query in queries {
+        note_data!(query, S::Query);
+        let answer = replica.value().answer(query);
+        note_data!(&answer, S::Answer);
+        note!(S::shortened(&answer), S::concerns(&ops[0], query), S::keys_of_query(query));
+    }
+    let bytes = snapshot::encode(&replica).unwrap();
+    assert_eq!(
+        bytes,
+        encoding::encode::<S, _>(&replica).unwrap(),
+        "the format of the whole struct"
+    );
+    assert_eq!(snapshot::decode::<S>(&bytes).unwrap(), replica);
+    note!(bytes, ValueDigest::of(replica.value(), replica.value_ts()));
+    note!(serde_json::to_string(replica.value()).ok());
+    note!(S::samples().operations.map(|list| list(replica.value(), 0)));
+    for model in S::samples().models {
+        note!(model, model.replicas);
+        for (name, property) in &model.properties {
+            let chinwag_proto::Property::Always(holds) = property else { continue };
+            note!(name, holds(&S::default()), holds(replica.value()));
+        }
+    }
+    lines
+}
+
+fn assert_transparent<S: Service>(ops: &[S::Op], queries: &[S::Query]) {
+    let expected = observe::<S>(ops, queries);
+
+    let ops: Vec<_> = ops.iter().cloned().map(ErasedOp::new::<S>).collect();
+    let queries: Vec<_> = queries.iter().cloned().map(ErasedQuery::new::<S>).collect();
+    let found = ServiceTable::of::<S>().scope(|| observe::<ErasedService>(&ops, &queries));
+
+    assert_eq!(found.len(), expected.len());
+    for (found, expected) in found.iter().zip(&expected) {
+        assert_eq!(found, expected);
+    }
+}
+
+#[test]
+fn erased_store_is_transparent() {
+    let key = || "door".to_owned();
+    let ops = [
+        StoreOp::Put { key: key(), value: "open".into() },
+        StoreOp::Add { key: "visits".into(), amount: i64::MIN },
+        StoreOp::Insert { key: "set".into(), element: "a".into() },
+        StoreOp::Push { key: "list".into(), value: "b".into() },
+        StoreOp::CompareAndSet { key: key(), expected: Some("open".into()), value: None },
+    ];
+    let queries = [StoreQuery::Get(key()), StoreQuery::Entries(Page::default())];
+
+    assert_transparent::<Store>(&ops, &queries);
+}
+
+#[test]
+fn other_ready_made_services_are_transparent() {
+    assert_transparent::<Counter>(&[i64::MAX, i64::MAX, -1], &[()]);
+    assert_transparent::<OrSet>(&[OrSetOp::Add("a".into()), OrSetOp::Remove("b".into())], &[()]);
+    assert_transparent::<BulletinBoard>(&[Post::new("hello")], &[()]);
+    let ops = [BankOp::Deposit(5), BankOp::Withdraw(4), BankOp::Refused(9), BankOp::Interest(1)];
+    assert_transparent::<BankAccount>(&ops, &[()]);
+}
+
+#[test]
+fn erased_service_of_a_user_is_transparent() {
+    let ops = [
+        write("b", json!({ "list": [1, -2.5, null], "large": u64::MAX })),
+        write("a", Value::Null),
+        NoteOp::Lost { number: 1 },
+        NoteOp::Panic,
+    ];
+
+    assert_transparent::<Notes>(&ops, &["a".into(), "b".into(), "c".into()]);
+}
+
+/// Reads data of [`Titles`] as a later version, and returns the results as texts.
+fn migrate<S: Service>() -> [String; 4] {
+    let mut old = Replica::<Titles>::empty(2);
+    old.commit(&STANDARD, &record(1, &"stored".to_owned()));
+    let snapshot = snapshot::encode(&old).unwrap();
+    let batch = encode_changes(&[record::<Titles>(2, &"logged".to_owned())]).unwrap();
+    let node = ReplicaManager::new(ReplicaId(0), Membership::of(2));
+    let saved = Saved { snapshot: Some(snapshot), batches: vec![batch], ..Saved::default() };
+    let replica = recover_from::<S>(&Schema::of::<Titles>(), &node, &saved);
+    let replica = replica.unwrap();
+    let earlier = Earlier::find::<S>(1).unwrap();
+    let op = encoding::encode::<Titles, _>(&"sent".to_owned()).unwrap();
+    [
+        serde_json::to_string(replica.value()).unwrap(),
+        format!("{:?}", snapshot::encode(&replica).unwrap()),
+        format!(
+            "{:?} {:?}",
+            earlier.take_op::<S>(&op, Origin::Client),
+            earlier.take_query::<S>(&[], Origin::Client)
+        ),
+        format!("{:?}", earlier.encode_answer::<S>(&serde_json::from_str("7").unwrap())),
+    ]
+}
+
+#[test]
+fn erased_service_migrates_like_the_service() {
+    let expected = migrate::<Notes>();
+
+    let found = ServiceTable::of::<Notes>().scope(migrate::<ErasedService>);
+
+    assert_eq!(found, expected);
+    assert_eq!(found[0], r#"{"notes":{},"titles":["logged","stored"],"calls":[]}"#);
+    assert_eq!(found[3], "Some([7])");
+}
+
+#[test]
+fn scope_ends_with_a_panic_and_excludes_other_threads() {
+    ServiceTable::of::<Notes>().scope(|| {
+        let inner = || ServiceTable::of::<Titles>().scope(|| panic!("{}", ErasedService::name()));
+
+        let panic = catch_unwind(inner).unwrap_err();
+
+        assert_eq!(panic.downcast_ref::<String>().unwrap(), "Titles");
+        assert_eq!(ErasedService::name(), "Notes");
+        assert!(thread::spawn(ErasedService::name).join().is_err());
+    });
+}

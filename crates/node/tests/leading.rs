@@ -1,0 +1,141 @@
+//! The proposals of a leader, step by step.
+
+use crate::common::hosts::request;
+use chinwag_proto::{
+    Ballot, Effects, Input, LogRecord, ManagerState, Membership, Message, Phase, Proposal, Replica,
+    ReplicaId, ReplicaManager, RequestId, Sender, Sequencing, Service, Timer, Update, View,
+};
+use chinwag_services::{BankAccount, BankOp, Blob, Store, StoreOp};
+use std::sync::Arc;
+
+const GROUP: Membership = Membership::of(3);
+const VIEW: View = View { round: 1, leader: ReplicaId(0) };
+
+struct Leader<S: Service>(ManagerState<S>);
+
+impl<S: Service> Leader<S> {
+    /// Starts rm0, which gets this first request and wins the election.
+    fn elected_for(op: S::Op) -> Self {
+        let mut leader = Self(Self::node().start(Replica::empty(3), &mut Effects::default()));
+        leader.update(request(1), op);
+        leader.hears(Sequencing::Joined { view: VIEW, accepted: None });
+        leader
+    }
+
+    fn node() -> ReplicaManager {
+        ReplicaManager::new(VIEW.leader, GROUP)
+    }
+
+    fn update(&mut self, id: RequestId, op: S::Op) {
+        let update =
+            Update { id, period: 0, acknowledged: id.serial, prev: GROUP.zero(), op, time_ms: 0 };
+        self.step(Input::Message(Sender::FrontEnd(id.front_end), Message::Update(update)));
+    }
+
+    fn hears(&mut self, vote: Sequencing<S>) -> Vec<S::Op> {
+        self.step(Input::Message(Sender::Replica(ReplicaId(1)), Message::Sequencing(vote)))
+    }
+
+    /// Returns the operations that the leader proposes in this step.
+    fn step(&mut self, input: Input<S>) -> Vec<S::Op> {
+        let mut fx = Effects::default();
+        Self::node().handle(&mut self.0, input, &mut fx);
+        let proposed = fx.sends.into_iter().find_map(|(_, message)| {
+            let Message::Sequencing(Sequencing::Propose(proposal)) = message else {
+                return None;
+            };
+            Some(proposal.records.iter().map(|record| record.update.op.clone()).collect())
+        });
+        proposed.unwrap_or_default()
+    }
+}
+
+#[test]
+fn waiting_requests_share_proposals() {
+    let mut leader = Leader::<BankAccount>::elected_for(BankOp::Withdraw(0));
+    for client in 0..3_000 {
+        leader.update(request((1 << 60) + client), BankOp::Withdraw(0));
+    }
+
+    let accept =
+        |count| leader.hears(Sequencing::Accepted { ballot: Ballot { view: VIEW, count } }).len();
+    let lengths: Vec<_> = (1..=5).map(accept).collect();
+
+    assert_eq!(lengths, [3_000, 0, 0, 0, 0]);
+}
+
+/// The leader measures time only after its first proposal. After a vote of a second, a tick is due at once.
+#[test]
+fn clients_and_urgent_ticks_take_turns() {
+    for vote_ms in [50, 1_000] {
+        let fence = || Store::fence().unwrap();
+        let mut leader = Leader::<Store>::elected_for(fence());
+        let write = |key: u32| StoreOp::Write {
+            key: key.to_string(),
+            value: Blob::Text(String::new()),
+            ttl_ms: Some(1),
+        };
+        let changes = (0..1_000).map(write).collect();
+        leader.update(request(2), StoreOp::Batch { conditions: Vec::new(), changes });
+
+        let vote = |count| {
+            leader.update(request(2 + count), fence());
+            leader.step(Input::Clock(0));
+            leader.step(Input::Clock(vote_ms));
+            let next = leader.hears(Sequencing::Accepted { ballot: Ballot { view: VIEW, count } });
+            matches!(next[0], StoreOp::Tick(_))
+        };
+        let is_tick: Vec<_> = (1..=6).map(vote).collect();
+
+        assert_eq!(is_tick, [false, true, false, true, false, true], "{vote_ms} ms");
+    }
+}
+
+#[test]
+fn abandoned_immediate_update_frees_its_position() {
+    let mut leader = Leader::<BankAccount>::elected_for(BankOp::Interest(1));
+    let later = RequestId { serial: request(2).serial, ..request(1) };
+
+    leader.update(later, BankOp::Deposit(1));
+
+    assert_eq!(leader.step(Input::Timer(Timer::Order)), [BankAccount::fence().unwrap()]);
+}
+
+/// Only rm1 and the failed leader rm4 hold the dependencies of a proposal. Then rm1 fails, too.
+#[test]
+fn candidate_stops_waiting_for_a_failed_voter() {
+    let membership = Membership::of(5);
+    let node = ReplicaManager::new(ReplicaId(0), membership);
+    let mut state = node.start(Replica::<BankAccount>::empty(5), &mut Effects::default());
+    let mut step = |input| node.handle(&mut state, input, &mut Effects::default());
+    let says =
+        |from, vote| Input::Message(Sender::Replica(ReplicaId(from)), Message::Sequencing(vote));
+    let old = View { round: 1, leader: ReplicaId(4) };
+    let view = View { round: 2, ..VIEW };
+    let joins = |from, accepted| says(from, Sequencing::Joined { view, accepted });
+    let withdrawal = |id: RequestId, prev| Update {
+        id,
+        period: 0,
+        acknowledged: id.serial,
+        prev,
+        op: BankOp::Withdraw(0),
+        time_ms: 0,
+    };
+    let update = withdrawal(request(1), membership.zero().with(old.leader, 1));
+    let ts = update.prev.with(ReplicaId::SEQUENCER, 1);
+    let records = vec![Arc::new(LogRecord::new(ReplicaId::SEQUENCER, ts, update))];
+    let accepted =
+        Arc::new(Proposal { ballot: Ballot { view: old, count: 1 }, records, group: None });
+    step(says(4, Sequencing::NewView { view: old }));
+    let update = Message::Update(withdrawal(request(2), membership.zero()));
+    step(Input::Message(Sender::FrontEnd(request(2).front_end), update));
+    step(Input::Timer(Timer::Order));
+    step(joins(1, Some(accepted)));
+
+    step(joins(2, None));
+    step(joins(3, None));
+    step(Input::Timer(Timer::Order));
+
+    let phase = &state.sequencer.phase;
+    assert!(matches!(phase, Phase::Leader { proposal: Some(_), .. }), "{phase:?}");
+}

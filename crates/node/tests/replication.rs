@@ -1,0 +1,253 @@
+//! Which records a host sends to its peer, and when it sends them again. The simulator has the cases with
+//! more replicas.
+
+use crate::common::hosts::{
+    self, GOSSIP_INTERVAL, MS, MemoryHost, address, codec, config, open, request,
+};
+use chinwag_node::{
+    host::{Input, Output, PULLS_MAX, QUIET_GOSSIP_INTERVAL, WINDOW_BYTES_MIN},
+    storage::MemoryStorage,
+    transport::Address,
+    wire::Packet,
+};
+use chinwag_proto::{Membership, Message, ReplicaId, Sender};
+use chinwag_services::Counter;
+use std::time::Duration;
+
+const GROUP: Membership = Membership::of(2);
+/// A time at which the host may repeat the requests of its start.
+const LATER: Duration = Duration::from_millis(10);
+
+type Messages = Vec<(Address, Vec<u8>)>;
+
+/// Creates a host that gossips after each update and has already sent its first messages.
+fn host(id: u16, batch: u32) -> MemoryHost {
+    let mut config = config(id, GROUP);
+    config.node.batch = batch;
+    let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
+    host.handle(Duration::ZERO, Input::Tick).unwrap();
+    host
+}
+
+/// Delivers an update of a new client. Returns the messages to the peer.
+fn update(host: &mut MemoryHost, now: Duration, number: u64) -> Messages {
+    let bytes = hosts::update(GROUP, request(number), GROUP.zero(), 1);
+    let output =
+        host.handle(now, Input::Message { from: address(9).into(), bytes: &bytes }).unwrap();
+    output.messages.into_iter().filter(|(to, _)| *to != address(9).into()).collect()
+}
+
+fn tick(host: &mut MemoryHost, now: Duration) -> Messages {
+    host.handle(now, Input::Tick).unwrap().messages
+}
+
+/// Delivers all messages, and returns the replies.
+fn deliver(host: &mut MemoryHost, now: Duration, from: u16, messages: &Messages) -> Messages {
+    let mut back = Vec::new();
+    for (_, bytes) in messages {
+        let input = Input::Message { from: address(from).into(), bytes };
+        back.extend(host.handle(now, input).unwrap().messages);
+    }
+    back
+}
+
+/// Returns the number of records in these messages.
+fn records(messages: &Messages) -> usize {
+    let count = |(_, bytes): &(Address, Vec<u8>)| match codec(GROUP).decode::<Counter>(bytes) {
+        Ok((_, Packet::Message(Message::Gossip(gossip)))) => gossip.log.len(),
+        _ => 0,
+    };
+    messages.iter().map(count).sum()
+}
+
+fn is_heartbeat(bytes: &[u8]) -> bool {
+    matches!(codec(GROUP).decode::<Counter>(bytes), Ok((_, Packet::Heartbeat { .. })))
+}
+
+fn pulls(messages: &Messages) -> usize {
+    let is_pull = |(_, bytes): &&(Address, Vec<u8>)| {
+        matches!(
+            codec(GROUP).decode::<Counter>(bytes),
+            Ok((_, Packet::Message(Message::Pull { .. })))
+        )
+    };
+    messages.iter().filter(is_pull).count()
+}
+
+/// Returns the number of updates of rm0 that this host holds.
+fn held(host: &MemoryHost) -> u64 {
+    host.state().replica.replica_ts().get(ReplicaId(0))
+}
+
+#[test]
+fn records_in_flight_are_not_repeated() {
+    let mut rm0 = host(0, 1);
+    let mut rm1 = host(1, 1);
+
+    let mut sent = 0;
+    for number in 1..=50 {
+        let gossip = update(&mut rm0, MS, number);
+        sent += records(&gossip);
+        deliver(&mut rm1, MS, 0, &gossip);
+    }
+    sent += records(&tick(&mut rm0, GOSSIP_INTERVAL));
+
+    assert_eq!((sent, held(&rm1)), (50, 50));
+}
+
+#[test]
+fn lost_records_are_repeated_after_a_report() {
+    let mut rm0 = host(0, 1);
+    let mut rm1 = host(1, 1);
+    update(&mut rm0, MS, 1);
+
+    let told = tick(&mut rm0, GOSSIP_INTERVAL);
+    let asked = deliver(&mut rm1, GOSSIP_INTERVAL, 0, &told);
+    let answer = deliver(&mut rm0, GOSSIP_INTERVAL, 1, &asked);
+
+    assert_eq!((records(&told), pulls(&asked), records(&answer)), (0, 1, 1));
+}
+
+/// A pull says which records the peer had when it asked, and further ones were on their way by then.
+#[test]
+fn pull_does_not_repeat_records_in_flight() {
+    let mut rm0 = host(0, 1);
+    let mut rm1 = host(1, 1);
+    update(&mut rm0, LATER, 1);
+
+    let asked = query(&mut rm1, LATER, 1, 1);
+    let answer = deliver(&mut rm0, LATER, 1, &asked);
+
+    assert_eq!((pulls(&asked), records(&answer)), (1, 0));
+}
+
+#[test]
+fn silent_peer_gets_no_records_until_it_asks() {
+    let mut rm0 = host(0, 0);
+    let mut rm1 = host(1, 0);
+    for number in 1..=1_000 {
+        update(&mut rm0, LATER, number);
+    }
+    let mut ticks = (1..=200).map(|count| tick(&mut rm0, GOSSIP_INTERVAL * count));
+
+    let at_first: Messages = ticks.by_ref().take(100).flatten().collect();
+    let later: Messages = ticks.flatten().filter(|(_, bytes)| !is_heartbeat(bytes)).collect();
+    let now = GOSSIP_INTERVAL * 200 + QUIET_GOSSIP_INTERVAL;
+    let told = tick(&mut rm0, now);
+    let asked = deliver(&mut rm1, now, 0, &told);
+    let answer = deliver(&mut rm0, now, 1, &asked);
+    deliver(&mut rm1, now, 0, &answer);
+
+    assert_eq!(records(&at_first), 1_000);
+    assert_eq!((records(&later), later.len()), (0, 10), "one message each second");
+    assert_eq!(held(&rm1), 1_000);
+}
+
+#[test]
+fn gap_is_requested_and_filled_at_once() {
+    let mut rm0 = host(0, 1);
+    let mut rm1 = host(1, 1);
+    update(&mut rm0, LATER, 1);
+
+    let second = update(&mut rm0, LATER, 2);
+    let asked = deliver(&mut rm1, LATER, 0, &second);
+    let answer = deliver(&mut rm0, LATER, 1, &asked);
+    deliver(&mut rm1, LATER, 0, &answer);
+
+    assert_eq!((records(&second), pulls(&asked), records(&answer)), (1, 1, 2));
+    assert_eq!(held(&rm1), 2);
+}
+
+/// One message is lost, and many follow it. If each of them caused a request for the gap, the answers would
+/// pile up.
+#[test]
+fn gap_is_not_requested_twice_at_once() {
+    let mut rm0 = host(0, 1);
+    let mut rm1 = host(1, 1);
+    update(&mut rm0, LATER, 1);
+
+    let mut asked = 0;
+    for number in 2..=20 {
+        let gossip = update(&mut rm0, LATER, number);
+        asked += pulls(&deliver(&mut rm1, LATER, 0, &gossip));
+    }
+
+    assert_eq!(asked, 1);
+}
+
+/// The backlog is longer than the window. The clock stands still, so no timer fires.
+#[test]
+fn long_backlog_needs_no_timer() {
+    let mut rm0 = host(0, 0);
+    let mut rm1 = host(1, 0);
+    for number in 1..=20_000 {
+        update(&mut rm0, LATER, number);
+    }
+
+    let mut to_rm1 = tick(&mut rm0, GOSSIP_INTERVAL);
+    let at_first: usize = to_rm1.iter().map(|(_, bytes)| bytes.len()).sum();
+    let mut sent = 0;
+    while !to_rm1.is_empty() {
+        sent += records(&to_rm1);
+        let asked = deliver(&mut rm1, GOSSIP_INTERVAL, 0, &to_rm1);
+        to_rm1 = deliver(&mut rm0, GOSSIP_INTERVAL, 1, &asked);
+    }
+
+    assert!(at_first as u64 <= WINDOW_BYTES_MIN, "{at_first}");
+    assert_eq!((held(&rm1), sent), (20_000, 20_000));
+}
+
+/// Sends a query that depends on this many updates of rm0. Returns the messages to rm0.
+fn query(host: &mut MemoryHost, now: Duration, number: u64, builds_on: u64) -> Messages {
+    let output = query_beyond(host, now, number, [builds_on, 0]);
+    output.messages.into_iter().filter(|(to, _)| *to == address(0).into()).collect()
+}
+
+fn query_beyond(host: &mut MemoryHost, now: Duration, number: u64, builds_on: [u64; 2]) -> Output {
+    let id = request(number);
+    let prev = builds_on.into_iter().collect();
+    let packet = Packet::Message(Message::<Counter>::Query { id, prev, query: () });
+    let bytes = codec(GROUP).encode(Sender::FrontEnd(id.front_end), &packet).unwrap();
+    host.handle(now, Input::Message { from: address(9).into(), bytes: &bytes }).unwrap()
+}
+
+/// Clients write to one replica and read from the other. None of them waits for a timer.
+#[test]
+fn each_query_pulls_its_dependencies_at_once() {
+    let mut rm0 = host(0, 0);
+    let mut rm1 = host(1, 0);
+    for number in 1..=20 {
+        update(&mut rm0, LATER, number);
+        let asked = query(&mut rm1, LATER, number, number);
+        let answer = deliver(&mut rm0, LATER, 1, &asked);
+        deliver(&mut rm1, LATER, 0, &answer);
+
+        assert_eq!((pulls(&asked), held(&rm1)), (1, number));
+    }
+}
+
+/// A client can claim to have seen an update that does not exist. This causes a limited number of pulls, at
+/// increasing intervals.
+#[test]
+fn pulls_for_impossible_dependencies_are_limited() {
+    let mut rm1 = host(1, 0);
+    let mut asked = vec![(LATER, pulls(&query(&mut rm1, LATER, 1, 77)))];
+    let mut now = LATER;
+    while now < LATER + GOSSIP_INTERVAL * 10 {
+        now += MS;
+        asked.push((now, pulls(&tick(&mut rm1, now))));
+    }
+
+    let at: Vec<_> = asked.iter().filter(|(_, n)| *n > 0).map(|(at, _)| *at - LATER).collect();
+    assert_eq!(at, [0, 5, 15, 35, 75, 155].map(|ms| ms * MS));
+    assert_eq!(at.len() as u32, PULLS_MAX);
+}
+
+#[test]
+fn replica_never_pulls_from_itself() {
+    let mut rm1 = host(1, 0);
+    let output = query_beyond(&mut rm1, LATER, 1, [0, 77]);
+
+    assert_eq!(output.messages, []);
+    assert!(output.wake_at > LATER);
+}

@@ -1,0 +1,119 @@
+//! The rows that checkpoints write and delete, and the changes that begin a checkpoint. `engine.rs` tests the
+//! storage engine below them.
+
+use crate::common::hosts;
+use chinwag_node::{
+    host::{Counters, Host, Input},
+    storage::{Checkpoint, MemoryStorage, Storage},
+    wire::Packet,
+};
+use chinwag_proto::{
+    AppliedUpdate, Membership, Message, Replica, Sender, Service, Table, Tables, Update,
+};
+use chinwag_services::Counter;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The second replica is absent, so all records stay in the log.
+const GROUP: Membership = Membership::of(2);
+
+/// A service whose operations are much shorter than its rows.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Blanks(Table<u64, String>);
+
+impl Service for Blanks {
+    /// A key, and the length of its new row.
+    type Op = (u64, u32);
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, update: AppliedUpdate<'_, (u64, u32)>) {
+        let (key, length) = *update.op;
+        self.0.insert(key, " ".repeat(length as usize));
+    }
+
+    fn answer(&self, (): &()) {}
+
+    fn tables(&mut self, tables: &mut Tables<'_>) {
+        tables.add("blanks", &mut self.0);
+    }
+}
+
+type BlanksHost = Host<Blanks, MemoryStorage, Counters>;
+
+/// Sends the first update of the client with this number.
+fn send(host: &mut BlanksHost, client: u64, op: (u64, u32)) {
+    let id = hosts::request(client);
+    let update = Update::<Blanks> {
+        id,
+        period: 0,
+        acknowledged: id.serial,
+        prev: GROUP.zero(),
+        op,
+        time_ms: 0,
+    };
+    let packet = Packet::Message(Message::Update(update));
+    let bytes = hosts::codec(GROUP).encode(Sender::FrontEnd(id.front_end), &packet).unwrap();
+    let input = Input::Message { from: hosts::address(9).into(), bytes: &bytes };
+    host.handle(hosts::MS, input).unwrap();
+}
+
+/// Returns a host whose checkpoint has this number of rows with this length.
+fn filled(rows: u64, length: u32) -> BlanksHost {
+    let mut host = hosts::open(hosts::config(0, GROUP), MemoryStorage::default(), Duration::ZERO);
+    for key in 0..rows {
+        send(&mut host, key, (key, length));
+    }
+    host.checkpoint().unwrap();
+    assert_eq!(host.state().replica.log_len() as u64, rows);
+    host
+}
+
+#[test]
+fn short_root_replaces_all_parts_of_a_long_one() {
+    let mut storage = MemoryStorage::default();
+    storage.checkpoint(vec![1u8; 3 << 20]).unwrap();
+
+    storage.checkpoint(b"short").unwrap();
+
+    assert_eq!(storage.load().unwrap().snapshot.map(|root| root.len()), Some(5));
+}
+
+/// A migration can drop a table. Its rows would return in a later table with the same name.
+#[test]
+fn checkpoint_deletes_the_rows_of_a_dropped_table() {
+    let storages = [filled(3, 1).into_storage(), MemoryStorage::default()];
+
+    let [used, fresh] = storages.map(|mut storage| {
+        let checkpoint = Checkpoint::of(&mut Replica::<Counter>::empty(2)).unwrap();
+        storage.checkpoint(checkpoint).unwrap().range(vec![0]..vec![u8::MAX]).collect::<Vec<_>>()
+    });
+
+    assert_eq!(used, fresh);
+}
+
+/// A start decodes the whole root, and the rows in it stay in memory.
+#[test]
+fn root_does_not_grow_with_the_backlog() {
+    let storages = [50, 60].map(|rows| filled(rows, 1).into_storage());
+
+    let [shorter, longer] =
+        storages.map(|mut storage| storage.load().unwrap().snapshot.unwrap().len());
+
+    // The digest and the counts are integers of variable length.
+    assert!(longer < shorter + 10, "{shorter} and {longer} bytes");
+}
+
+/// The changed rows are in memory until then, although the journal has hardly grown.
+#[test]
+fn short_updates_of_large_rows_begin_a_checkpoint() {
+    let mut host = filled(3, 12 << 20);
+    let before = host.observer().checkpoints;
+
+    let checkpoints = [0, 1, 2].map(|key| {
+        send(&mut host, 10 + key, (key, 0));
+        host.observer().checkpoints - before
+    });
+
+    assert_eq!(checkpoints, [0, 0, 1]);
+}

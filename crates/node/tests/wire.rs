@@ -1,0 +1,363 @@
+//! Encoding and decoding are inverse, and no message from the network can do harm.
+
+use crate::common::hosts;
+use chinwag_node::{
+    host::{Counters, Host, HostConfig, HostError, Input, QUERY_TIMEOUT},
+    storage::MemoryStorage,
+    wire::{
+        COUNT_MAX, Chunk, ClusterId, Codec, DecodeError, INSTANCE_ID_BYTES, MESSAGE_BYTES_MAX,
+        Packet, TRANSFER_ID_BYTES,
+    },
+};
+use chinwag_proto::{
+    ClientId, Gossip, LogRecord, Message, ReplicaId, RequestId, Sender, Serial, Timestamp, Update,
+};
+use chinwag_services::{Page, Store, StoreAnswer, StoreOp, StoreQuery};
+use proptest::{collection::vec, prelude::*};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use crate::common::packets;
+use packets::{GROUP, codec, packet};
+
+fn message() -> impl Strategy<Value = Vec<u8>> {
+    packet().prop_map(|(sender, packet)| codec().encode(sender, &packet).unwrap())
+}
+
+/// A message with some bytes changed, cut off or added.
+fn damaged() -> impl Strategy<Value = Vec<u8>> {
+    let damage = (vec((any::<prop::sample::Index>(), any::<u8>()), 0..4), any::<u16>());
+    (message().boxed(), damage, vec(any::<u8>(), 0..4)).prop_map(
+        |(mut bytes, (flips, cut), extra)| {
+            for (at, byte) in flips {
+                let at = at.index(bytes.len());
+                // Most of the damage is after the magic number, version and cluster, because the decoder
+                // rejects
+                // errors there at once.
+                let at =
+                    if at < 12 && bytes.len() > 12 { 12 + at % (bytes.len() - 12) } else { at };
+                bytes[at] = byte;
+            }
+            if cut % 4 == 0 {
+                bytes.truncate(usize::from(cut) % (bytes.len() + 1));
+            }
+            bytes.extend(extra);
+            bytes
+        },
+    )
+}
+
+fn host() -> Host<Store, MemoryStorage, Counters> {
+    let config = HostConfig { codec: codec(), ..hosts::config(0, GROUP) };
+    hosts::open(config, MemoryStorage::default(), Duration::ZERO)
+}
+
+proptest! {
+    #[test]
+    fn decoding_inverts_encoding((sender, packet) in packet()) {
+        let bytes = codec().encode(sender, &packet).unwrap();
+        prop_assert_eq!(codec().decode(&bytes), Ok((sender, packet)));
+    }
+
+    #[test]
+    fn truncated_message_is_rejected((sender, packet) in packet()) {
+        // The payload of these packets extends to the end of the message, so a shorter one is valid.
+        let is_tell = matches!(packet, Packet::Message(Message::Tell { .. }));
+        prop_assume!(!is_tell && !matches!(packet, Packet::Poll(_) | Packet::PollReply { .. }));
+        let bytes = codec().encode(sender, &packet).unwrap();
+        for end in 0..bytes.len() {
+            prop_assert!(codec().decode::<Store>(&bytes[..end]).is_err());
+        }
+        let longer = [bytes.as_slice(), &[0]].concat();
+        prop_assert!(codec().decode::<Store>(&longer).is_err());
+    }
+
+    #[test]
+    fn any_bytes_are_read_or_refused(bytes in vec(any::<u8>(), 0..1_300)) {
+        let _ = codec().decode::<Store>(&bytes);
+        let mut ours = codec().encode::<Store>(Sender::Replica(ReplicaId(1)), &Packet::Message(
+            Message::Pull { replica_ts: GROUP.zero() },
+        )).unwrap();
+        ours.truncate(12);
+        ours.extend(&bytes[..bytes.len().min(1_188)]);
+        for (kind, version) in (0..=30).flat_map(|kind| [2, 3, 0x23, 0x32, 0x33].map(|v| (kind, v))) {
+            ours[2] = version;
+            ours[3] = kind;
+            let _ = codec().decode::<Store>(&ours);
+        }
+    }
+
+    #[test]
+    fn a_host_withstands_damaged_messages(messages in vec(damaged(), 1..20)) {
+        let mut host = host();
+        let from = SocketAddr::from(([127, 0, 0, 1], 7));
+        for (i, bytes) in messages.iter().enumerate() {
+            let now = Duration::from_millis(60 * i as u64);
+            let outcome = host.handle(now, Input::Message { from: from.into(), bytes })
+                .and_then(|_| host.handle(now, Input::Tick));
+            match outcome {
+                Ok(output) => for (_, bytes) in output.messages {
+                    prop_assert!(codec().decode::<Store>(&bytes).is_ok());
+                },
+                // The damaged message looked like a valid message of a peer. It reported updates that this
+                // replica never made, or its removal.
+                Err(HostError::StateLost { .. } | HostError::Removed { .. }) => host = self::host(),
+                Err(HostError::VotesLost { .. } | HostError::NumbersReused { .. }) => host = self::host(),
+                Err(error) => return Err(TestCaseError::fail(error.to_string())),
+            }
+        }
+    }
+}
+
+fn record_of_lengths(lengths: &[usize]) -> Vec<Arc<LogRecord<Store>>> {
+    let record = |(i, length): (usize, &usize)| {
+        let seq = i as u64 + 1;
+        let op = StoreOp::Put { key: "k".into(), value: "v".repeat(*length) };
+        let serial = Serial { incarnation: 0, number: seq };
+        let id = RequestId { front_end: ClientId(7), serial };
+        let update =
+            Update { id, period: 0, acknowledged: serial, prev: GROUP.zero(), op, time_ms: 0 };
+        let origin = ReplicaId(0);
+        Arc::new(LogRecord::new(origin, update.prev.with(origin, seq), update))
+    };
+    lengths.iter().enumerate().map(record).collect()
+}
+
+#[test]
+fn answer_beyond_the_limit_is_reported() {
+    let codec = codec().with_value_bytes_max(100_000);
+    let is_reported = |count| {
+        let answer = StoreAnswer::Keys(vec!["k".repeat(100_000); count]);
+        let reply =
+            Message::<Store>::QueryReply { id: hosts::request(1), ts: GROUP.zero(), answer };
+        let sent = codec.encode_message(Sender::Replica(ReplicaId(0)), &reply).unwrap();
+        matches!(codec.decode::<Store>(&sent).unwrap().1, Packet::AnswerTooLarge { .. })
+    };
+
+    assert_eq!([4, 5].map(is_reported), [false, true]);
+}
+
+#[test]
+fn request_beyond_the_limit_is_rejected() {
+    let codec = codec().with_value_bytes_max(100_000);
+    let read = |length| {
+        let update = record_of_lengths(&[length])[0].update.clone();
+        let bytes = codec.encode_message(Sender::FrontEnd(ClientId(7)), &Message::Update(update));
+        codec.decode::<Store>(&bytes.unwrap()).err()
+    };
+
+    assert_eq!([100_000, 110_000].map(read), [None, Some(DecodeError::TooLong)]);
+}
+
+#[test]
+fn deeply_nested_request_is_malformed() {
+    #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+    struct Nest(Option<Box<Nest>>);
+    impl chinwag_proto::Service for Nest {
+        const ENCODING: chinwag_proto::Encoding = chinwag_proto::Encoding::Compact;
+        type Op = ();
+        type Query = Self;
+        type Answer = ();
+        fn apply(&mut self, _: chinwag_proto::AppliedUpdate<'_, ()>) {}
+        fn answer(&self, _: &Self) {}
+    }
+    let id = hosts::request(1);
+    let prev = GROUP.zero();
+    let query = Packet::<Nest>::Message(Message::Query { id, prev, query: Nest(None) });
+    let flat = codec().encode(Sender::FrontEnd(id.front_end), &query).unwrap();
+    let (head, query_and_types) = flat.split_at(flat.len() - 5);
+
+    let read =
+        |depth| codec().decode::<Nest>(&[head, &vec![1; depth], query_and_types].concat()).err();
+
+    assert_eq!([100, 1_000_000].map(read), [None, Some(DecodeError::Data)]);
+}
+
+#[test]
+fn invalid_message_is_rejected_with_its_reason() {
+    let pull = Packet::<Store>::Message(Message::Pull { replica_ts: GROUP.zero() });
+    let sender = Sender::Replica(ReplicaId(1));
+    let good = codec().encode(sender, &pull).unwrap();
+    let changed = |at: usize, byte: u8| {
+        let mut bytes = good.clone();
+        bytes[at] = byte;
+        codec().decode::<Store>(&bytes).unwrap_err()
+    };
+    let other = Codec::new(ClusterId::of("other", "kv"), GROUP);
+
+    assert_eq!(changed(0, b'X'), DecodeError::Magic);
+    assert_eq!(changed(2, 9), DecodeError::Version);
+    assert_eq!(changed(2, 0x11), DecodeError::Version);
+    assert_eq!(changed(2, 0x10), DecodeError::Version);
+    assert_eq!(
+        changed(3, 99),
+        DecodeError::Cluster,
+        "only kinds between replicas cover the founders"
+    );
+    let fewer = Codec::new(codec().cluster, chinwag_proto::Membership::of(2));
+    assert_eq!(fewer.decode::<Store>(&good).unwrap_err(), DecodeError::Cluster);
+    assert_eq!(other.decode::<Store>(&good).unwrap_err(), DecodeError::Cluster);
+    assert_eq!(changed(13, 16), DecodeError::Sender, "there is no rm16");
+    assert_eq!(changed(12, 1), DecodeError::Sender, "a client does not pull");
+    assert_eq!(codec().decode::<Store>(&vec![0; MESSAGE_BYTES_MAX + 1]), Err(DecodeError::TooLong));
+    assert_eq!(codec().decode::<Store>(&[]), Err(DecodeError::TooShort));
+}
+
+#[test]
+fn impossible_records_are_rejected() {
+    let good = record_of_lengths(&[1, 2]);
+    let refused = |log: Vec<Arc<LogRecord<Store>>>| {
+        let ts = Timestamp::from_iter([2, 0, 0]);
+        let gossip = Gossip {
+            log,
+            ts,
+            complete: true,
+            asks: false,
+            table: Vec::new(),
+            group: Default::default(),
+        };
+        let packet = Packet::Message(Message::Gossip(gossip));
+        let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
+        codec().decode::<Store>(&bytes).unwrap_err()
+    };
+    let mut waits_for_itself = (*good[0]).clone();
+    waits_for_itself.update.prev = waits_for_itself.ts.clone();
+    let mut huge = (*good[0]).clone();
+    huge.ts.set(ReplicaId(0), COUNT_MAX + 1);
+    let swapped = vec![good[1].clone(), good[0].clone()];
+
+    assert_eq!(refused(vec![Arc::new(waits_for_itself)]), DecodeError::Record);
+    assert_eq!(refused(vec![Arc::new(huge)]), DecodeError::Count);
+    assert_eq!(refused(swapped), DecodeError::Order);
+    assert_eq!(refused(vec![good[0].clone(); 2]), DecodeError::Order);
+    let third = record_of_lengths(&[1, 2, 3])[2].clone();
+    assert_eq!(refused(vec![third]), DecodeError::Record, "more than the sender claims to hold");
+}
+
+#[test]
+fn table_beyond_the_timestamp_of_its_sender_is_rejected() {
+    let ts = Timestamp::from_iter([2, 0, 0]);
+    let mut table = vec![ts.clone(); 3];
+    let read = |table| {
+        let gossip = Gossip::<Store> {
+            log: Vec::new(),
+            ts: ts.clone(),
+            complete: true,
+            asks: false,
+            table,
+            group: Default::default(),
+        };
+        let packet = Packet::Message(Message::Gossip(gossip));
+        let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
+        codec().decode::<Store>(&bytes).map(|_| ())
+    };
+    assert_eq!(read(table.clone()), Ok(()));
+    table[2].set(ReplicaId(2), 1);
+    assert_eq!(read(table), Err(DecodeError::Table));
+}
+
+#[test]
+fn message_of_a_later_version_is_only_counted() {
+    let mut host = host();
+    let from = SocketAddr::from(([127, 0, 0, 1], 7));
+    let pull = Packet::<Store>::Message(Message::Pull { replica_ts: GROUP.zero() });
+    let mut bytes = codec().encode(Sender::Replica(ReplicaId(1)), &pull).unwrap();
+    bytes[2] = 0x11;
+    let before = host.state().clone();
+    host.handle_input(Duration::ZERO, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
+    assert_eq!((host.status().other_versions, host.status().dropped), (1, 1));
+    assert_eq!(*host.state(), before);
+}
+
+/// The bytes of an update, and of gossip with three records. After the first release, a change here requires
+/// a new version of the wire format.
+#[test]
+fn wire_format_is_unchanged() {
+    let hex = |sender, packet: &Packet<Store>| {
+        let bytes = codec().encode(sender, packet).unwrap();
+        bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>()
+    };
+    let update = record_of_lengths(&[2])[0].update.clone();
+    let sender = Sender::FrontEnd(update.id.front_end);
+    assert_eq!(
+        hex(sender, &Packet::Message(Message::Update(update))),
+        "43574600de0aa6bab6df187001070001000100000000016b02767600000000"
+    );
+    let log = record_of_lengths(&[2, 0, 1]);
+    let ts = Timestamp::from_iter([3, 0, 0]);
+    let gossip = Gossip {
+        log,
+        ts,
+        complete: true,
+        asks: false,
+        table: Vec::new(),
+        group: Default::default(),
+    };
+    assert_eq!(
+        hex(Sender::Replica(ReplicaId(1)), &Packet::Message(Message::Gossip(gossip))),
+        "43574605dd0aa6bab6df18700001010001030003400107000100000000016b027676f0000200016b00f000030001\
+         6b017600000000000000000000"
+    );
+}
+
+#[test]
+fn record_with_an_invalid_reference_is_rejected() {
+    let log = record_of_lengths(&[1]);
+    let ts = Timestamp::from_iter([1, 0, 0]);
+    let gossip = Gossip {
+        log,
+        ts,
+        complete: true,
+        asks: false,
+        table: Vec::new(),
+        group: Default::default(),
+    };
+    let packet = Packet::Message(Message::Gossip(gossip));
+    let sender = Sender::Replica(ReplicaId(1));
+    let good = codec().encode(sender, &packet).unwrap();
+    // The fingerprint of the types stands between them.
+    let first = good.len() - 13 - 4 - INSTANCE_ID_BYTES;
+    assert_eq!(good[first], 0x40, "its origin, and that its client waits for replies");
+    let read = |flag| {
+        let mut bytes = good.clone();
+        bytes[first] |= flag;
+        codec().decode::<Store>(&bytes).map(|_| ())
+    };
+    assert_eq!(read(0), Ok(()));
+    for flag in [0x10, 0x20, 0x80] {
+        assert_eq!(read(flag), Err(DecodeError::Record), "{flag:x}");
+    }
+    assert_eq!(read(0x03), Err(DecodeError::Record), "the timestamp counts no record of rm3");
+}
+
+#[test]
+fn query_with_false_dependencies_expires() {
+    let mut host = host();
+    let from = SocketAddr::from(([127, 0, 0, 1], 7));
+    let id = RequestId { front_end: ClientId(1), serial: Serial::default() };
+    let prev = Timestamp::from_iter([0, 5, 0]);
+    let packet =
+        Packet::Message(Message::Query { id, prev, query: StoreQuery::Keys(Page::default()) });
+    let bytes = codec().encode::<Store>(Sender::FrontEnd(id.front_end), &packet).unwrap();
+    host.handle(Duration::ZERO, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
+    assert_eq!(host.status().waiting, 1);
+
+    host.handle(QUERY_TIMEOUT, Input::Tick).unwrap();
+    assert_eq!(host.status().waiting, 1, "it may have come just now");
+    host.handle(QUERY_TIMEOUT * 2, Input::Tick).unwrap();
+    assert_eq!(host.status().waiting, 0);
+}
+
+#[test]
+fn chunks_outside_of_a_snapshot_are_rejected() {
+    let read = |total, offset| {
+        let transfer = [1; TRANSFER_ID_BYTES];
+        let bytes = vec![0; 10];
+        let part = Chunk { transfer, total, offset, bytes };
+        let packet = Packet::<Store>::SnapshotChunk(part);
+        let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
+        codec().decode::<Store>(&bytes).map(|_| ())
+    };
+    assert_eq!(read(1 << 40, (1 << 40) - 10), Ok(()));
+    assert_eq!(read(20, 11), Err(DecodeError::Count), "its end is beyond");
+    assert_eq!(read(20, 21), Err(DecodeError::Count), "its start is beyond");
+}

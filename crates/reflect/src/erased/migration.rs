@@ -1,0 +1,134 @@
+//! Converts the data of earlier versions of a service. `storage/migration.rs` recovers their replicas.
+//!
+//! The conversions work on erased data, so that a migration does not compile the recovery again.
+
+use super::{
+    Erased, ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, Part, ServiceTable, Taken,
+};
+use chinwag_proto::{
+    MigrateFrom, Migrations, Service, ServicePanic,
+    encoding::{self, DataError, Origin},
+};
+use std::any::Any;
+
+/// Returns the [`Service::migrations`] of a version that reads data of `Old`, and all data that `Old` can
+/// read.
+pub fn migrations_from<Old: Service, New: MigrateFrom<Old>>() -> Migrations<New> {
+    Migrations::new(Some(&const { Migration::new::<Old, New>() }))
+}
+
+/// The migration of a value, and that of an operation.
+type MigrationFunctions = (fn(ErasedService) -> ErasedService, fn(ErasedOp) -> ErasedOp);
+
+/// The migration from one version to the next one.
+pub struct Migration {
+    pub old: ServiceTable,
+    pub value: fn(ErasedService) -> ErasedService,
+    pub op: fn(ErasedOp) -> ErasedOp,
+    /// Checks that the new version can store a migrated operation.
+    check_op: fn(&ErasedOp) -> Result<(), DataError>,
+    pub query: fn(ErasedQuery) -> Option<ErasedQuery>,
+    /// Goes in the other direction.
+    pub answer: fn(ErasedAnswer) -> Option<ErasedAnswer>,
+}
+
+impl Migration {
+    /// Returns the migration from the version before, if the service has one.
+    pub fn last<S: Service>() -> Option<&'static Self> {
+        S::migrations().last.map(Self::of)
+    }
+
+    fn of(any: &'static (dyn Any + Send + Sync)) -> &'static Self {
+        any.downcast_ref().expect("only `migrations_from` adds a migration")
+    }
+
+    const fn new<Old: Service, New: MigrateFrom<Old>>() -> Self {
+        Self {
+            old: ServiceTable::of_earlier_version::<Old>(),
+            value: |old| Erased::new::<New>(New::migrate_value(old.into_data::<Old, _>())),
+            op: |old| Erased::new::<New>(New::migrate_op(old.into_data::<Old, _>())),
+            check_op: |new| encoding::encode_checked::<New, _>(new.get::<New>()).map(drop),
+            query: |old| New::migrate_query(old.into_data::<Old, _>()).map(ErasedQuery::new::<New>),
+            answer: |new| {
+                New::migrate_answer(new.into_data::<New, _>()).map(ErasedAnswer::new::<Old>)
+            },
+        }
+    }
+}
+
+/// An earlier version of a service, with the migrations from there to the present version.
+pub struct Earlier {
+    /// The oldest one first. There is at least one.
+    steps: Vec<&'static Migration>,
+}
+
+impl Earlier {
+    /// Returns the earlier version with this number, if the service can read its data.
+    pub fn find<S: Service>(version: u32) -> Option<Self> {
+        let mut steps = Vec::new();
+        let mut last = S::migrations().last;
+        loop {
+            let step = Migration::of(last?);
+            steps.insert(0, step);
+            if step.old.version == version {
+                return Some(Self { steps });
+            }
+            last = (step.old.migration)();
+        }
+    }
+
+    /// Returns the table of the earlier version.
+    pub fn table(&self) -> &'static ServiceTable {
+        &self.steps[0].old
+    }
+
+    /// Decodes and migrates an operation, and returns it with the remaining bytes.
+    pub fn take_op<'a, S: Service>(&self, bytes: &'a [u8], origin: Origin) -> Taken<'a, S::Op> {
+        let (mut op, rest) = self.take(bytes, origin)?;
+        for step in &self.steps {
+            op = catch("migrate_op", || (step.op)(op))?;
+            // The journal and the peers get the new operation.
+            (step.check_op)(&op)?;
+        }
+        Ok((op.into_data::<S, _>(), rest))
+    }
+
+    /// Decodes and migrates a query. The query is `None` if the present version has no such query.
+    pub fn take_query<'a, S: Service>(
+        &self,
+        bytes: &'a [u8],
+        origin: Origin,
+    ) -> Taken<'a, Option<S::Query>> {
+        let (query, rest) = self.take(bytes, origin)?;
+        let mut query = Some(query);
+        for step in &self.steps {
+            query = catch("migrate_query", || query.and_then(step.query))?;
+        }
+        Ok((query.map(ErasedQuery::into_data::<S, _>), rest))
+    }
+
+    /// Encodes an answer for clients of the earlier version. Returns `None` if it has no such answer.
+    pub fn encode_answer<S: Service>(&self, answer: &S::Answer) -> Option<Vec<u8>> {
+        let mut answer = ErasedAnswer::from_data::<S>(answer);
+        for step in self.steps.iter().rev() {
+            answer = (step.answer)(answer)?;
+        }
+        let mut bytes = Vec::new();
+        answer.0.append(&mut bytes).ok().map(|()| bytes)
+    }
+
+    /// Returns the migrations of the value and of an operation, for each version after the earlier one.
+    pub fn migrations(&self) -> impl Iterator<Item = MigrationFunctions> {
+        self.steps.iter().map(|step| (step.value, step.op))
+    }
+
+    fn take<'a, P: Part>(&self, bytes: &'a [u8], origin: Origin) -> Taken<'a, Erased<P>> {
+        let (object, rest) = (self.table().readers[P::INDEX].take)(bytes, origin)?;
+        Ok((Erased::wrap(object), rest))
+    }
+}
+
+/// Migrates a request. A panic makes it unreadable, because any client can send unexpected input.
+fn catch<T>(method: &str, call: impl FnOnce() -> T) -> Result<T, DataError> {
+    ServicePanic::catch(method, &format_args!("an earlier version"), call).map_err(DataError::new)
+}

@@ -1,0 +1,70 @@
+//! Erases the types in the samples of a service, so that the searches are compiled only once.
+
+use super::{ErasedOp, ErasedQuery, ErasedService};
+use chinwag_proto::{Completed, Model, Property, Request, Samples, Service};
+use std::sync::Arc;
+
+pub fn erase_samples<S: Service>(samples: Samples<S>) -> Samples<ErasedService> {
+    let Samples {
+        operations,
+        needs_client,
+        queries,
+        properties,
+        models,
+        updates,
+        random_histories,
+    } = samples;
+    let mut erased = Samples::new();
+    if let Some(list) = operations {
+        erased = erased.operations_of(move |value: &ErasedService, client| {
+            list(value.get::<S>(), client).into_iter().map(ErasedOp::new::<S>).collect()
+        });
+    }
+    Samples {
+        operations: erased.operations,
+        needs_client,
+        queries: queries.into_iter().map(ErasedQuery::new::<S>).collect(),
+        properties: properties.into_iter().map(erase_property).collect(),
+        models: models.into_iter().map(erase_model).collect(),
+        updates,
+        random_histories,
+    }
+}
+
+fn erase_model<S: Service>(model: Model<S>) -> Model<ErasedService> {
+    let Model { name, replicas, clients, queries, properties } = model;
+    let erase = |request| match request {
+        Request::<S>::Update(op) => Request::Update(ErasedOp::new::<S>(op)),
+        Request::Independent(op) => Request::Independent(ErasedOp::new::<S>(op)),
+        Request::Query(query) => Request::Query(ErasedQuery::new::<S>(query)),
+        Request::Tell { to, body } => Request::Tell { to, body },
+    };
+    let clients = clients.into_iter().map(|own| own.into_iter().map(erase).collect()).collect();
+    let queries = queries.into_iter().map(ErasedQuery::new::<S>).collect();
+    let properties = properties.into_iter().map(erase_property).collect();
+    Model { name, replicas, clients, queries, properties }
+}
+
+fn erase_property<S: Service>(
+    (name, property): (String, Property<S>),
+) -> (String, Property<ErasedService>) {
+    let erased = match property {
+        Property::Always(holds) => {
+            Property::Always(Arc::new(move |value: &ErasedService| holds(value.get::<S>())))
+        }
+        Property::Sometimes(holds) => {
+            Property::Sometimes(Arc::new(move |value: &ErasedService| holds(value.get::<S>())))
+        }
+        Property::Finally(holds) => Property::Finally(Arc::new(
+            move |value: &ErasedService, all: &[Completed<ErasedOp>]| {
+                holds(value.get::<S>(), &all.iter().map(typed::<S>).collect::<Vec<_>>())
+            },
+        )),
+    };
+    (name, erased)
+}
+
+fn typed<S: Service>(Completed { id, op, outcome }: &Completed<ErasedOp>) -> Completed<S::Op> {
+    let outcome = outcome.clone().map(|op| op.get::<S>().clone());
+    Completed { id: *id, op: op.get::<S>().clone(), outcome }
+}

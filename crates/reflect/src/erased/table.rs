@@ -1,0 +1,209 @@
+//! The functions of one service, for erased data. Only this code is compiled again when the service changes,
+//! so it should call no large generic functions.
+
+use super::{
+    Erased, ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, Object, Taken, Typed, erase_samples,
+};
+use crate::{ValueDigest, tracer};
+use chinwag_proto::{
+    AppliedUpdate, Datum, Encoding, Keys, Order, Samples, Service, Tables, Timestamp,
+    encoding::{self, DataError, Origin},
+};
+use serde::de::Error;
+use std::{
+    any::{Any, TypeId},
+    cell::Cell,
+    sync::{Arc, OnceLock},
+};
+
+static INSTALLED: OnceLock<&ServiceTable> = OnceLock::new();
+
+thread_local! {
+    static SCOPED: Cell<Option<&'static ServiceTable>> = const { Cell::new(None) };
+}
+
+/// The constants and methods of a service, which [`ErasedService`] uses in place of its own.
+pub struct ServiceTable {
+    pub type_id: TypeId,
+    pub version: u32,
+    pub describe: fn() -> String,
+    pub json_schemas: fn() -> tracer::JsonSchemas,
+    pub(super) encoding: Encoding,
+    /// By [`Part::INDEX`](super::Part::INDEX).
+    pub(super) readers: [Reader; 4],
+    name: fn() -> &'static str,
+    pub(super) is_store: fn() -> bool,
+    pub(super) default: fn() -> ErasedService,
+    pub(super) validate: fn(&ErasedOp) -> Result<(), String>,
+    pub(super) apply: fn(&mut ErasedService, AppliedUpdate<'_, ErasedOp>),
+    pub(super) merge_duplicate: fn(&mut ErasedService, AppliedUpdate<'_, ErasedOp>),
+    pub(super) settled: fn(&mut ErasedService, &Timestamp),
+    pub(super) digest: fn(&ErasedService, &Timestamp) -> Result<Option<ValueDigest>, DataError>,
+    pub(super) tables: fn(&mut ErasedService, &mut Tables<'_>),
+    pub(super) frees_space: fn(&ErasedOp) -> bool,
+    pub(super) order: fn(&ErasedOp) -> Order,
+    pub(super) decide: fn(&ErasedService, &[ErasedOp], &ErasedOp) -> ErasedOp,
+    pub(super) refusal: fn(&ErasedOp) -> Option<String>,
+    pub(super) is_decision: fn(&ErasedOp) -> bool,
+    pub(super) fence: fn() -> Option<ErasedOp>,
+    pub(super) declined: fn(&ErasedOp) -> Option<ErasedOp>,
+    pub(super) tick: fn(&ErasedService, u64) -> Option<ErasedOp>,
+    pub(super) is_tick_urgent: fn(&ErasedService) -> bool,
+    pub(super) answer: fn(&ErasedService, &ErasedQuery) -> ErasedAnswer,
+    pub(super) shortened: fn(&ErasedAnswer) -> Option<ErasedAnswer>,
+    pub(super) concerns: fn(&ErasedOp, &ErasedQuery) -> Option<bool>,
+    pub(super) narrow: fn(&ErasedOp, &ErasedQuery) -> Option<ErasedOp>,
+    pub(super) keys_of_update: fn(&ErasedOp) -> Vec<Keys<'_>>,
+    pub(super) keys_of_condition: fn(&ErasedOp) -> Vec<Keys<'_>>,
+    pub(super) keys_of_query: fn(&ErasedQuery) -> Vec<Keys<'_>>,
+    pub(super) migration: fn() -> Option<&'static (dyn Any + Send + Sync)>,
+    pub(super) samples: fn() -> Samples<ErasedService>,
+}
+
+impl ServiceTable {
+    /// Returns the table of a service.
+    pub const fn of<S: Service>() -> &'static Self {
+        &const {
+            Self {
+                digest: |value, value_ts| ValueDigest::of(value.get::<S>(), value_ts),
+                ..Self::of_earlier_version::<S>()
+            }
+        }
+    }
+
+    /// Returns the name of the service.
+    pub fn name(&self) -> &'static str {
+        (self.name)()
+    }
+
+    /// Makes [`ErasedService`] stand for this service in all threads, until the process ends.
+    ///
+    /// # Panics
+    ///
+    /// Another service is installed already.
+    pub fn install(&'static self) {
+        let installed = INSTALLED.get_or_init(|| self);
+        assert!(installed.type_id == self.type_id, "a process installs only one service");
+    }
+
+    /// Makes [`ErasedService`] stand for this service in this thread, while `run` runs.
+    pub fn scope<T>(&'static self, run: impl FnOnce() -> T) -> T {
+        struct Restore(Option<&'static ServiceTable>);
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                SCOPED.set(self.0);
+            }
+        }
+        let _restore = Restore(SCOPED.replace(Some(self)));
+        run()
+    }
+
+    /// Returns the table of the innermost scope, for work that runs later or in another thread.
+    pub fn scoped() -> Option<&'static Self> {
+        SCOPED.get()
+    }
+
+    /// Runs code in the scope that [`ServiceTable::scoped`] has returned.
+    pub fn within<T>(scope: Option<&'static Self>, run: impl FnOnce() -> T) -> T {
+        match scope {
+            Some(table) => table.scope(run),
+            None => run(),
+        }
+    }
+
+    /// Returns the table that [`ErasedService`] stands for in this thread.
+    #[inline]
+    pub fn current() -> &'static Self {
+        let table = SCOPED.get().or_else(|| INSTALLED.get().copied());
+        table.expect("erased data are used only after `ServiceTable::install`, or in a scope")
+    }
+
+    /// Leaves out the digest, because a migration does not need it.
+    pub(super) const fn of_earlier_version<S: Service>() -> Self {
+        Self {
+            type_id: TypeId::of::<S>(),
+            version: S::VERSION,
+            describe: tracer::describe_service::<S>,
+            json_schemas: tracer::json_schemas::<S>,
+            encoding: S::ENCODING,
+            readers: [
+                Reader::of_value::<S>(),
+                Reader::of::<S, S::Op>(),
+                Reader::of::<S, S::Query>(),
+                Reader::of::<S, S::Answer>(),
+            ],
+            name: S::name,
+            is_store: S::is_store,
+            default: || Erased::new::<S>(S::default()),
+            validate: |op| S::validate(op.get::<S>()),
+            apply: |value, update| value.get_mut::<S>().apply(typed::<S>(update)),
+            merge_duplicate: |value, update| {
+                value.get_mut::<S>().merge_duplicate(typed::<S>(update))
+            },
+            settled: |value, everywhere| value.get_mut::<S>().settled(everywhere),
+            digest: |_, _| Ok(None),
+            tables: |value, tables| value.get_mut::<S>().tables(tables),
+            frees_space: |op| S::frees_space(op.get::<S>()),
+            order: |op| S::order(op.get::<S>()),
+            decide: |value, so_far, op| {
+                let so_far: Vec<_> = so_far.iter().map(|op| op.get::<S>().clone()).collect();
+                Erased::new::<S>(value.get::<S>().decide(&so_far, op.get::<S>()))
+            },
+            refusal: |decided| S::refusal(decided.get::<S>()),
+            is_decision: |op| S::is_decision(op.get::<S>()),
+            fence: || S::fence().map(ErasedOp::new::<S>),
+            declined: |op| S::declined(op.get::<S>()).map(ErasedOp::new::<S>),
+            tick: |value, elapsed_ms| value.get::<S>().tick(elapsed_ms).map(ErasedOp::new::<S>),
+            is_tick_urgent: |value| value.get::<S>().is_tick_urgent(),
+            answer: |value, query| Erased::new::<S>(value.get::<S>().answer(query.get::<S>())),
+            shortened: |answer| S::shortened(answer.get::<S>()).map(ErasedAnswer::new::<S>),
+            concerns: |op, query| S::concerns(op.get::<S>(), query.get::<S>()),
+            narrow: |op, query| S::narrow(op.get::<S>(), query.get::<S>()).map(ErasedOp::new::<S>),
+            keys_of_update: |op| S::keys_of_update(op.get::<S>()),
+            keys_of_condition: |op| S::keys_of_condition(op.get::<S>()),
+            keys_of_query: |query| S::keys_of_query(query.get::<S>()),
+            migration: || S::migrations().last,
+            samples: || erase_samples(S::samples()),
+        }
+    }
+}
+
+type TakenObject<'a> = Taken<'a, Arc<dyn Object>>;
+type Deserialized = Result<Arc<dyn Object>, erased_serde::Error>;
+
+/// The functions that read one type of a service.
+pub(super) struct Reader {
+    pub take: fn(&[u8], Origin) -> TakenObject<'_>,
+    pub deserialize: fn(&mut dyn erased_serde::Deserializer<'_>) -> Deserialized,
+}
+
+impl Reader {
+    const fn of<S: Service, T: Datum>() -> Self {
+        Self {
+            take: take::<S, T>,
+            deserialize: |from| erased_serde::deserialize(from).map(Typed::<S, T>::object),
+        }
+    }
+
+    /// The value is the largest type, and only snapshots contain it. They decode it apart from the rest.
+    const fn of_value<S: Service>() -> Self {
+        Self {
+            take: take::<S, S>,
+            deserialize: |_| Err(Error::custom("an erased value cannot be read inside other data")),
+        }
+    }
+}
+
+fn take<S: Service, T: Datum>(bytes: &[u8], origin: Origin) -> Taken<'_, Arc<dyn Object>> {
+    encoding::take::<S, T>(bytes, origin).map(|(data, rest)| (Typed::<S, T>::object(data), rest))
+}
+
+fn typed<S: Service>(update: AppliedUpdate<'_, ErasedOp>) -> AppliedUpdate<'_, S::Op> {
+    update.with_op(update.op.get::<S>())
+}
+
+impl encoding::Scope for ServiceTable {
+    fn enter(&'static self, decode: &mut dyn FnMut()) {
+        self.scope(decode);
+    }
+}

@@ -1,0 +1,563 @@
+//! Finds the structure of a type from the calls of its `Deserialize`. `wire/schema.rs` compares the results.
+//!
+//! Each run follows a path to one place, and notes the request of the type there. A field or a variant is
+//! reached by its name. But the way to an element of a tuple or to the value of a map leads past other
+//! values, for which the tracer tries samples until the type accepts one. A place that it cannot reach is
+//! [`OPAQUE`], and hides no other place. The crate `serde-reflection` would need these samples from the user.
+//!
+//! The output is part of the disk format, so a new sample needs a new format version.
+
+mod json_schema;
+
+pub use json_schema::body_schemas;
+pub use json_schema::{JsonSchemas, json_schemas};
+
+use chinwag_proto::{Encoding, Service};
+use serde::{
+    Deserializer,
+    de::{
+        self, DeserializeOwned, DeserializeSeed, EnumAccess, MapAccess, SeqAccess, VariantAccess,
+        Visitor, value::StrDeserializer,
+    },
+};
+use std::{
+    any::type_name,
+    collections::BTreeMap,
+    fmt,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
+
+/// The description of a place with an unknown structure.
+pub const OPAQUE: &str = "opaque";
+
+/// How many combinations of samples are tried to reach one place.
+const RUNS_MAX: usize = 500;
+
+/// Texts for numbers, identifiers, places in a list, times and addresses.
+const TEXTS: [&str; 11] = [
+    "1",
+    "1.0.1",
+    "1/1.1.0.1",
+    "00000000-0000-4000-8000-000000000001",
+    "2001-01-01T00:00:00Z",
+    "2001-01-01T00:00:00",
+    "2001-01-01",
+    "00:00:00",
+    "127.0.0.1",
+    "127.0.0.1:1",
+    "http://a@example.org",
+];
+
+/// The version of a key. Only the search for required fields tries it, so it does not affect the disk format.
+const VERSION_TEXT: &str = "0000000000000001";
+
+/// Lengths of byte strings, for identifiers and hashes.
+const LENGTHS: [usize; 5] = [16, 0, 20, 32, 64];
+
+/// Returns the text of the schema of a service.
+pub fn describe_service<S: Service>() -> String {
+    let encoding = S::encoding();
+    let parts = [
+        format!("encoding: {encoding:?}\n"),
+        describe::<S>("value", encoding),
+        describe::<S::Op>("operation", encoding),
+        describe::<S::Query>("query", encoding),
+        describe::<S::Answer>("answer", encoding),
+    ];
+    parts.concat()
+}
+
+/// Describes a type with one line for each place.
+fn describe<T: DeserializeOwned>(name: &str, encoding: Encoding) -> String {
+    let run = |tracer: &mut Tracer| drop(T::deserialize(tracer));
+    let mut walk = Walk { run, encoding, text: String::new(), described: BTreeMap::new() };
+    walk.visit(name, &[], Vec::new());
+    walk.text
+}
+
+/// A search through all places of a type.
+struct Walk {
+    run: fn(&mut Tracer),
+    encoding: Encoding,
+    text: String,
+    /// The places of all structs and enums so far, and of the other types around the present place.
+    described: BTreeMap<(&'static str, String), String>,
+}
+
+impl Walk {
+    fn visit(&mut self, place: &str, path: &[usize], choices: Vec<Choice>) {
+        let Some((shape, visitor, choices)) = self.reach(path, choices) else {
+            self.text += &format!("{place}: {OPAQUE}\n");
+            return;
+        };
+        let key = (visitor, shape.to_string());
+        if let Some(first) = self.described.get(&key) {
+            self.text += &format!("{place}: same as {first}\n");
+            return;
+        }
+        self.text += &format!("{place}: {shape}\n");
+        // The visitors of all variants of an enum have one name, so it does not identify a variant.
+        if !matches!(shape, Shape::TupleVariant(_) | Shape::StructVariant(_)) {
+            self.described.insert(key.clone(), place.into());
+        }
+        for (index, part) in shape.parts().iter().enumerate() {
+            self.visit(&format!("{place}.{part}"), &[path, &[index]].concat(), choices.clone());
+        }
+        if !matches!(shape, Shape::Struct(_) | Shape::Enum(_)) {
+            self.described.remove(&key);
+        }
+    }
+
+    fn reach(
+        &self,
+        path: &[usize],
+        choices: Vec<Choice>,
+    ) -> Option<(Shape, &'static str, Vec<Choice>)> {
+        let tracer = trace(self.run, self.encoding, path, choices, None)?;
+        tracer.found.map(|(shape, visitor)| (shape, visitor, tracer.choices))
+    }
+}
+
+/// Tries samples until a run reaches the end of the path, and returns that run. `choices` have reached the
+/// place around it.
+fn trace(
+    run: fn(&mut Tracer),
+    encoding: Encoding,
+    path: &[usize],
+    mut choices: Vec<Choice>,
+    omitted: Option<usize>,
+) -> Option<Tracer> {
+    for _ in 0..RUNS_MAX {
+        let path = path.iter().rev().copied().collect();
+        let mut tracer = Tracer { encoding, path, choices, omitted, ..Tracer::default() };
+        // A panic is another way to reject a sample.
+        let _ = catch_unwind(AssertUnwindSafe(|| run(&mut tracer)));
+        tracer.choices.truncate(tracer.chosen);
+        if tracer.found.is_some() {
+            return Some(tracer);
+        }
+        choices = tracer.choices;
+        while choices.pop_if(|last| last.index + 1 >= last.count).is_some() {}
+        choices.last_mut()?.index += 1;
+    }
+    None
+}
+
+type Names = &'static [&'static str];
+
+/// The request of a type at one place.
+#[derive(Clone, Copy)]
+enum Shape {
+    Scalar(&'static str),
+    Option,
+    Newtype,
+    List,
+    Map,
+    Tuple(usize),
+    TupleVariant(usize),
+    Struct(Names),
+    StructVariant(Names),
+    Enum(Names),
+}
+
+impl Shape {
+    fn parts(self) -> Vec<String> {
+        let names: Names = match self {
+            Self::Scalar(_) => &[],
+            Self::Option => &["Some"],
+            Self::Newtype => &["0"],
+            Self::List => &["item"],
+            Self::Map => &["key", "value"],
+            Self::Tuple(length) | Self::TupleVariant(length) => {
+                return (0..length).map(|index| index.to_string()).collect();
+            }
+            Self::Struct(names) | Self::StructVariant(names) | Self::Enum(names) => names,
+        };
+        names.iter().map(|name| name.escape_default().to_string()).collect()
+    }
+}
+
+impl fmt::Display for Shape {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Scalar(name) => f.write_str(name),
+            Self::Option => f.write_str("option"),
+            Self::Newtype => f.write_str("newtype"),
+            Self::List => f.write_str("list"),
+            Self::Map => f.write_str("map"),
+            Self::Tuple(length) | Self::TupleVariant(length) => write!(f, "tuple of {length}"),
+            Self::Struct(_) | Self::StructVariant(_) => {
+                write!(f, "struct {}", self.parts().join(", "))
+            }
+            Self::Enum(_) => write!(f, "enum {}", self.parts().join(", ")),
+        }
+    }
+}
+
+/// One of `count` samples.
+#[derive(Clone, Copy)]
+struct Choice {
+    index: usize,
+    count: usize,
+}
+
+/// One run along a path.
+#[derive(Default)]
+struct Tracer {
+    encoding: Encoding,
+    /// The remaining steps, the next one last.
+    path: Vec<usize>,
+    /// Whether the present value is beside the path.
+    is_sample: bool,
+    /// The enums of the present sample that are not complete yet.
+    open_enums: Vec<&'static str>,
+    choices: Vec<Choice>,
+    /// How many of `choices` this run has used.
+    chosen: usize,
+    /// The shape at the end of the path, and the name of its visitor. The name only identifies a type within
+    /// this program, because it depends on modules and on the compiler.
+    found: Option<(Shape, &'static str)>,
+    /// The name of the last struct or enum before the end of the run.
+    name: &'static str,
+    /// A field of the struct at the end of the path. The run gives the struct all other fields.
+    omitted: Option<usize>,
+    /// Whether the struct has refused to do without that field.
+    is_required: bool,
+}
+
+/// The run has reached its place, or the type has rejected a sample.
+#[derive(Debug, thiserror::Error)]
+#[error("the tracing of the type has stopped")]
+struct Stop;
+
+impl de::Error for Stop {
+    fn custom<T: fmt::Display>(_: T) -> Self {
+        Self
+    }
+}
+
+impl Tracer {
+    /// Returns the part in which the path continues, or `None` inside a sample. Stops at the end of the path.
+    fn step(&mut self, shape: Shape, visitor: &'static str) -> Result<Option<usize>, Stop> {
+        if self.is_sample {
+            return Ok(None);
+        }
+        if self.path.is_empty() {
+            self.found.get_or_insert((shape, visitor));
+        }
+        self.path.pop().map(Some).ok_or(Stop)
+    }
+
+    /// Selects one of `count` samples for a scalar.
+    fn scalar(&mut self, name: &'static str, count: usize) -> Result<usize, Stop> {
+        self.step(Shape::Scalar(name), "").map(|_| self.choose(count))
+    }
+
+    fn choose(&mut self, count: usize) -> usize {
+        if self.chosen == self.choices.len() {
+            self.choices.push(Choice { index: 0, count });
+        }
+        self.chosen += 1;
+        self.choices[self.chosen - 1].index
+    }
+
+    fn parts(&mut self, shape: Shape, visitor: &'static str) -> Result<Parts<'_>, Stop> {
+        let target = self.step(shape, visitor)?;
+        let count = match (shape, target) {
+            (_, Some(target)) => target + 1,
+            (Shape::List, None) => self.choose(3),
+            (Shape::Map, None) => 0,
+            (_, None) => shape.parts().len(),
+        };
+        Ok(Parts { tracer: self, next: 0, count, target })
+    }
+
+    fn fields<'de, V: Visitor<'de>>(
+        &mut self,
+        shape: Shape,
+        names: Names,
+        visitor: V,
+    ) -> Result<V::Value, Stop> {
+        if let Some(omitted) = self.omitted.filter(|_| !self.is_sample && self.path.is_empty()) {
+            self.is_sample = true;
+            let mut others =
+                OtherFields { tracer: self, names, omitted, next: 0, is_complete: false };
+            let is_refused = visitor.visit_map(&mut others).is_err();
+            if others.is_complete {
+                self.found = Some((shape, ""));
+                self.is_required = is_refused;
+            }
+            return Err(Stop);
+        }
+        let parts = self.parts(shape, type_name::<V>())?;
+        match parts.target {
+            Some(index) => {
+                visitor.visit_map(Named { tracer: self, name: names.get(index).copied() })
+            }
+            None => visitor.visit_seq(parts),
+        }
+    }
+}
+
+macro_rules! scalars {
+    ($($method:ident $name:literal $visit:ident $samples:expr;)*) => {
+        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+            let samples = $samples;
+            visitor.$visit(samples[self.scalar($name, samples.len())?])
+        })*
+    };
+}
+
+impl<'de> Deserializer<'de> for &mut Tracer {
+    type Error = Stop;
+
+    scalars! {
+        deserialize_bool "bool" visit_bool [false];
+        deserialize_i8 "i8" visit_i8 [1, 0];
+        deserialize_i16 "i16" visit_i16 [1, 0];
+        deserialize_i32 "i32" visit_i32 [1, 0];
+        deserialize_i64 "i64" visit_i64 [1, 0];
+        deserialize_i128 "i128" visit_i128 [1, 0];
+        deserialize_u8 "u8" visit_u8 [1, 0];
+        deserialize_u16 "u16" visit_u16 [1, 0];
+        deserialize_u32 "u32" visit_u32 [1, 0];
+        deserialize_u64 "u64" visit_u64 [1, 0];
+        deserialize_u128 "u128" visit_u128 [1, 0];
+        deserialize_f32 "f32" visit_f32 [1.0];
+        deserialize_f64 "f64" visit_f64 [1.0];
+        deserialize_char "char" visit_char ['a'];
+        deserialize_bytes "bytes" visit_borrowed_bytes LENGTHS.map(|length| &[1; 64][..length]);
+    }
+
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        let index = self.scalar("text", TEXTS.len() + usize::from(self.omitted.is_some()))?;
+        visitor.visit_borrowed_str(TEXTS.get(index).unwrap_or(&VERSION_TEXT))
+    }
+
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        self.deserialize_str(visitor)
+    }
+
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        self.deserialize_bytes(visitor)
+    }
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        match self.scalar(OPAQUE, 1 + TEXTS.len())? {
+            0 => visitor.visit_u64(1),
+            index => visitor.visit_borrowed_str(TEXTS[index - 1]),
+        }
+    }
+
+    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        self.unit_variant()?;
+        visitor.visit_unit()
+    }
+
+    fn deserialize_unit_struct<V: Visitor<'de>>(
+        self,
+        _: &str,
+        visitor: V,
+    ) -> Result<V::Value, Stop> {
+        self.deserialize_unit(visitor)
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        match self.step(Shape::Option, type_name::<V>())? {
+            Some(_) => visitor.visit_some(self),
+            None => visitor.visit_none(),
+        }
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        _: &str,
+        visitor: V,
+    ) -> Result<V::Value, Stop> {
+        self.step(Shape::Newtype, type_name::<V>())?;
+        visitor.visit_newtype_struct(self)
+    }
+
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        visitor.visit_seq(self.parts(Shape::List, type_name::<V>())?)
+    }
+
+    fn deserialize_tuple<V: Visitor<'de>>(
+        self,
+        length: usize,
+        visitor: V,
+    ) -> Result<V::Value, Stop> {
+        visitor.visit_seq(self.parts(Shape::Tuple(length), type_name::<V>())?)
+    }
+
+    fn deserialize_tuple_struct<V: Visitor<'de>>(
+        self,
+        _: &str,
+        length: usize,
+        visitor: V,
+    ) -> Result<V::Value, Stop> {
+        self.deserialize_tuple(length, visitor)
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        visitor.visit_map(self.parts(Shape::Map, type_name::<V>())?)
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        names: Names,
+        visitor: V,
+    ) -> Result<V::Value, Stop> {
+        self.name = name;
+        self.fields(Shape::Struct(names), names, visitor)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        names: Names,
+        visitor: V,
+    ) -> Result<V::Value, Stop> {
+        self.name = name;
+        if let Some(index) = self.step(Shape::Enum(names), type_name::<V>())? {
+            return visitor.visit_enum(Named { tracer: self, name: names.get(index).copied() });
+        }
+        // A sample of a recursive enum must use another variant, or it would never end.
+        if self.open_enums.contains(&type_name::<V>()) {
+            return Err(Stop);
+        }
+        self.open_enums.push(type_name::<V>());
+        let name = names.get(self.choose(names.len())).copied();
+        let sample = visitor.visit_enum(Named { tracer: self, name });
+        self.open_enums.pop();
+        sample
+    }
+
+    fn is_human_readable(&self) -> bool {
+        self.encoding == Encoding::SelfDescribing
+    }
+
+    serde::forward_to_deserialize_any! { identifier ignored_any }
+}
+
+/// The elements of a list or a tuple, or the key and the value of a map. All but `target` are samples.
+struct Parts<'a> {
+    tracer: &'a mut Tracer,
+    next: usize,
+    count: usize,
+    target: Option<usize>,
+}
+
+impl<'de> SeqAccess<'de> for Parts<'_> {
+    type Error = Stop;
+
+    fn next_element_seed<T: DeserializeSeed<'de>>(
+        &mut self,
+        seed: T,
+    ) -> Result<Option<T::Value>, Stop> {
+        if self.next == self.count {
+            return Ok(None);
+        }
+        self.tracer.is_sample = self.target != Some(self.next);
+        self.next += 1;
+        seed.deserialize(&mut *self.tracer).map(Some)
+    }
+}
+
+impl<'de> MapAccess<'de> for Parts<'_> {
+    type Error = Stop;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(
+        &mut self,
+        seed: K,
+    ) -> Result<Option<K::Value>, Stop> {
+        self.next_element_seed(seed)
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Stop> {
+        self.next_element_seed(seed)?.ok_or(Stop)
+    }
+}
+
+/// The fields of a struct without one of them, each with a sample.
+struct OtherFields<'a> {
+    tracer: &'a mut Tracer,
+    names: Names,
+    omitted: usize,
+    next: usize,
+    /// Whether the struct has accepted all samples.
+    is_complete: bool,
+}
+
+impl<'de> MapAccess<'de> for OtherFields<'_> {
+    type Error = Stop;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(
+        &mut self,
+        seed: K,
+    ) -> Result<Option<K::Value>, Stop> {
+        self.next += usize::from(self.next == self.omitted);
+        let name = self.names.get(self.next);
+        self.next += 1;
+        self.is_complete = name.is_none();
+        name.map(|name| seed.deserialize(StrDeserializer::new(name))).transpose()
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Stop> {
+        seed.deserialize(&mut *self.tracer)
+    }
+}
+
+/// One field of a struct, or one variant of an enum.
+struct Named<'a> {
+    tracer: &'a mut Tracer,
+    name: Option<&'static str>,
+}
+
+impl<'de> MapAccess<'de> for Named<'_> {
+    type Error = Stop;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(
+        &mut self,
+        seed: K,
+    ) -> Result<Option<K::Value>, Stop> {
+        seed.deserialize(StrDeserializer::new(self.name.take().ok_or(Stop)?)).map(Some)
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Stop> {
+        seed.deserialize(&mut *self.tracer)
+    }
+}
+
+impl<'de, 'a> EnumAccess<'de> for Named<'a> {
+    type Error = Stop;
+    type Variant = &'a mut Tracer;
+
+    fn variant_seed<V: DeserializeSeed<'de>>(
+        self,
+        seed: V,
+    ) -> Result<(V::Value, Self::Variant), Stop> {
+        Ok((seed.deserialize(StrDeserializer::<Stop>::new(self.name.ok_or(Stop)?))?, self.tracer))
+    }
+}
+
+impl<'de> VariantAccess<'de> for &mut Tracer {
+    type Error = Stop;
+
+    fn unit_variant(self) -> Result<(), Stop> {
+        self.scalar("unit", 1).map(drop)
+    }
+
+    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, Stop> {
+        seed.deserialize(self)
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Stop> {
+        visitor.visit_seq(self.parts(Shape::TupleVariant(length), "")?)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(self, names: Names, visitor: V) -> Result<V::Value, Stop> {
+        self.fields(Shape::StructVariant(names), names, visitor)
+    }
+}

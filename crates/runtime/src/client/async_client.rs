@@ -1,0 +1,213 @@
+//! The public interface of the client for tokio (feature `tokio`). `async_connection.rs` does the waiting.
+
+use super::{AsyncConnection, ClientBuilder, ConnectError};
+use chinwag_node::{
+    config::Config,
+    session::{Acknowledged, ClientError, Operation, Route},
+    wire::{Codec, Notification, SessionError, SessionToken, Since, SubscribeError},
+};
+use chinwag_proto::{Order, RequestId, Service};
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+/// An asynchronous client of a cluster: one session, with the requests and errors of
+/// [`Client`](crate::client::Client).
+///
+/// ```no_run
+/// use chinwag::{AsyncClient, Config, services::Counter};
+///
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let client = AsyncClient::<Counter>::connect(&Config::read("cluster.toml")?).await?;
+/// let writer = client.clone();
+/// tokio::spawn(async move { writer.update(5).await }).await??;
+/// println!("{}", client.query(()).await?); // includes the update of the clone
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Clones
+///
+/// All clones share one session: the updates that it has seen, its settings, and its subscription. So a clone
+/// reads the writes of every other clone. A session sends one request after the other, and the timeout
+/// includes the wait for earlier ones. For parallel requests, connect several clients. While 10,000 calls are
+/// in progress, further ones fail with [`ClientError::QueueFull`].
+///
+/// The client needs no task of the runtime. Each future that is polled drives the requests of all clones. So
+/// a future that nobody polls delays no other one, and neither does the wait for a notification.
+///
+/// # Dropped futures
+///
+/// Dropping the future of a request acts like a timeout. A query or an unsent update has no effect. An update
+/// that was sent may or may not take effect, and the session repeats it during its next calls.
+pub struct AsyncClient<S: Service> {
+    connection: Arc<AsyncConnection<S>>,
+    /// The number of reports of failed posts that this clone has got, or that are older than it.
+    known_failures: AtomicU64,
+}
+
+impl<S: Service> Clone for AsyncClient<S> {
+    fn clone(&self) -> Self {
+        Self {
+            connection: Arc::clone(&self.connection),
+            known_failures: self.connection.failure_count().into(),
+        }
+    }
+}
+
+impl<S: Service> fmt::Debug for AsyncClient<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AsyncClient").field("service", &S::name()).finish_non_exhaustive()
+    }
+}
+
+impl<S: Service> AsyncClient<S> {
+    /// Returns the connection, which has the requests of the HTTP API, such as `update_with_key`.
+    #[doc(hidden)]
+    pub fn connection(&self) -> &AsyncConnection<S> {
+        &self.connection
+    }
+
+    /// Starts a new session with the cluster of this configuration. A request fails after 10 s and 20
+    /// round trips.
+    pub async fn connect(config: &Config) -> Result<Self, ConnectError> {
+        Self::builder(config).connect().await
+    }
+
+    /// Returns a builder for a client with a token or another timeout.
+    pub fn builder(config: &Config) -> ClientBuilder<Self> {
+        ClientBuilder::new(config)
+    }
+
+    /// Changes the value, and waits until a replica has stored the update.
+    ///
+    /// After [`ClientError::OutcomeUnknown`], the update can still take effect. After any other error, it has
+    /// no effect.
+    pub async fn update(&self, op: S::Op) -> Result<Acknowledged<S::Op>, ClientError> {
+        self.noting_failure(self.connection.update(op).await)
+    }
+
+    /// Sends a query and waits for the answer, which reflects all updates that the session has seen.
+    pub async fn query(&self, query: S::Query) -> Result<S::Answer, ClientError> {
+        self.noting_failure(self.connection.query(query).await)
+    }
+
+    /// Changes the value without waiting for the acknowledgement, as [`Client::post`](crate::client::Client::post)
+    /// does. [`AsyncClient::flush`] waits for all.
+    ///
+    /// After the last clone is dropped, the end of the runtime waits for the posted updates as `flush` does.
+    /// Failures are logged.
+    pub async fn post(&self, op: S::Op) -> Result<RequestId, ClientError> {
+        self.noting_failure(self.connection.post(op).await)
+    }
+
+    /// Waits until a replica has stored every update that any clone has posted before, and every update that
+    /// the session repeats after an unknown outcome. If the future is dropped, the updates stay in progress.
+    ///
+    /// Errors: an update was not acknowledged in time, and later ones may not have been either. They stay in
+    /// progress. [`ClientError::PostFailed`] reports updates that the replicas refused. The next update,
+    /// query or `post` of any clone gets this error. The next `flush` of each other clone gets it as well,
+    /// unless that clone was made afterwards.
+    pub async fn flush(&self) -> Result<(), ClientError> {
+        self.noting_failure(self.connection.flush().await)?;
+        let known = self.known_failures.load(Ordering::Relaxed);
+        self.noting_failure(self.connection.last_failure_after(known).map_or(Ok(()), Err))
+    }
+
+    /// Makes the session see all updates that the reachable replicas hold now.
+    ///
+    /// Costs one round trip. The first update of a new session does this by itself. Errors: no replica
+    /// answered, or the cluster has not issued a token of the session.
+    pub async fn catch_up(&self) -> Result<(), ClientError> {
+        self.connection.catch_up(None).await.map(drop)
+    }
+
+    /// Makes the session see the updates that the nearest member has applied, without waiting for
+    /// distant ones.
+    ///
+    /// A new session can call this in the place of the catch-up before its first update. That update then
+    /// replaces only the values at this replica, and stays beside those that are still on their way from
+    /// other sites. Errors are those of `catch_up`.
+    pub async fn catch_up_nearest(&self) -> Result<(), ClientError> {
+        self.connection.execute(Operation::CatchUpNearest(Some(Order::Causal))).await?;
+        self.connection.with_session(|session| session.build_on_latest(false));
+        Ok(())
+    }
+
+    /// Makes the session see every ordered update that was acknowledged before, and all other updates that
+    /// the reachable replicas hold now.
+    ///
+    /// The next query is then linearizable with regard to ordered updates. This needs a majority of the
+    /// replicas, and a service with a [`fence`](Service::fence). Errors: [`ClientError::NoFence`], and those
+    /// of an update, except that a missing reply is [`ClientError::NoMajority`].
+    pub async fn synchronize(&self) -> Result<(), ClientError> {
+        self.noting_failure(self.connection.synchronize().await)
+    }
+
+    /// Returns a token with which another process can continue from the updates that this session has seen.
+    pub fn token(&self) -> SessionToken {
+        self.connection.token()
+    }
+
+    /// Continues after another session: from now on, all clones see everything that the other one has seen.
+    ///
+    /// Errors: the cluster has not issued the token. A session that has seen no updates may find this out
+    /// only with the next reply. All requests of all clones then fail with
+    /// [`Refusal::UnknownSession`](chinwag_proto::Refusal::UnknownSession), so give the token of an untrusted user to
+    /// a client of its own.
+    pub fn merge_token(&self, token: &SessionToken) -> Result<(), SessionError> {
+        self.connection.merge_token(token)
+    }
+
+    /// Subscribes to the answer of a query, in the place of an earlier subscription of any clone.
+    ///
+    /// [`AsyncClient::next_notification`] contacts the replicas and returns the notifications. The session
+    /// sees each of them, so its later requests depend on the reported updates.
+    pub fn subscribe(&self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
+        self.connection.subscribe(query, since)
+    }
+
+    /// Waits for the next notification of [`AsyncClient::subscribe`]. Returns `None` without a subscription.
+    /// Dropping the future loses no notification. If several clones wait, each notification goes to one.
+    ///
+    /// Errors: no replica has served the subscription within the client's timeout, or the answer is too
+    /// large. The subscription keeps its position, so the next call continues without a loss.
+    pub async fn next_notification(&self) -> Result<Option<Notification<S>>, ClientError> {
+        self.connection.next_notification().await
+    }
+
+    /// Selects the replicas for all further requests of all clones.
+    pub fn set_route(&self, route: Route) {
+        self.connection.set_route(route);
+    }
+
+    /// Sets the total time after which all clones give up each further request.
+    pub fn set_timeout(&self, timeout: Duration) {
+        self.connection.set_timeout(timeout);
+    }
+
+    pub(super) fn codec(&self) -> Codec {
+        self.connection.with_session(|session| session.setup().codec)
+    }
+
+    /// Returns the result. If it reports a failed post, this clone does not report it again.
+    fn noting_failure<T>(&self, result: Result<T, ClientError>) -> Result<T, ClientError> {
+        if matches!(result, Err(ClientError::PostFailed { .. })) {
+            self.known_failures.store(self.connection.failure_count(), Ordering::Relaxed);
+        }
+        result
+    }
+}
+
+impl<S: Service> ClientBuilder<AsyncClient<S>> {
+    /// Looks up the names of the replicas. The first request connects to them.
+    pub async fn connect(self) -> Result<AsyncClient<S>, ConnectError> {
+        let connection = Arc::new(AsyncConnection::connect(self).await?);
+        Ok(AsyncClient { connection, known_failures: AtomicU64::new(0) })
+    }
+}

@@ -1,0 +1,226 @@
+//! Connects a client to the cluster that a configuration describes.
+
+use super::{Client, Connection, QuicConnection};
+use crate::net::{
+    ClientOptions, ClientTransport, Found, InProcess, KeyFile, LOOKUP_POLL, Lookups, SystemClock,
+};
+use chinwag_node::{
+    config::Config,
+    session::{ClientSetup, REQUEST_TIMEOUT, Session},
+    transport::Clock,
+    wire::{SessionError, SessionToken},
+};
+use chinwag_proto::{ClientId, Service, Timestamp};
+use std::{io, marker::PhantomData, net::SocketAddr, task::Waker, thread, time::Duration};
+
+/// Why a client could not be created. Nothing was sent.
+///
+/// Connecting contacts no replica, so a cluster that is down shows only in the errors of requests.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConnectError {
+    /// The configuration has no key ring, and a replica with this address is on another machine.
+    #[error(
+        "{0} is not on loopback, and there is no key ring: anyone on the way could answer. Name one by \
+         `key_file` in the configuration, or by --keys"
+    )]
+    Unencrypted(SocketAddr),
+    /// The key ring cannot be used.
+    #[error(transparent)]
+    Keys(io::Error),
+    /// The token of [`ClientBuilder::token`] cannot be used in this cluster.
+    #[error(transparent)]
+    Token(SessionError),
+    /// The operating system provides no socket, or no random numbers.
+    #[error("cannot create a client: {0}. Check the limit of open files (`ulimit -n`)")]
+    System(io::Error),
+}
+
+/// The options of a new [`Client`] or `AsyncClient`. `C` is the type of the client.
+///
+/// ```no_run
+/// use chinwag::{Client, Config, services::Counter};
+/// use std::time::Duration;
+///
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let token = "".parse()?;
+/// let config = Config::read("cluster.toml")?;
+/// let client = Client::<Counter>::builder(&config).token(token).timeout(Duration::from_secs(2)).connect()?;
+/// # Ok(())
+/// # }
+/// ```
+#[must_use = "a builder does nothing before `connect`"]
+pub struct ClientBuilder<C> {
+    config: Config,
+    /// `None` stands for the default, which grows with the distance.
+    timeout: Option<Duration>,
+    token: Option<SessionToken>,
+    /// `None` stands for a random identifier.
+    client_id: Option<ClientId>,
+    seen: Timestamp,
+    /// `None` stands for the key ring of the configuration.
+    keys: Option<KeyFile>,
+    in_process: Option<InProcess>,
+    client: PhantomData<fn() -> C>,
+}
+
+/// The lookups of a new client, and their results so far.
+pub(super) struct Addresses {
+    clock: SystemClock,
+    lookups: Lookups,
+    found: Vec<Found>,
+}
+
+impl<C> ClientBuilder<C> {
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            config: config.clone(),
+            timeout: None,
+            token: None,
+            client_id: None,
+            seen: config.membership().zero(),
+            keys: None,
+            in_process: None,
+            client: PhantomData,
+        }
+    }
+
+    /// Continues after another session: the client sees all updates that this token names.
+    pub fn token(self, token: SessionToken) -> Self {
+        Self { token: Some(token), ..self }
+    }
+
+    /// Sets the total time after which the client gives up a request. The default is 10 s, and 20
+    /// round trips to the most distant member.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout: Some(timeout), ..self }
+    }
+
+    /// Uses an identifier that no other client has ever had, in the place of a random one.
+    #[doc(hidden)]
+    pub fn client_id(self, client_id: ClientId) -> Self {
+        Self { client_id: Some(client_id), ..self }
+    }
+
+    /// Claims that the session has seen these updates, without a token.
+    #[doc(hidden)]
+    pub fn seen(self, seen: Timestamp) -> Self {
+        Self { seen, ..self }
+    }
+
+    /// Uses keys that [`KeyFile::reload`] can change while the client runs.
+    #[cfg(feature = "http")]
+    pub(crate) fn keys(self, keys: Option<KeyFile>) -> Self {
+        Self { keys, ..self }
+    }
+
+    /// Reaches the replica of the configuration inside this process, if there is a way to it.
+    #[cfg(feature = "http")]
+    pub(crate) fn in_process(mut self, in_process: Option<InProcess>) -> Self {
+        if let (Some(replica), Some(_)) = (&self.config.replica, &in_process) {
+            let own = crate::net::IN_PROCESS.to_string();
+            match self.config.replicas.get_mut(usize::from(replica.id)) {
+                // The founding members can have left, and this one always knows the others.
+                _ if replica.join.is_some() => {
+                    self.config.replicas = vec![own];
+                    self.config.readers.clear();
+                }
+                Some(address) => *address = own,
+                None => self.config.readers = vec![own],
+            }
+        }
+        Self { in_process, ..self }
+    }
+
+    /// Begins to look up the names of the replicas.
+    pub(super) fn look_up(&self) -> Addresses {
+        let (lookups, found) = crate::settings::lookups(&self.config);
+        Addresses { clock: SystemClock::default(), lookups, found }
+    }
+
+    /// Creates the session. Also returns its identifier as the transport knows it: see
+    /// [`ClientTransport::begin_session`]. With a `waker`, the session never waits for its transport.
+    pub(super) fn open<S: Service>(
+        self,
+        addresses: Addresses,
+        waker: Option<Waker>,
+    ) -> Result<(QuicConnection<S>, ClientId), ConnectError> {
+        let Self { config, timeout, token, client_id, seen, keys, in_process, .. } = self;
+        let remote = addresses.known().find(|address| !address.ip().is_loopback());
+        if let (Some(address), None) = (remote, &config.key_file) {
+            return Err(ConnectError::Unencrypted(*address));
+        }
+        let options = match keys {
+            None => crate::settings::client_options(&config).map_err(ConnectError::Keys)?,
+            keys => {
+                let congestion_control = config.congestion_control.unwrap_or_default();
+                ClientOptions { keys, congestion_control, ..ClientOptions::default() }
+            }
+        };
+        // A member that has joined starts with its own address only, and its peers have the same kind.
+        let listen = config.replica.as_ref().and_then(|replica| replica.listen.as_deref());
+        let is_ipv6 = addresses.known().any(SocketAddr::is_ipv6)
+            || in_process.is_some() && listen.is_some_and(|own| own.starts_with('['));
+        let options = ClientOptions { is_ipv6, is_async: waker.is_some(), in_process, ..options };
+        let mut transport = ClientTransport::open(options).map_err(ConnectError::System)?;
+        if let Some(waker) = waker {
+            transport.set_waker(waker);
+        }
+        let seed = client_id.map_or_else(random_client_id, Ok).map_err(ConnectError::System)?;
+        let setup = ClientSetup {
+            front_end: transport.begin_session(seed),
+            incarnation: 0,
+            codec: config.codec(),
+            replicas: vec![None; config.addresses().len()],
+            retry_after: config.retry_after(),
+            give_up_after: timeout.unwrap_or(REQUEST_TIMEOUT),
+            sending: config.client.sending(),
+        };
+        let mut session = Session::new(setup, seen);
+        if timeout.is_none() {
+            session.allow_for_distance();
+        }
+        session.build_on_latest(true);
+        session.begin_at_nearest();
+        if let Some(token) = token {
+            session.merge_token(&token).map_err(ConnectError::Token)?;
+        }
+        let Addresses { clock, mut lookups, found } = addresses;
+        lookups.is_ipv6 = is_ipv6;
+        let mut connection = Connection::of(session, transport, clock);
+        connection.continue_lookups(lookups, found);
+        connection.allow_background(config);
+        Ok((connection, seed))
+    }
+}
+
+impl<S: Service> ClientBuilder<Client<S>> {
+    /// Looks up the names of the replicas. The first request connects to them.
+    pub fn connect(self) -> Result<Client<S>, ConnectError> {
+        let mut addresses = self.look_up();
+        while addresses.must_wait() {
+            thread::sleep(LOOKUP_POLL);
+        }
+        let (connection, _) = self.open(addresses, None)?;
+        Ok(Client { connection })
+    }
+}
+
+impl Addresses {
+    /// Takes the finished lookups, and returns whether the client has to wait for further ones.
+    pub fn must_wait(&mut self) -> bool {
+        self.found.extend(self.lookups.take());
+        self.lookups.must_wait(&self.found, self.clock.now())
+    }
+
+    fn known(&self) -> impl Iterator<Item = &SocketAddr> {
+        self.found.iter().filter_map(|found| found.address.as_ref())
+    }
+}
+
+/// Returns a random client identifier.
+///
+/// The number comes from the operating system, because the child of a `fork` has a copy of every generator.
+pub fn random_client_id() -> io::Result<ClientId> {
+    getrandom::u64().map(ClientId).map_err(io::Error::other)
+}

@@ -1,0 +1,92 @@
+//! A session in a file, for one process at a time.
+//!
+//! The file has a token but no client identifier, because a copy of the file would otherwise use the
+//! identifiers of requests again.
+
+use crate::files::{
+    Locked,
+    directory::{private_file, replace_file},
+};
+use chinwag_node::wire::{Claim, Codec, SessionError, SessionToken};
+use serde::{Deserialize, Serialize};
+use std::{
+    fs::{self, TryLockError},
+    io,
+    path::{Path, PathBuf},
+};
+
+/// Why a session file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum SessionFileError {
+    /// Another process is using the file.
+    #[error("another process is using this session")]
+    InUse,
+    /// The file cannot be read or written.
+    #[error(transparent)]
+    Io(io::Error),
+    /// The file is not a session, for this reason.
+    #[error("not a session file: {0}. To start a new session, name another file")]
+    NotASession(String),
+    /// The token in the file cannot be used in this cluster.
+    #[error(transparent)]
+    Token(#[from] SessionError),
+}
+
+/// The content of the file.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Content {
+    token: String,
+}
+
+/// A session in a file. Held locked by the process that continues it.
+#[derive(Debug)]
+pub struct SessionFile {
+    path: PathBuf,
+    _lock: Locked,
+}
+
+impl SessionFile {
+    /// Opens the session, or starts one if there is no such file.
+    ///
+    /// Returns the session's token, for `merge_token`.
+    pub fn open(path: &Path, codec: Codec) -> Result<(Self, SessionToken), SessionFileError> {
+        let mut beside = path.as_os_str().to_os_string();
+        beside.push(".lock");
+        let lock = lock(Path::new(&beside))?;
+        let token = match fs::read_to_string(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                SessionToken::of(codec.cluster, &[Claim::new(None, &codec.membership.zero())])
+            }
+            Err(error) => return Err(SessionFileError::Io(error)),
+            Ok(text) => read(&text, codec)?,
+        };
+        let session = Self { path: path.into(), _lock: lock };
+        session.save(&token)?;
+        Ok((session, token))
+    }
+
+    /// Saves the updates that the session has seen.
+    pub fn save(&self, token: &SessionToken) -> Result<(), SessionFileError> {
+        let text =
+            toml::to_string(&Content { token: token.to_string() }).expect("it has only text");
+        replace_file(&self.path, text.as_bytes()).map_err(SessionFileError::Io)
+    }
+}
+
+fn read(text: &str, codec: Codec) -> Result<SessionToken, SessionFileError> {
+    let bad = |why: String| SessionFileError::NotASession(why.trim().into());
+    let content: Content = chinwag_node::config::from_toml(text).map_err(bad)?;
+    let token: SessionToken = content.token.parse()?;
+    token.claims(codec)?;
+    Ok(token)
+}
+
+fn lock(path: &Path) -> Result<Locked, SessionFileError> {
+    let file = private_file().open(path).map_err(SessionFileError::Io)?;
+    match file.try_lock() {
+        Ok(()) => Ok(Locked(file)),
+        Err(TryLockError::WouldBlock) => Err(SessionFileError::InUse),
+        Err(TryLockError::Error(error)) => Err(SessionFileError::Io(error)),
+    }
+}

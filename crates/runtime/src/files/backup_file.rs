@@ -1,0 +1,116 @@
+//! Backups in the file system. `chinwag_node::storage` has their format, and the steps of a restore.
+
+use crate::files::{DirectoryDisk, directory::random_number, inspect, is_empty};
+use chinwag_node::storage::{
+    Backup, BackupError, BackupHeader, Identity, Progress, TABLES, journal_name, no_progress,
+};
+use chinwag_proto::Service;
+use std::{
+    fs,
+    io::{self, Write},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+/// Opens a backup file, and verifies its checksums.
+pub fn read_backup(path: &Path, progress: &Progress) -> Result<Backup, BackupError> {
+    let unreadable = |error| BackupError::Io(path.into(), error);
+    let file = fs::File::open(path).map_err(unreadable)?;
+    let metadata = file.metadata().map_err(unreadable)?;
+    if !metadata.is_file() {
+        return Err(unreadable(io::Error::other(
+            "not a regular file; save the backup in one first",
+        )));
+    }
+    Backup::open(path, Arc::new(file), metadata.len(), progress)
+}
+
+/// Uses a data directory that is not in use, or a copy of one, as a backup. Verifies all of its files.
+pub fn backup_of_directory<S: Service>(
+    path: &Path,
+    progress: &Progress,
+) -> Result<Backup, BackupError> {
+    let mut found = inspect(path)?;
+    if let Some(damage) = found.damage.take() {
+        return Err(damage.into());
+    }
+    found.verify_files(progress)?;
+    let replica = found.replica::<S>(&no_progress())?;
+    let last = found.batches.last().map_or(TABLES.into(), |batch| journal_name(batch.file));
+    let changed = fs::metadata(path.join(last)).and_then(|file| file.modified());
+    let made = changed.unwrap_or_else(|_| SystemTime::now());
+    let header = BackupHeader::of(&found.identity, replica.replica_ts(), made);
+    Ok(Backup::of_replica(header, found.into_backup_source(progress)))
+}
+
+/// Makes the data directory of a replica of a new cluster, which starts with a backup. An existing
+/// directory must be empty, and stays as it is if not.
+///
+/// All replicas of the cluster must be restored from the same backup. Then they agree on the
+/// number after which updates are counted: the greatest `start` of all. [`restore_start`] gives one.
+pub fn restore<S: Service>(
+    backup: &Backup,
+    identity: &Identity,
+    directory: &Path,
+    start: u64,
+) -> Result<(), BackupError> {
+    backup.check_service(&identity.service)?;
+    is_empty(directory)?;
+    let disk = DirectoryDisk::open(directory, true)?;
+    backup.restore_on::<S, _>(disk, identity, random_number(directory)?, start).map(drop)
+}
+
+/// The number after which a cluster that is restored now counts its updates: microseconds since 1970.
+///
+/// The cluster cannot have used this number before, unless it made more than a million updates per second or
+/// the clock was set back.
+pub fn restore_start() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    now.as_micros().try_into().unwrap_or(0)
+}
+
+/// A file that gets its name only when it is complete. Only its owner can read it.
+#[derive(Debug)]
+pub struct BackupFile {
+    file: tempfile::NamedTempFile,
+    path: PathBuf,
+}
+
+impl BackupFile {
+    /// Creates a temporary file beside this path.
+    pub fn create(path: &Path) -> Result<Self, BackupError> {
+        let file =
+            tempfile::Builder::new().prefix(".chinwag-backup-").tempfile_in(directory_of(path));
+        Ok(Self {
+            file: file.map_err(|error| BackupError::Io(path.into(), error))?,
+            path: path.into(),
+        })
+    }
+
+    /// Makes the file durable under its name. Fails if the name exists.
+    pub fn commit(self) -> Result<(), BackupError> {
+        let commit = || {
+            self.file.as_file().sync_all()?;
+            self.file.persist_noclobber(&self.path)?;
+            fs::File::open(directory_of(&self.path))?.sync_all()
+        };
+        commit().map_err(|error| BackupError::Io(self.path.clone(), error))
+    }
+}
+
+impl Write for BackupFile {
+    /// Each piece is synced, because one sync of the whole file would block a replica on the same disk.
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let mut file = self.file.as_file();
+        file.write_all(bytes).and_then(|()| file.sync_data()).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}

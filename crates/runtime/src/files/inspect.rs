@@ -1,0 +1,151 @@
+//! Reads a data directory without changing it, for `chinwag verify`, `dump` and `restore`.
+
+use crate::files::{Locked, directory::read_if_there, lsm::ReadOnlyTree};
+use chinwag_node::{
+    storage::{
+        FoundBatch, Identity, Progress, Saved, StorageError, StoredReplica, TABLES,
+        catch_read_failure,
+        checkpoint::root_of,
+        disk::io_error,
+        engine::MemoryRows,
+        file_storage::{IDENTITY, NEXT_IDENTITY, check_owner, completed_change},
+        journal::read_batch,
+        journal_file::{Journal, Position},
+        migration::{conversion, recover_from},
+        progress::counted,
+    },
+    wire::StateError,
+};
+use chinwag_proto::{Change, Replica, ReplicaManager, Rows, Service};
+use std::{
+    fmt,
+    fs::{File, TryLockError},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// The readable content of a data directory. No replica can start there while this value exists.
+pub struct Inspection {
+    /// The identity of the directory.
+    pub identity: Identity,
+    /// The number of the last batch in the checkpoint, and the root. `None` if there was no checkpoint yet,
+    /// or if it is damaged.
+    pub snapshot: Option<(u64, Vec<u8>)>,
+    /// The batches after the checkpoint.
+    pub batches: Vec<FoundBatch>,
+    /// The size of an incomplete last batch, in bytes. Recovery discards it.
+    pub torn_bytes: u64,
+    /// The first damage. Data after it was not read.
+    pub damage: Option<StorageError>,
+    tree: Option<Arc<ReadOnlyTree>>,
+    _lock: Option<Locked>,
+}
+
+/// Reads the identity, the root and the journal of a directory that no process serves.
+pub fn inspect(directory: &Path) -> Result<Inspection, StorageError> {
+    let _lock = lock(directory)?;
+    let path = directory.join(IDENTITY);
+    let Some(identity) = read_if_there(&path).map_err(io_error("read it", &path))? else {
+        return Err(StorageError::NoReplica { path: directory.into() });
+    };
+    let (identity, numbers) = Identity::read(&path, &identity)?;
+    let mut found = Inspection {
+        identity,
+        snapshot: None,
+        batches: Vec::new(),
+        torn_bytes: 0,
+        damage: None,
+        tree: None,
+        _lock,
+    };
+    found.damage = found.read(directory, numbers.own).err();
+    Ok(found)
+}
+
+impl Inspection {
+    fn read(&mut self, directory: &Path, number: u64) -> Result<(), StorageError> {
+        let mut read = |name: &str| {
+            let path = directory.join(name);
+            read_if_there(&path).map_err(io_error("read it", &path)).map(|bytes| (path, bytes))
+        };
+        let tables = directory.join(TABLES);
+        let tree = self.tree.insert(Arc::new(ReadOnlyTree::open(&tables)?));
+        let position = Position::of(&**tree, &tables)?;
+        if let (path, Some(next)) = read(NEXT_IDENTITY)?
+            && let Some(next) = completed_change(&path, &next, position)
+        {
+            self.identity = next;
+        }
+        check_owner(position, &self.identity, number, &tables)?;
+        self.snapshot =
+            catch_read_failure(|| root_of(&**tree))?.map(|root| (position.sequence, root));
+        let mut journal = Journal::default();
+        let result = journal.read(&self.identity.header(number), position, &mut read);
+        self.batches = journal.batches;
+        self.torn_bytes = journal.files.last().map_or(0, |file| file.torn_bytes as u64);
+        result
+    }
+
+    /// Returns the size of the files with the rows, in bytes.
+    pub fn table_bytes(&self) -> u64 {
+        self.tree.as_ref().map_or(0, |tree| tree.bytes())
+    }
+
+    /// Compares the files with the rows with their checksums. A start finds such damage only when it reads
+    /// the damaged block.
+    pub fn verify_files(&self, progress: &Progress) -> Result<(), StorageError> {
+        Ok(self.tree.as_ref().map_or(Ok(()), |tree| tree.verify(&**progress))?)
+    }
+
+    /// Returns the replica that a start would recover. `progress` gets the size of the rows that its tables
+    /// read later.
+    pub fn replica<S: Service>(&self, progress: &Progress) -> Result<Replica<S>, StorageError> {
+        let Identity { replica, membership, ref types, .. } = self.identity;
+        recover_from(types, &ReplicaManager::new(replica, membership), &self.saved(progress))
+    }
+
+    /// Returns the content for a backup, which keeps the lock.
+    pub(super) fn into_backup_source(self, progress: &Progress) -> StoredReplica {
+        StoredReplica {
+            saved: self.saved(progress),
+            table_bytes: self.table_bytes(),
+            identity: self.identity,
+            lock: Box::new(self._lock),
+        }
+    }
+
+    fn saved(&self, progress: &Progress) -> Saved {
+        let rows = self.tree.clone().map_or_else(MemoryRows::none, |tree| counted(tree, progress));
+        Saved {
+            snapshot: self.snapshot.as_ref().map(|(_, root)| root.clone()),
+            rows,
+            batches: self.batches.iter().map(|batch| batch.bytes.clone()).collect(),
+            torn_bytes: 0,
+        }
+    }
+
+    /// The changes of one batch.
+    pub fn changes<S: Service>(&self, batch: &FoundBatch) -> Result<Vec<Change<S>>, StateError> {
+        let Identity { membership, types, .. } = &self.identity;
+        conversion::<S>(types)?;
+        read_batch(*membership, types.types().version, &batch.bytes)
+    }
+}
+
+impl fmt::Debug for Inspection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { identity, batches, damage, .. } = self;
+        write!(f, "{}: {} batches, damage {damage:?}", identity.describe(), batches.len())
+    }
+}
+
+/// Prevents that a replica starts in the meantime, because it would change the files.
+fn lock(directory: &Path) -> Result<Option<Locked>, StorageError> {
+    let path: PathBuf = directory.join("lock");
+    let Ok(file) = File::open(&path) else { return Ok(None) };
+    match file.try_lock_shared() {
+        Ok(()) => Ok(Some(Locked(file))),
+        Err(TryLockError::WouldBlock) => Err(StorageError::Locked { path }),
+        Err(TryLockError::Error(error)) => Err(io_error("lock it", &path)(error)),
+    }
+}

@@ -1,0 +1,17 @@
+//! Data directories and backups in the file system, and the storage engine. `chinwag_node::storage` has the
+//! formats, and the order of the writes.
+
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
+mod backup_file;
+pub(crate) mod directory;
+mod inspect;
+mod lsm;
+
+pub use backup_file::{BackupFile, backup_of_directory, read_backup, restore, restore_start};
+pub use directory::{
+    DirectoryDisk, DirectoryStorage, create_private_directory, is_empty, open_storage, replace_file,
+};
+pub(crate) use directory::{Locked, identity_in};
+pub use inspect::{Inspection, inspect};

@@ -1,0 +1,305 @@
+//! Access to the API: by a token, or from programs on this machine.
+
+use crate::http::{
+    budget::{Client, anonymous},
+    origins,
+    problem::Problem,
+};
+use axum::{
+    extract::FromRequestParts,
+    http::{
+        HeaderMap, StatusCode, Uri,
+        header::{AUTHORIZATION, HOST, ORIGIN},
+        request::Parts,
+    },
+};
+use chinwag_node::config::{Origin, from_secret_toml, secret_file_name};
+use chinwag_proto::{Keys, Service};
+use serde::Deserialize;
+use sha2::{Digest, Sha256};
+use std::{
+    collections::BTreeMap,
+    fmt, fs, io,
+    net::{IpAddr, Ipv4Addr},
+    path::Path,
+    sync::Arc,
+};
+
+/// Minimum number of characters in a token, so that it cannot be guessed.
+pub const TOKEN_LENGTH_MIN: usize = 16;
+
+/// The valid tokens.
+pub struct Tokens(BTreeMap<Secret, Arc<Token>>);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TokenFile {
+    tokens: Vec<Arc<Token>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Token {
+    /// Tokens with the same name share their idempotency keys and their limits.
+    name: Arc<str>,
+    /// The token that the client sends in `Authorization: Bearer`.
+    token: Secret,
+    #[serde(default)]
+    read: Vec<String>,
+    #[serde(default)]
+    write: Vec<String>,
+}
+
+/// The digest of a token. Without the text, neither a log nor the duration of a comparison can reveal it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(try_from = "String")]
+struct Secret([u8; 32]);
+
+impl Secret {
+    fn of(token: &str) -> Self {
+        Self(Sha256::digest(token).into())
+    }
+}
+
+impl TryFrom<String> for Secret {
+    type Error = String;
+
+    fn try_from(token: String) -> Result<Self, String> {
+        if token.len() < TOKEN_LENGTH_MIN {
+            let remedy = "To make a good one, run: openssl rand -hex 32";
+            return Err(format!(
+                "the token has fewer than {TOKEN_LENGTH_MIN} characters. {remedy}"
+            ));
+        }
+        Ok(Self::of(&token))
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(secret)")
+    }
+}
+
+/// The keys that a client may read and write, by their prefixes. The empty prefix matches every key.
+///
+/// A server without tokens allows everything. Each handler takes this argument, because extracting it refuses
+/// unauthorised requests.
+#[derive(Clone, Debug)]
+pub struct Rights {
+    token: Option<Arc<Token>>,
+    client: Client,
+}
+
+impl Tokens {
+    /// Reads and checks the file.
+    pub fn read(path: &Path) -> io::Result<Self> {
+        let problem = |why: String| {
+            io::Error::new(
+                io::ErrorKind::InvalidInput,
+                format!("{}: {why}", secret_file_name(path)),
+            )
+        };
+        let text = fs::read_to_string(path).map_err(|error| problem(error.to_string()))?;
+        Self::parse(&text).map_err(problem)
+    }
+
+    /// Returns whether the token of an earlier request is still valid for reading this prefix.
+    pub fn may_still_read(&self, rights: &Rights, prefix: &str) -> bool {
+        let token = rights.token.as_ref().and_then(|earlier| self.0.get(&earlier.token));
+        token.is_some_and(|token| check(&token.read, prefix, "read").is_ok())
+    }
+
+    /// Parses the text of a file of tokens.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let file: TokenFile = from_secret_toml(text)?;
+        let mut tokens = BTreeMap::new();
+        for (number, token) in (1..).zip(file.tokens) {
+            if tokens.insert(token.token, token).is_some() {
+                return Err(format!("entry {number} repeats an earlier token; give each its own"));
+            }
+        }
+        Ok(Self(tokens))
+    }
+
+    fn find(&self, headers: &HeaderMap) -> Result<Arc<Token>, Problem> {
+        let refused = |why| Err(Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", why));
+        let value = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+        let parts = value.and_then(|value| value.split_once(' '));
+        let Some((_, given)) = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"))
+        else {
+            return refused("send a token in the header `Authorization: Bearer TOKEN`");
+        };
+        let Some(token) = self.0.get(&Secret::of(given)) else {
+            return refused("the server does not know this token");
+        };
+        Ok(Arc::clone(token))
+    }
+}
+
+impl Rights {
+    /// Returns the rights of the client that sent these headers, or refuses it. `from` is its address,
+    /// if the HTTP server has told it.
+    pub fn of(
+        headers: &HeaderMap,
+        tokens: Option<&Tokens>,
+        origins: &[Origin],
+        from: Option<IpAddr>,
+    ) -> Result<Self, Problem> {
+        let token = match tokens {
+            Some(tokens) => Some(tokens.find(headers)?),
+            None => {
+                check_address(from)?;
+                check_site(headers, origins)?;
+                None
+            }
+        };
+        let address = anonymous(from.unwrap_or(Ipv4Addr::UNSPECIFIED.into())).1;
+        let name = token.as_ref().map(|token| Arc::clone(&token.name)).unwrap_or_default();
+        Ok(Self { token, client: (Some(name), address) })
+    }
+
+    /// Returns the present rights of the same token, for a request that can last without end.
+    pub fn renewed(&self, tokens: Option<&Tokens>) -> Result<Self, Problem> {
+        let (Some(earlier), Some(tokens)) = (&self.token, tokens) else { return Ok(self.clone()) };
+        let Some(token) = tokens.0.get(&earlier.token) else {
+            let why = "the token was revoked during the request";
+            return Err(Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", why));
+        };
+        Ok(Self { token: Some(Arc::clone(token)), client: self.client.clone() })
+    }
+
+    /// Returns the client whose shares the request uses.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Returns the name of the token, which is empty on a server without tokens.
+    pub fn owner(&self) -> &str {
+        self.token.as_ref().map_or("", |token| &token.name)
+    }
+
+    /// Checks that the client may read these keys.
+    pub fn check_read(&self, keys: &[Keys<'_>]) -> Result<(), Problem> {
+        let Some(token) = &self.token else { return Ok(()) };
+        keys.iter().try_for_each(|keys| check(&token.read, keys.prefix(), "read"))
+    }
+
+    /// Checks that the client may change this key.
+    pub fn check_write(&self, key: &str) -> Result<(), Problem> {
+        self.token.as_ref().map_or(Ok(()), |token| check(&token.write, key, "write"))
+    }
+
+    /// Checks that the client may send this update. A condition needs the right to read, because the outcome
+    /// reveals whether it holds.
+    pub fn check_update<S: Service>(&self, op: &S::Op) -> Result<(), Problem> {
+        let Some(token) = &self.token else { return Ok(()) };
+        let changed = S::keys_of_update(op);
+        // An update without keys still fills the log, and its condition occupies the vote.
+        if changed.is_empty() && token.write.is_empty() {
+            return check(&token.write, "", "write");
+        }
+        changed.iter().try_for_each(|keys| check(&token.write, keys.prefix(), "write"))?;
+        self.check_read(&S::keys_of_condition(op))
+    }
+}
+
+impl<T: Sync> FromRequestParts<T> for Rights {
+    type Rejection = Problem;
+
+    async fn from_request_parts(head: &mut Parts, _: &T) -> Result<Self, Problem> {
+        let rights = head.extensions.get::<Result<Self, Problem>>();
+        rights.expect("every request has passed the admission").clone()
+    }
+}
+
+fn check(allowed: &[String], wanted: &str, verb: &str) -> Result<(), Problem> {
+    if allowed.iter().any(|prefix| wanted.starts_with(prefix)) {
+        return Ok(());
+    }
+    let what = if wanted.is_empty() { "everything".into() } else { format!("{wanted:?}") };
+    let why = format!("this token has no right to {verb} {what}");
+    Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", why))
+}
+
+/// Without tokens, refuses requests from other machines. They can arrive at a router that a program has
+/// mounted in its own server.
+fn check_address(from: Option<IpAddr>) -> Result<(), Problem> {
+    let why = match from {
+        Some(from) if from.to_canonical().is_loopback() => return Ok(()),
+        Some(_) => "without tokens, only this machine can use the API. Set `api_tokens`",
+        None => {
+            "the server does not know the address of this client. Set `api_tokens`, or serve the router \
+             with `into_make_service_with_connect_info::<SocketAddr>()`"
+        }
+    };
+    Err(Problem::new(StatusCode::FORBIDDEN, "other_site", why))
+}
+
+/// Without tokens, refuses requests that a page of another site makes with a browser on this machine.
+///
+/// A page whose name resolves to 127.0.0.1 (DNS rebinding) sends that name as the host. Any other page sends
+/// its own name as the origin, which must be one of `allowed`.
+fn check_site(headers: &HeaderMap, allowed: &[Origin]) -> Result<(), Problem> {
+    let authority = |name| {
+        let uri: Option<Uri> =
+            headers.get(name).and_then(|value| value.to_str().ok()?.parse().ok());
+        uri.and_then(|uri| uri.authority().cloned())
+    };
+    let refused = |why: &str| Err(Problem::new(StatusCode::FORBIDDEN, "other_site", why));
+    let Some(host) = authority(HOST) else {
+        return refused("the request has no valid header `Host`");
+    };
+    if !is_loopback(host.host()) {
+        return refused("without tokens, use the API as `localhost` or 127.0.0.1");
+    }
+    let is_foreign = headers.contains_key(ORIGIN) && authority(ORIGIN) != Some(host);
+    if is_foreign && origins::allowed(allowed, headers).is_none() {
+        refused(
+            "a page of another site made this request. To allow its origin, add it to `api_origins`",
+        )
+    } else {
+        Ok(())
+    }
+}
+
+fn is_loopback(host: &str) -> bool {
+    let address = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
+    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_of_another_site_is_refused() {
+        let passes = |host: &str, origin: Option<&str>| {
+            let mut headers = HeaderMap::new();
+            headers.insert(HOST, host.parse().unwrap());
+            origin.map(|origin| headers.insert(ORIGIN, origin.parse().unwrap()));
+            check_site(&headers, &[]).is_ok()
+        };
+        assert!(passes("localhost:8080", None));
+        assert!(passes("127.0.0.1:8080", Some("http://127.0.0.1:8080")));
+        assert!(passes("[::1]:8080", None));
+        assert!(
+            !passes("evil.example:8080", Some("http://evil.example:8080")),
+            "bound to 127.0.0.1"
+        );
+        assert!(!passes("localhost:8080", Some("http://evil.example")));
+        assert!(!passes("localhost:8080", Some("null")), "a page from a file");
+    }
+
+    #[test]
+    fn rights_depend_on_the_key_prefix() {
+        let token = "name = 'a'\ntoken = '0123456789abcdef'\nread = ['']\nwrite = ['carts/']";
+        let rights =
+            Rights { token: Some(from_secret_toml(token).unwrap()), client: (None, [0; 4].into()) };
+        let may_send = |op| rights.check_update::<chinwag_services::Store>(&op).is_ok();
+        assert!(rights.check_read(&[Keys::ALL]).is_ok());
+        assert!(may_send(chinwag_services::StoreOp::Delete("carts/7".into())));
+        assert!(!may_send(chinwag_services::StoreOp::Delete("cart".into())));
+        assert!(!may_send(chinwag_services::StoreOp::DeletePrefix(String::new())));
+    }
+}

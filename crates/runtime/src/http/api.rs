@@ -1,0 +1,189 @@
+//! Builds the HTTP API from its parts. `listener.rs` accepts its connections, unless a program mounts its
+//! router in a server of its own.
+
+use crate::{
+    http::{
+        admission::Admission,
+        budget::Budget,
+        credentials::{Credentials, Settings},
+        listener::{Listener, Listening},
+        pages, readiness,
+        routes::routes,
+        sessions::Sessions,
+    },
+    net::{InProcess, Role, STOP_POLL},
+    telemetry::ApiMetrics,
+};
+use axum::{
+    Router,
+    extract::{Request, State},
+    handler::Handler,
+    response::Response,
+    routing::any,
+};
+use chinwag_node::{config::Config, host::Subscriptions};
+use chinwag_proto::Service;
+use hyper::server::conn::http1;
+use hyper_util::service::TowerToHyperService;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::{
+    io,
+    net::{SocketAddr, TcpListener},
+    sync::{Arc, atomic::AtomicBool},
+    thread,
+    time::Duration,
+};
+use tokio::runtime;
+use tracing::{info, warn};
+
+/// Maximum number of open connections. A further one closes a connection of the client with the most.
+const CONNECTIONS_MAX: usize = 16_384;
+
+/// File descriptors that connections leave for the cluster, health pages and the journal.
+const DESCRIPTORS_RESERVED: usize = 384;
+
+/// How long a client can take to send the head of its next request. Then the connection ends.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a client can accept no bytes of a response. Then the connection ends.
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long the server discards the rest of a refused request, so that its client can read the response.
+const LINGER: Duration = Duration::from_secs(5);
+
+/// Maximum size of the head of a request, in bytes. It leaves room for many session tokens.
+const HEAD_BYTES_MAX: usize = 256 << 10;
+
+/// The HTTP API of a cluster.
+pub struct Api {
+    admission: Arc<Admission>,
+    credentials: Arc<Credentials>,
+    memory: Arc<Budget>,
+    metrics: ApiMetrics,
+}
+
+impl Api {
+    /// Reads the credentials, and prepares the routes.
+    ///
+    /// `replica` is the way to a replica in this process, and its subscriptions. Without one, all requests
+    /// and changes go over the network.
+    /// Errors of the kind [`InvalidInput`](io::ErrorKind::InvalidInput) mean that the operator must correct
+    /// the configuration.
+    pub fn new<S: Service>(
+        config: Config,
+        settings: &Settings,
+        replica: Option<(InProcess, Subscriptions<S>)>,
+    ) -> io::Result<Self> {
+        let (in_process, subscriptions) = replica.unzip();
+        // Beside a replica, the API must refuse the same key rings as the replica does.
+        let role = if subscriptions.is_some() { Role::Replica } else { Role::Client };
+        let credentials =
+            Arc::new(Credentials::read(settings, crate::settings::key_file(&config, role)?)?);
+        reload_in_background(&credentials)?;
+        let metrics = settings.pages.as_ref().map(|pages| pages.metrics.api.clone());
+        let metrics = metrics.unwrap_or_default();
+        let sessions =
+            Arc::new(Sessions::new(config, Arc::clone(&credentials), in_process, metrics.clone()));
+        let memory = Arc::clone(sessions.memory());
+        let body_bytes_max = sessions.body_bytes_max();
+        let readiness = readiness::route(Arc::clone(&sessions), settings.pages.clone());
+        let routes = routes(sessions, subscriptions).merge(readiness);
+        let admission = Admission::new(
+            routes,
+            Arc::clone(&credentials),
+            Arc::clone(&memory),
+            body_bytes_max,
+            metrics.clone(),
+        );
+        Ok(Self { admission: Arc::new(admission), credentials, memory, metrics })
+    }
+
+    /// Serves the metrics of the API at this address, for a gateway. A replica has them among its own.
+    pub fn serve_metrics(&self, at: SocketAddr) -> io::Result<Listening> {
+        pages::serve_api_metrics(self.metrics.clone(), at)
+    }
+
+    /// Returns a router for the paths below `/v1`.
+    pub(crate) fn router(&self) -> Router {
+        Router::new().route("/v1/{*path}", any(respond)).with_state(Arc::clone(&self.admission))
+    }
+
+    /// Returns a flag that is set whenever the API has taken a request of [`Settings::reload`].
+    pub(crate) fn reloaded(&self) -> Arc<AtomicBool> {
+        self.credentials.reloaded()
+    }
+
+    /// Serves the API and its page at this address. Errors are as those of [`Api::new`].
+    pub fn listen(&self, at: SocketAddr) -> io::Result<Listening> {
+        if !at.ip().is_loopback() && self.credentials.tokens().is_none() {
+            let why = format!(
+                "{at}: without tokens, anyone who reaches this address could change the data. Name a \
+                 file with tokens by `api_tokens`, or use a loopback address"
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+        }
+        let has_tls = self.credentials.tls().is_some();
+        if !at.ip().is_loopback() && !has_tls {
+            warn!(
+                "the HTTP API at {at} is not encrypted: set `api_certificate`, or use a proxy that encrypts"
+            );
+        }
+        let socket = TcpListener::bind(at)
+            .map_err(|error| io::Error::new(error.kind(), format!("{at}: {error}")))?;
+        let mut http = http1::Builder::new();
+        http.header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
+        let listener = Listener {
+            service: TowerToHyperService::new(respond.with_state(Arc::clone(&self.admission))),
+            http,
+            connections_max: connections_max(),
+            send_timeout: SEND_TIMEOUT,
+            linger: LINGER,
+            memory: Arc::clone(&self.memory),
+            credentials: Some(Arc::clone(&self.credentials)),
+        };
+        let runtime =
+            runtime::Builder::new_multi_thread().thread_name("api").enable_all().build()?;
+        let listening = listener.start(socket, runtime)?;
+        let scheme = if has_tls { "https" } else { "http" };
+        info!("the HTTP API is at {scheme}://{}/v1", listening.address());
+        Ok(listening)
+    }
+}
+
+async fn respond(State(admission): State<Arc<Admission>>, request: Request) -> Response {
+    admission.respond(request).await
+}
+
+/// Reloads on a thread of its own, because reading a file can block. The thread ends with the credentials.
+fn reload_in_background(credentials: &Arc<Credentials>) -> io::Result<()> {
+    let credentials = Arc::downgrade(credentials);
+    thread::Builder::new().name("credentials".into()).spawn(move || {
+        while let Some(credentials) = credentials.upgrade() {
+            credentials.reload_if_asked();
+            thread::sleep(STOP_POLL);
+        }
+    })?;
+    Ok(())
+}
+
+/// Raises the limit of open files, and returns the number of connections that fit.
+///
+/// Connections must not use all descriptors, because a replica stops if it cannot open its next journal.
+fn connections_max() -> usize {
+    let wanted = (DESCRIPTORS_RESERVED + CONNECTIONS_MAX) as u64;
+    let enough = |limit: Option<u64>| limit.map_or(wanted, |limit| limit.min(wanted));
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    if enough(current) < wanted {
+        // After a failure, the old limit applies.
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(enough(maximum)), maximum });
+    }
+    let limit = usize::try_from(enough(getrlimit(Resource::Nofile).current)).unwrap_or(usize::MAX);
+    let connections = limit.saturating_sub(DESCRIPTORS_RESERVED).max(limit / 4);
+    if connections < CONNECTIONS_MAX {
+        info!(
+            "the HTTP API serves {connections} connections at a time. For {CONNECTIONS_MAX}, raise the \
+             limit of open files to {wanted} (`ulimit -n`, `LimitNOFILE`)"
+        );
+    }
+    connections
+}

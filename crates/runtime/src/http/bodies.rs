@@ -1,0 +1,62 @@
+//! The JSON of responses and events. `description.rs` derives their schemas from `Deserialize`, and
+//! `problem.rs` has the errors.
+
+use chinwag_node::wire::NotificationKind;
+use chinwag_proto::RequestId;
+use serde::{Deserialize, Serialize};
+
+/// The response to an update.
+#[derive(Serialize, Deserialize)]
+pub struct Recorded<Op> {
+    pub id: RequestId,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub position: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<Op>,
+}
+
+/// The response to a query.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Answered<Answer> {
+    pub answer: Answer,
+}
+
+/// The response to an import.
+#[derive(Serialize, Deserialize)]
+pub struct Imported {
+    pub keys: u64,
+}
+
+/// The response of `/v1/session`, and the data of the events `isolated` and `connected`.
+#[derive(Serialize, Deserialize)]
+pub struct Empty {}
+
+/// The response of `/v1/replicas`.
+#[derive(Serialize, Deserialize)]
+pub struct Replicas {
+    pub replicas: Vec<Replica>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Replica {
+    pub replica: u16,
+    pub answers: bool,
+    pub has_session: bool,
+}
+
+/// The data of an event without a name.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Notification<Op, Answer> {
+    pub kind: NotificationKind,
+    pub updates: Vec<Update<Op>>,
+    pub answer: Option<Answer>,
+    pub position: String,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub more: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Update<Op> {
+    pub id: RequestId,
+    pub op: Op,
+}

@@ -1,0 +1,159 @@
+//! The tokens, the certificate and the key ring of a server, which it reads again on request. `access.rs`
+//! checks requests against the tokens.
+
+use crate::{
+    http::access::{Rights, Tokens},
+    net::KeyFile,
+    telemetry::pages::Pages,
+};
+use chinwag_node::config::{Origin, secret_file_name};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+use tokio::sync::watch;
+use tokio_rustls::{
+    TlsAcceptor,
+    rustls::{
+        ServerConfig,
+        crypto::ring,
+        pki_types::{
+            CertificateDer, PrivateKeyDer,
+            pem::{self, PemObject},
+        },
+    },
+};
+use tracing::{info, warn};
+
+/// The settings of the API.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    /// The file with the tokens of clients. Without it, only this machine can use the API.
+    pub tokens: Option<PathBuf>,
+    /// The file with the certificate for TLS, and those of its issuers, as PEM.
+    pub certificate: Option<PathBuf>,
+    /// The file with the private key of the certificate, as PEM.
+    pub private_key: Option<PathBuf>,
+    /// The origins of the web pages that may use the API.
+    pub origins: Vec<Origin>,
+    /// The metrics and the readiness of the replica in this process. A gateway has none.
+    pub pages: Option<Pages>,
+    /// Set this to read these files and the key ring again. The server clears it.
+    pub reload: Arc<AtomicBool>,
+}
+
+/// The last valid content of each file with credentials.
+pub struct Credentials {
+    settings: Settings,
+    tokens: watch::Sender<Option<Arc<Tokens>>>,
+    tls: watch::Sender<Option<TlsAcceptor>>,
+    keys: Option<KeyFile>,
+    /// Passes each request to reload on to a replica in this process.
+    reloaded: Arc<AtomicBool>,
+}
+
+impl Credentials {
+    /// Reads the files for the first time.
+    pub fn read(settings: &Settings, keys: Option<KeyFile>) -> io::Result<Self> {
+        let tokens = watch::Sender::new(read_tokens(settings)?);
+        let tls = watch::Sender::new(read_tls(settings)?);
+        Ok(Self { settings: settings.clone(), tokens, tls, keys, reloaded: Arc::default() })
+    }
+
+    /// Reads the files again if [`Settings::reload`] is set. A faulty file does not hold back the others.
+    pub fn reload_if_asked(&self) {
+        if !self.settings.reload.swap(false, Ordering::Relaxed) {
+            return;
+        }
+        self.reloaded.store(true, Ordering::Relaxed);
+        let keys = self.keys.as_ref().map_or(Ok(()), KeyFile::reload);
+        let tls = read_tls(&self.settings).map(|new| drop(self.tls.send_replace(new)));
+        let tokens = read_tokens(&self.settings).map(|new| drop(self.tokens.send_replace(new)));
+        if keys.is_ok() && tls.is_ok() && tokens.is_ok() {
+            info!("the HTTP API has read its credentials again");
+        }
+        for (name, result) in [("key ring", keys), ("certificate", tls), ("tokens", tokens)] {
+            if let Err(error) = result {
+                warn!("the HTTP API keeps its old {name}: {error}");
+            }
+        }
+    }
+
+    pub fn reloaded(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.reloaded)
+    }
+
+    pub fn origins(&self) -> &[Origin] {
+        &self.settings.origins
+    }
+
+    pub fn tokens(&self) -> Option<Arc<Tokens>> {
+        self.tokens.borrow().clone()
+    }
+
+    pub fn tls(&self) -> Option<TlsAcceptor> {
+        self.tls.borrow().clone()
+    }
+
+    pub fn keys(&self) -> Option<KeyFile> {
+        self.keys.clone()
+    }
+
+    /// Completes when the token of a client is gone, or may no longer read the keys with this prefix.
+    pub fn revoked(
+        &self,
+        rights: Rights,
+        prefixes: Vec<String>,
+    ) -> impl Future<Output = ()> + use<> {
+        let mut tokens = self.tokens.subscribe();
+        async move {
+            let is_revoked = |tokens: &Option<Arc<Tokens>>| {
+                let Some(tokens) = tokens else { return false };
+                prefixes.iter().any(|prefix| !tokens.may_still_read(&rights, prefix))
+            };
+            let _ = tokens.wait_for(is_revoked).await;
+        }
+    }
+}
+
+fn read_tokens(settings: &Settings) -> io::Result<Option<Arc<Tokens>>> {
+    Ok(settings.tokens.as_deref().map(Tokens::read).transpose()?.map(Arc::new))
+}
+
+fn read_tls(settings: &Settings) -> io::Result<Option<TlsAcceptor>> {
+    match (&settings.certificate, &settings.private_key) {
+        (Some(certificate), Some(key)) => tls(certificate, key).map(Some),
+        (None, None) => Ok(None),
+        _ => Err(invalid("api_certificate and api_private_key: set both, or neither")),
+    }
+}
+
+fn invalid(why: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, why.into())
+}
+
+#[expect(deprecated, reason = "the other provider needs more tools than a compiler for C")]
+fn tls(certificate: &Path, key: &Path) -> io::Result<TlsAcceptor> {
+    let unreadable = |path: &Path, error: pem::Error| {
+        let why = match error {
+            pem::Error::Io(_) | pem::Error::NoItemsFound => error.to_string(),
+            // The other errors quote a line, which can be the complete key.
+            _ => "the file is not in the PEM format".into(),
+        };
+        invalid(format!("{}: {why}", secret_file_name(path)))
+    };
+    let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
+    let chain: Vec<_> = chain.map_err(|error| unreadable(certificate, error))?;
+    let private = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable(key, error))?;
+    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, private));
+    let config = config.map_err(|error| {
+        invalid(format!("{} and {}: {error}", certificate.display(), key.display()))
+    })?;
+    Ok(Arc::new(config).into())
+}

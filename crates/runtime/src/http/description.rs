@@ -1,0 +1,107 @@
+//! `GET /v1/openapi.json`: the paths of `openapi.json`, with the schemas of the Rust types. `strict.rs`
+//! refuses input that the description does not list.
+
+use crate::{
+    client::export::Line,
+    http::{
+        bodies::{Answered, Empty, Imported, Notification, Recorded, Replicas},
+        problem::Problem,
+        strict::DESCRIPTION,
+    },
+};
+use chinwag_node::wire::Schema;
+use chinwag_proto::Service;
+use chinwag_reflect::{
+    erased::ServiceTable,
+    tracer::{JsonSchemas, body_schemas, json_schemas},
+};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+/// The beginnings of the paths that only the store has.
+const STORE_PATHS: [&str; 4] = ["/v1/kv", "/v1/elements", "/v1/export", "/v1/import"];
+
+/// Stands for the operation of the service in a body. The schema of the service replaces its own.
+#[derive(Deserialize)]
+struct Operation {}
+
+/// Stands for the answer of the service, as [`Operation`] does for the operation.
+#[derive(Deserialize)]
+struct Answer {}
+
+/// Returns the description of the API for a service.
+pub fn of<S: Service>() -> String {
+    let mut api: Value = DESCRIPTION.parse().expect("the description is JSON");
+    for (path, part) in [("/v1/update", "operation"), ("/v1/query", "query")] {
+        let lines = Schema::of::<S>().lines_of(part).join("\n");
+        api["paths"][path]["post"]["description"] =
+            format!("The service {} has:\n```\n{lines}\n```", S::name()).into();
+    }
+    let JsonSchemas { operation, query, answer, components } = if const { S::ERASURE.is_some() } {
+        (ServiceTable::current().json_schemas)()
+    } else {
+        json_schemas::<S>()
+    };
+    let mut schemas = components;
+    schemas.extend(body_schemas::<Answered<Answer>>());
+    schemas.extend(body_schemas::<Empty>());
+    schemas.extend(body_schemas::<Notification<Operation, Answer>>());
+    schemas.extend(body_schemas::<Problem>());
+    schemas.extend(body_schemas::<Recorded<Operation>>());
+    schemas.extend(body_schemas::<Replicas>());
+    for (name, schema) in [("Operation", operation), ("Query", query), ("Answer", answer)] {
+        schemas.insert(name.into(), schema);
+    }
+    if S::is_store() {
+        add_store_schemas(&mut schemas);
+        add_examples(&mut api);
+    } else {
+        let paths = api["paths"].as_object_mut().expect("it has paths");
+        paths.retain(|path, _| !STORE_PATHS.iter().any(|start| path.starts_with(start)));
+    }
+    let mut schemas = Value::Object(schemas);
+    add_descriptions(&api["components"]["schemas"], &mut schemas);
+    api["components"]["schemas"] = schemas;
+    format!("{api:#}\n")
+}
+
+fn add_store_schemas(schemas: &mut Map<String, Value>) {
+    schemas.extend(body_schemas::<Imported>());
+    schemas.extend(body_schemas::<Line<i128>>());
+    // Each path that reads keys responds with one variant of the answer.
+    let answer = schemas.get("service.StoreAnswer").cloned().unwrap_or_default();
+    for name in ["Elements", "Entries", "Values"] {
+        let mut variants = answer["oneOf"].as_array().into_iter().flatten();
+        let variant = variants.find(|variant| variant["title"] == name.to_lowercase());
+        schemas.extend(variant.map(|variant| (name.into(), variant.clone())));
+    }
+}
+
+/// Copies the texts of `openapi.json` into the schemas, because the tracer finds no doc comments.
+fn add_descriptions(texts: &Value, schema: &mut Value) {
+    for (name, part) in texts.as_object().into_iter().flatten() {
+        if name == "description" {
+            schema[name] = part.clone();
+        } else if let Some(inner) = schema.get_mut(name) {
+            add_descriptions(part, inner);
+        }
+    }
+}
+
+fn add_examples(api: &mut Value) {
+    let lease = json!({ "write": { "key": "lock", "value": { "text": "ann" }, "ttl_ms": 10_000 } });
+    let updates = json!({
+        "put": { "value": { "put": { "key": "door", "value": "open" } } },
+        "set_field": { "value": { "set_field": { "key": "ann", "field": "city", "value": "Oslo" } } },
+        "lease": { "value": { "batch": { "conditions": [{ "absent": "lock" }], "changes": [lease] } } },
+    });
+    let queries = json!({
+        "get": { "value": { "get": "door" } },
+        "read": { "value": { "read": ["door", "lock"] } },
+        "scan": { "value": { "scan": { "prefix": "doors/", "limit": 10 } } },
+    });
+    for (path, examples) in [("/v1/update", updates), ("/v1/query", queries)] {
+        api["paths"][path]["post"]["requestBody"]["content"]["application/json"]["examples"] =
+            examples;
+    }
+}

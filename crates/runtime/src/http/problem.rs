@@ -1,0 +1,180 @@
+//! Errors as clients of the API get them.
+
+use crate::client::ImportProblem;
+use axum::{
+    http::{StatusCode, header::CONTENT_TYPE},
+    response::{IntoResponse, Response},
+};
+use chinwag_node::{session::ClientError, wire::SessionError};
+use chinwag_proto::{Refusal, Service};
+use chinwag_reflect::json;
+use serde::{Deserialize, Serialize};
+use std::{borrow::Cow, time::Duration};
+
+/// Maximum size of the message of a failed import, in bytes. It can quote a long line, and the server may
+/// have no memory for a long response.
+const IMPORT_MESSAGE_BYTES_MAX: usize = 500;
+
+/// An error: `{"status":504,"code":"outcome_unknown","message":"…","may_take_effect":true}`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Problem {
+    /// The status code of the response.
+    status: u16,
+    /// The kind of the error, for programs.
+    code: Cow<'static, str>,
+    /// The error and its remedy, for people.
+    message: String,
+    /// Whether the update of this request may take effect, now or later.
+    may_take_effect: bool,
+    /// The line from which an import can continue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    line: Option<u64>,
+}
+
+impl Problem {
+    /// An error of a request that has no effect.
+    pub fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
+        Self {
+            status: status.as_u16(),
+            code: code.into(),
+            message: message.into(),
+            may_take_effect: false,
+            line: None,
+        }
+    }
+
+    /// Returns the error for a session or position that can never continue.
+    pub fn session_lost(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::GONE, "session_lost", message)
+    }
+
+    /// Returns the error for a client whose updates must pause for this time.
+    pub fn penalty(wait: Duration, may_take_effect: bool) -> Self {
+        let seconds = wait.as_secs() + 1;
+        let why =
+            format!("updates of this client made the service panic. Try again in {seconds} s");
+        Self { may_take_effect, ..Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", why) }
+    }
+
+    /// Returns the error for a client that has no room for a body or a response.
+    pub fn no_memory() -> Self {
+        let why = "this client has used up its share of the server's memory. Read the open responses, or \
+                   send fewer large requests at a time";
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", why)
+    }
+
+    /// Adds the line from which an import can continue, and whether its earlier updates have taken effect.
+    pub fn in_import(mut self, line: u64, has_stored: bool) -> Self {
+        self.message.truncate(self.message.floor_char_boundary(IMPORT_MESSAGE_BYTES_MAX));
+        Self { line: Some(line), may_take_effect: self.may_take_effect || has_stored, ..self }
+    }
+
+    /// Returns the JSON with a final line break.
+    pub fn to_line(&self) -> Vec<u8> {
+        let mut text = json::write(self).expect("text and numbers can be written");
+        text.push(b'\n');
+        text
+    }
+
+    /// Adds the header, parameter or key that caused the error.
+    pub fn at(self, place: &str) -> Self {
+        Self { message: format!("{place}: {}", self.message), ..self }
+    }
+
+    /// Returns the error for an invalid request.
+    pub fn invalid(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "invalid_request", message)
+    }
+}
+
+impl From<ClientError> for Problem {
+    fn from(error: ClientError) -> Self {
+        let unavailable = StatusCode::SERVICE_UNAVAILABLE;
+        let (status, code) = match &error {
+            ClientError::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "request_too_large"),
+            ClientError::UnencodableRequest(_) | ClientError::UnreadableAnswer(_) => {
+                (StatusCode::UNPROCESSABLE_ENTITY, "encoding")
+            }
+            ClientError::AnswerTooLarge { .. } => {
+                (StatusCode::UNPROCESSABLE_ENTITY, "answer_too_large")
+            }
+            ClientError::Refused(reason) => match reason {
+                Refusal::Encoding => (StatusCode::UNPROCESSABLE_ENTITY, "encoding"),
+                Refusal::Invalid => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_operation"),
+                Refusal::ServiceFailed | Refusal::DecisionFailed => {
+                    (StatusCode::INTERNAL_SERVER_ERROR, "service_failed")
+                }
+                Refusal::DependencyFailed => (unavailable, "dependency_failed"),
+                Refusal::ReadOnly => (unavailable, "read_only"),
+                Refusal::MissingDependency => (unavailable, "dependency_unavailable"),
+                Refusal::Overloaded => (unavailable, "overloaded"),
+                Refusal::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "disk_full"),
+                Refusal::LogFull => (StatusCode::INSUFFICIENT_STORAGE, "log_full"),
+                Refusal::Restored | Refusal::UnknownSession => (StatusCode::GONE, "session_lost"),
+                Refusal::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "key_reused"),
+                Refusal::OutsideWindow { .. } => {
+                    (StatusCode::PRECONDITION_REQUIRED, "token_expired")
+                }
+                Refusal::OtherVersion { .. } => (unavailable, "other_version"),
+            },
+            ClientError::Invalid(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_operation"),
+            ClientError::Declined(_) => (StatusCode::CONFLICT, "declined"),
+            // The server neither posts nor forks.
+            ClientError::PostFailed { .. } | ClientError::Forked => (unavailable, "no_cluster"),
+            ClientError::QueueFull => (unavailable, "overloaded"),
+            ClientError::NoFence => (StatusCode::UNPROCESSABLE_ENTITY, "no_fence"),
+            ClientError::NoAddress(_) | ClientError::NoSuchReplica(_) => {
+                (unavailable, "no_address")
+            }
+            ClientError::EarlierUpdatePending | ClientError::TimedOut | ClientError::NoMajority => {
+                (StatusCode::GATEWAY_TIMEOUT, "timeout")
+            }
+            ClientError::DependencyUnavailable(_) => (unavailable, "dependency_unavailable"),
+            // Clients repeat a request after `outcome_unknown`, and each repetition would panic again.
+            ClientError::OutcomeUnknown { refused: Some(Refusal::ServiceFailed), .. } => {
+                (StatusCode::INTERNAL_SERVER_ERROR, "service_failed")
+            }
+            ClientError::OutcomeUnknown { .. } => (StatusCode::GATEWAY_TIMEOUT, "outcome_unknown"),
+        };
+        let may_take_effect = !error.had_no_effect();
+        Self { may_take_effect, ..Self::new(status, code, error.to_string()) }
+    }
+}
+
+impl From<ImportProblem> for Problem {
+    fn from(problem: ImportProblem) -> Self {
+        match problem {
+            ImportProblem::BadLine(why) => Self::new(StatusCode::BAD_REQUEST, "invalid_line", why),
+            ImportProblem::Request(error) => error.into(),
+        }
+    }
+}
+
+impl From<SessionError> for Problem {
+    fn from(error: SessionError) -> Self {
+        let why = error.to_string();
+        match error {
+            SessionError::Foreign => SessionError::NotIssued.into(),
+            SessionError::NotIssued | SessionError::Lost => Self::session_lost(why),
+            SessionError::Unverified => {
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", why)
+            }
+            SessionError::NotAToken
+            | SessionError::NotAPosition
+            | SessionError::Malformed(_)
+            | SessionError::TooMany => Self::invalid(why),
+        }
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let status = StatusCode::from_u16(self.status).expect("it was made from a status code");
+        (status, [(CONTENT_TYPE, "application/json")], self.to_line()).into_response()
+    }
+}
+
+pub fn no_store<S: Service>() -> Problem {
+    let why = format!("the service {} has no keys: use /v1/update and /v1/query", S::name());
+    Problem::new(StatusCode::NOT_FOUND, "no_store", why)
+}

@@ -1,0 +1,279 @@
+//! The requests of the API. `openapi.json` describes them, and `store.rs` has those for keys.
+
+use crate::http::{
+    access::Rights,
+    bodies::{Answered, Empty, Recorded, Replica, Replicas},
+    data_page, description, idempotency, preconditions,
+    problem::Problem,
+    seen::{self, Seen},
+    sessions::{Api, Session, Sessions},
+    store, strict, transfer,
+    watch::{Local, watch},
+};
+use axum::{
+    Extension, Router,
+    body::{Body, Bytes, HttpBody},
+    extract::{Request, State},
+    http::{HeaderMap, StatusCode, header::CONTENT_TYPE},
+    middleware::{from_fn, from_fn_with_state},
+    response::{IntoResponse, Response},
+    routing::{get, post},
+};
+use chinwag_node::{
+    host::Subscriptions,
+    pool::{ApiRequest, Preparation, reveals_data},
+    session::{ClientError, Output},
+    wire::SessionError,
+};
+use chinwag_proto::{Order, Refusal, ReplicaId, Service};
+use chinwag_reflect::json;
+use futures_util::StreamExt;
+use serde_json::Value;
+use std::{
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
+use tokio::time::timeout;
+
+/// How long a client can take to send the body of a request.
+pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the server waits for the status of the replicas.
+pub const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The header of queries that reflect every ordered update that was acknowledged before.
+const FRESH: &str = "Chinwag-Fresh";
+
+/// The header of requests without a token that begin with the state of the nearest replica.
+const NEAREST: &str = "Chinwag-Nearest";
+
+pub type Result<T = Response> = std::result::Result<T, Problem>;
+
+/// Returns the router with all paths of the API.
+pub fn routes<S: Service>(
+    sessions: Arc<Sessions<S>>,
+    subscriptions: Option<Subscriptions<S>>,
+) -> Router {
+    let unknown = |_: Rights| async {
+        Problem::new(StatusCode::NOT_FOUND, "unknown_path", "see /v1/openapi.json for all paths")
+    };
+    let method = |_: Rights| async {
+        let why = "this path has no such method: see /v1/openapi.json";
+        Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", why)
+    };
+    let cluster = Arc::<str>::from(sessions.cluster());
+    let described = Arc::new(LazyLock::new(|| Bytes::from(description::of::<S>())));
+    Router::new()
+        .route("/v1/update", post(update::<S>))
+        .route("/v1/query", post(query::<S>))
+        .route("/v1/kv", get(store::entries::<S>).delete(store::delete_prefix::<S>))
+        .route(
+            "/v1/kv/{*key}",
+            get(store::read::<S>).put(store::write::<S>).delete(store::delete::<S>),
+        )
+        .route("/v1/elements/{*key}", get(store::elements::<S>))
+        .route("/v1/export", get(transfer::export::<S>))
+        .route("/v1/import", post(transfer::import::<S>))
+        .route("/v1/watch", get(watch::<S>).layer(Extension(subscriptions.map(Local::new))))
+        .route("/v1/session", get(renew_token::<S>))
+        .route("/v1/replicas", get(replicas::<S>))
+        .route(
+            "/v1/openapi.json",
+            get(|_: Rights| async move { document("application/json", (**described).clone()) }),
+        )
+        .fallback(unknown)
+        .method_not_allowed_fallback(method)
+        .with_state(sessions)
+        .merge(data_page::files())
+        .route_layer(from_fn(strict::refuse_unknown_input))
+        .route_layer(from_fn_with_state(cluster, seen::delete_lost_cookies))
+}
+
+fn document(kind: &'static str, text: impl IntoResponse) -> impl IntoResponse {
+    ([(CONTENT_TYPE, kind)], text)
+}
+
+async fn update<S: Service>(State(api): Api<S>, rights: Rights, request: Request) -> Result {
+    let (head, body) = request.into_parts();
+    let text = content(body, api.body_bytes_max()).await?;
+    let op = json::parse(&text).map_err(Problem::invalid)?;
+    change(&api, &rights, &head.headers, op, Some(&text)).await
+}
+
+async fn query<S: Service>(State(api): Api<S>, rights: Rights, request: Request) -> Result {
+    let (head, body) = request.into_parts();
+    let query =
+        json::parse(&content(body, api.body_bytes_max()).await?).map_err(Problem::invalid)?;
+    let (answer, seen) = ask(&api, &rights, &head.headers, query).await?;
+    Ok(seen.respond(written(json::write_data::<S>(&Answered { answer }))?))
+}
+
+/// Sends an update to the cluster. `source` is the JSON of the operation, if the client sent JSON.
+///
+/// After a success, the response has the [`RequestId`](chinwag_proto::RequestId) as an extension.
+pub async fn change<S: Service>(
+    api: &Arc<Sessions<S>>,
+    rights: &Rights,
+    headers: &HeaderMap,
+    op: S::Op,
+    source: Option<&[u8]>,
+) -> Result {
+    // This comes first, because the other methods of the service may panic on an invalid operation.
+    chinwag_proto::validate::<S>(&op).map_err(ClientError::Invalid)?;
+    rights.check_update::<S>(&op)?;
+    let key = idempotency::key(headers, rights.owner(), &op, source)?;
+    let is_ordered = S::order(&op) != Order::Causal;
+    let sent = is_ordered.then(|| op.clone());
+    let (session, seen) = begin(api, rights, headers, is_ordered).await?;
+    let request = ApiRequest::<S>::Update { op, key, tokens: seen.source() };
+    api.prepare(&session, preparation(&request, headers)?).await?;
+    let Some(operation) = request.into_operation() else {
+        let token = session.dated_token();
+        let problem = idempotency::session_required(&token);
+        return Ok(seen.with_token(token).mark(problem.into_response()));
+    };
+    let (session, result) = session.send_update(rights.client().clone(), operation).await?;
+    let is_expired = matches!(result, Err(ClientError::Refused(Refusal::OutsideWindow { .. })));
+    let needs_token = reveals_data(&result) || is_expired;
+    let done = match result {
+        Ok(Output::Acknowledged(done)) => done,
+        Ok(_) => unreachable!("an update ends with its acknowledgement"),
+        Err(ClientError::Declined(_)) if preconditions::are_in(headers) => {
+            return Ok(seen.after(&session).mark(preconditions::failed().into_response()));
+        }
+        Err(error) if needs_token => {
+            return Ok(seen.after(&session).mark(Problem::from(error).into_response()));
+        }
+        Err(error) => return Err(error.into()),
+    };
+    api.note_served(&session);
+    let position = is_ordered.then(|| done.ts.ordered().to_string());
+    let decision = done.outcome.filter(|decided| Some(decided) != sent.as_ref());
+    let outcome = decision.map(|op| {
+        json::write_data::<S>(&op).and_then(|text| serde_json::from_slice::<Value>(&text))
+    });
+    // The update has taken effect, so an outcome without a form in JSON must not cause an error.
+    let recorded = Recorded { id: done.id, position, outcome: outcome.and_then(|json| json.ok()) };
+    let response = seen.after(&session).respond(written(json::write(&recorded))?);
+    Ok((Extension(done.id), response).into_response())
+}
+
+/// Sends a query to the cluster.
+pub async fn ask<S: Service>(
+    api: &Arc<Sessions<S>>,
+    rights: &Rights,
+    headers: &HeaderMap,
+    query: S::Query,
+) -> Result<(S::Answer, Seen)> {
+    rights.check_read(&S::keys_of_query(&query))?;
+    let is_fresh = is_true(headers, FRESH)?;
+    let (session, seen) = begin(api, rights, headers, is_fresh).await?;
+    let request = ApiRequest::<S>::Query { query, is_fresh, tokens: seen.source() };
+    api.prepare(&session, preparation(&request, headers)?).await?;
+    let operation = request.into_operation().expect("only an update can lack a token");
+    let Output::Answer { answer, .. } = session.execute(operation).await? else {
+        unreachable!("a query ends with its answer")
+    };
+    api.note_served(&session);
+    Ok((answer, seen.after(&session)))
+}
+
+fn preparation<S: Service>(
+    request: &ApiRequest<S>,
+    headers: &HeaderMap,
+) -> Result<Option<Preparation>> {
+    let is_nearest = is_true(headers, NEAREST)?;
+    Ok(request.preparation().map(|all| if is_nearest { all.nearest() } else { all }))
+}
+
+/// Reads a header that is `true` or `false`. A missing one is `false`.
+fn is_true(headers: &HeaderMap, name: &str) -> Result<bool> {
+    match headers.get(name).map(|value| value.as_bytes().to_ascii_lowercase()).as_deref() {
+        Some(b"true") => Ok(true),
+        None | Some(b"false") => Ok(false),
+        Some(_) => {
+            let why = format!("the header {name} must be `true` or `false`");
+            Err(Problem::invalid(why))
+        }
+    }
+}
+
+/// Borrows a session that has seen the same updates as the client.
+pub async fn begin<S: Service>(
+    api: &Arc<Sessions<S>>,
+    rights: &Rights,
+    headers: &HeaderMap,
+    needs_majority: bool,
+) -> Result<(Session<S>, Seen)> {
+    if !needs_majority {
+        let session = api.begin(rights).await?;
+        let seen = Seen::of(headers, &session, api.cluster())?;
+        if api.has_served(&session) {
+            return Ok((session, seen));
+        }
+    }
+    let session = api.begin_slow(rights).await?;
+    let seen = Seen::of(headers, &session, api.cluster())?;
+    Ok((session, seen))
+}
+
+/// Returns a token with the same updates and the present period, for updates with an idempotency key.
+async fn renew_token<S: Service>(State(api): Api<S>, rights: Rights, headers: HeaderMap) -> Result {
+    let mut session = api.begin(&rights).await?;
+    session.learn_period().await?;
+    let seen = Seen::of(&headers, &session, api.cluster())?;
+    Ok(seen.after(&session).respond(written(json::write(&Empty {}))?))
+}
+
+/// Tells which replicas have applied everything that the session has seen.
+async fn replicas<S: Service>(State(api): Api<S>, rights: Rights, headers: HeaderMap) -> Result {
+    let session = api.begin(&rights).await?;
+    let seen = Seen::of(&headers, &session, api.cluster())?;
+    let statuses = session.statuses(STATUS_TIMEOUT).await;
+    if let Err(error @ (SessionError::NotIssued | SessionError::Lost)) =
+        session.with_session(|session| session.check_tokens())
+    {
+        return Err(error.into());
+    }
+    let state = |id: ReplicaId| {
+        let status = statuses.get(id.index())?.as_ref();
+        let has_session = status.is_some_and(|status| status.value_ts.covers(&session.seen()));
+        Some(Replica { replica: id.0, answers: status.is_some(), has_session })
+    };
+    let known = session.with_session(|session| session.known_replicas());
+    let replicas = known.iter().filter_map(|replica| state(replica.name.id)).collect();
+    Ok(seen.respond(written(json::write(&Replicas { replicas }))?))
+}
+
+pub fn written(json: serde_json::Result<Vec<u8>>) -> Result<Vec<u8>> {
+    json.map_err(|error| {
+        let why = format!("the value cannot be written as JSON: {error}");
+        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "no_json", why)
+    })
+}
+
+pub async fn content(body: Body, bytes_max: usize) -> Result<Vec<u8>> {
+    match timeout(BODY_TIMEOUT, collect(body, bytes_max)).await {
+        Ok(Some(bytes)) => Ok(bytes),
+        Ok(None) => {
+            let why = format!("the body is incomplete, or has more than {bytes_max} bytes");
+            Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", why))
+        }
+        Err(_) => {
+            let why = format!("the body did not arrive within {BODY_TIMEOUT:?}");
+            Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", why))
+        }
+    }
+}
+
+/// Copies each part of a body at once, because a part of one byte can keep a whole buffer in memory.
+async fn collect(body: Body, bytes_max: usize) -> Option<Vec<u8>> {
+    let declared = usize::try_from(body.size_hint().lower()).ok()?;
+    let mut bytes = Vec::with_capacity(declared.min(bytes_max));
+    let mut parts = body.into_data_stream();
+    while let Some(part) = parts.next().await {
+        let part = part.ok().filter(|part| bytes.len() + part.len() <= bytes_max)?;
+        bytes.extend_from_slice(&part);
+    }
+    Some(bytes)
+}

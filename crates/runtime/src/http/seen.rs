@@ -1,0 +1,187 @@
+//! The updates that the client of a request has seen, in a header or in cookies.
+//!
+//! A client that sends several requests at a time gets several tokens, each of which lacks updates of the
+//! others. It sends all of them, and each response replaces those that its request had.
+
+use crate::http::{problem::Problem, sessions::Session};
+use axum::{
+    body::Body,
+    extract::{Request, State},
+    http::{
+        HeaderMap, HeaderName, HeaderValue, StatusCode,
+        header::{CONTENT_TYPE, COOKIE, SET_COOKIE},
+    },
+    middleware::Next,
+    response::{IntoResponse, Response},
+};
+use chinwag_node::{
+    pool::TokenSource,
+    wire::{SessionError, SessionToken},
+};
+use chinwag_proto::Service;
+use std::{
+    hash::{BuildHasher, RandomState},
+    sync::Arc,
+};
+
+/// The header with the session tokens, separated by commas.
+pub const SESSION: HeaderName = HeaderName::from_static("chinwag-session");
+
+/// The attributes of all cookies. Scripts do not read them, and other sites do not send them.
+const COOKIE_RULES: &str = "Path=/; HttpOnly; SameSite=Strict";
+
+/// The updates that a client has seen.
+pub struct Seen {
+    token: Option<SessionToken>,
+    /// If the client uses cookies: the prefix of their names, and the names of the cookies in the request.
+    cookies: Option<(String, Vec<String>)>,
+}
+
+impl Seen {
+    /// Makes the session see everything that the client has seen.
+    pub fn of<S: Service>(
+        headers: &HeaderMap,
+        session: &Session<S>,
+        cluster: &str,
+    ) -> Result<Self, Problem> {
+        let all = |name| headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
+        let mut is_nothing = true;
+        let mut join = |token: &str| {
+            let joined = token.parse().and_then(|token: SessionToken| session.merge_token(&token));
+            is_nothing &= joined.is_err();
+            joined
+        };
+        let mut cookies = None;
+        if headers.contains_key(SESSION) {
+            let tokens = all(SESSION).flat_map(|value| value.split(',')).map(str::trim);
+            for token in tokens.filter(|token| !token.is_empty()) {
+                join(token).map_err(|error| Problem::from(error).at("Chinwag-Session"))?;
+            }
+        } else {
+            let prefix = cookie_prefix(cluster);
+            let mut names = Vec::new();
+            for (name, token) in session_cookies(headers.get_all(COOKIE), &prefix) {
+                // Every false cookie gets status 410, because only this response deletes it.
+                join(token).map_err(|_| Problem::from(SessionError::NotIssued).at("Cookie"))?;
+                names.push(name.to_string());
+            }
+            cookies = Some((prefix, names));
+        }
+        let token = (!is_nothing).then(|| session.token());
+        Ok(Self { token, cookies })
+    }
+
+    /// Returns whether the request had no valid session token.
+    pub fn is_nothing(&self) -> bool {
+        self.token.is_none()
+    }
+
+    /// Returns where the request had its tokens.
+    pub fn source(&self) -> TokenSource {
+        match (&self.token, &self.cookies) {
+            (None, _) => TokenSource::None,
+            (Some(_), Some(_)) => TokenSource::Cookie,
+            (Some(_), None) => TokenSource::Header,
+        }
+    }
+
+    /// Adds the token of the session, which covers the updates that the client sees with this response.
+    pub fn after<S: Service>(self, session: &Session<S>) -> Self {
+        self.with_token(session.dated_token())
+    }
+
+    /// Adds the token for this response.
+    pub fn with_token(self, token: SessionToken) -> Self {
+        Self { token: Some(token), ..self }
+    }
+
+    /// Returns the headers with which a further request continues the session.
+    pub fn next_headers(&self) -> HeaderMap {
+        let value =
+            |token: &SessionToken| token.to_string().try_into().expect("a token is plain text");
+        self.token.iter().map(|token| (SESSION, value(token))).collect()
+    }
+
+    /// Makes a response with this JSON.
+    pub fn respond(self, body: impl Into<Vec<u8>>) -> Response {
+        let mut body = body.into();
+        // A final line break, for people at a terminal.
+        body.push(b'\n');
+        self.mark(
+            ([(CONTENT_TYPE, HeaderValue::from_static("application/json"))], Body::from(body))
+                .into_response(),
+        )
+    }
+
+    /// Adds the token to a response.
+    pub fn mark(self, mut response: Response) -> Response {
+        let text =
+            |text: String| HeaderValue::try_from(text).expect("names and tokens are plain text");
+        let Some(token) = self.token else { return response };
+        let token = token.to_string();
+        let headers = response.headers_mut();
+        if let Some((prefix, old)) = self.cookies {
+            let number = RandomState::new().hash_one(());
+            let old = old.iter().map(|name| deletion(name));
+            for cookie in old.chain([format!("{prefix}{number:016x}={token}; {COOKIE_RULES}")]) {
+                headers.append(SET_COOKIE, text(cookie));
+            }
+        }
+        headers.insert(SESSION, text(token));
+        response
+    }
+}
+
+/// Deletes the session cookies of a request that gets status 410, because scripts cannot delete them.
+pub async fn delete_lost_cookies(
+    State(cluster): State<Arc<str>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let cookies: Vec<_> = request.headers().get_all(COOKIE).iter().cloned().collect();
+    let uses_cookies = !request.headers().contains_key(SESSION);
+    let mut response = next.run(request).await;
+    if uses_cookies && response.status() == StatusCode::GONE {
+        for (name, _) in session_cookies(&cookies, &cookie_prefix(&cluster)) {
+            let cookie = deletion(name).try_into().expect("the name was part of a header");
+            response.headers_mut().append(SET_COOKIE, cookie);
+        }
+    }
+    response
+}
+
+/// Returns whether a proxy or an outer server reports that the client has used TLS. A false report harms only
+/// its sender, so it needs no trust.
+pub fn was_encrypted(request: &Request) -> bool {
+    let reported = request.headers().get("x-forwarded-proto").and_then(|value| value.to_str().ok());
+    let scheme = reported.and_then(|all| all.split(',').next()).or(request.uri().scheme_str());
+    scheme.is_some_and(|scheme| scheme.trim().eq_ignore_ascii_case("https"))
+}
+
+/// Tells the browser to send the cookies of this response only over TLS.
+pub fn secure_cookies(headers: &mut HeaderMap) {
+    for (_, cookie) in headers.iter_mut().filter(|(name, _)| *name == SET_COOKIE) {
+        let text = [cookie.as_bytes(), b"; Secure"].concat();
+        *cookie = HeaderValue::from_bytes(&text).expect("the addition is plain text");
+    }
+}
+
+/// Browsers send cookies to all ports of a host, so their names must distinguish the clusters.
+fn cookie_prefix(cluster: &str) -> String {
+    format!("chinwag-{cluster}-")
+}
+
+/// Returns the names and tokens of the session cookies. Cookies of other programs can contain any bytes.
+fn session_cookies<'a>(
+    headers: impl IntoIterator<Item = &'a HeaderValue>,
+    prefix: &str,
+) -> impl Iterator<Item = (&'a str, &'a str)> {
+    let pairs = headers.into_iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
+    let pairs = pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().split_once('='));
+    // The name of another cluster can begin with the name of this one.
+    pairs.filter(move |(name, _)| name.strip_prefix(prefix).is_some_and(|rest| !rest.contains('-')))
+}
+
+fn deletion(name: &str) -> String {
+    format!("{name}=; Max-Age=0; {COOKIE_RULES}")
+}

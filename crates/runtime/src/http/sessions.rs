@@ -1,0 +1,366 @@
+//! A pool of sessions with the cluster, from which each HTTP request borrows one.
+//!
+//! An HTTP request names the updates that its client has seen, in tokens, so any session can serve it.
+//! `pool.rs` makes the decisions, and this module does the waiting.
+
+use crate::{
+    client::{AsyncClient, AsyncConnection, ConnectError},
+    http::{
+        access::Rights,
+        budget::{Budget, Client, Lease},
+        credentials::Credentials,
+        problem::Problem,
+    },
+    net::InProcess,
+    telemetry::ApiMetrics,
+};
+use axum::{extract::State, http::StatusCode};
+use chinwag_node::{
+    config::Config,
+    host::Penalties,
+    pool::{ANSWER_TIMEOUT, Pool, Preparation, Reusable, SharedCatchUp},
+    session::{ClientError, KnownGroup, Operation, Output},
+    wire::{Codec, VALUE_BYTES_DEFAULT},
+};
+use chinwag_proto::{Order, Refusal, ReplicaId, Service};
+use std::{
+    future::poll_fn,
+    ops::Deref,
+    panic::resume_unwind,
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::Poll,
+    time::Instant,
+};
+use tokio::time::{sleep, timeout};
+
+pub type Api<S> = State<Arc<Sessions<S>>>;
+
+/// Maximum number of requests in progress at the cluster. Further ones wait for their turn.
+pub const SESSIONS_MAX: usize = 512;
+
+/// The memory for long heads, bodies, responses and events, as a multiple of the largest value.
+const MEMORY_VALUES: usize = 128;
+
+/// After an update has made the service panic, its client waits for this multiple of the request's duration.
+const PENALTY_FACTOR: u32 = 10;
+
+/// The sessions of one server.
+pub struct Sessions<S: Service> {
+    config: Config,
+    credentials: Arc<Credentials>,
+    /// The replica of `config`, if it runs in this process.
+    in_process: Option<InProcess>,
+    memory: Arc<Budget>,
+    metrics: ApiMetrics,
+    pool: Mutex<Pool<Own<S>>>,
+    /// The newest group that a session of a gateway has learnt.
+    group: Mutex<Option<KnownGroup>>,
+    turns: Arc<Budget>,
+    slow_turns: Arc<Budget>,
+    /// The session that catches up holds the lock until it has the result.
+    catch_ups: [tokio::sync::Mutex<SharedCatchUp>; SharedCatchUp::KINDS],
+    /// The times count from `started`.
+    penalties: Mutex<Penalties<Client>>,
+    started: Instant,
+}
+
+/// Boxed, because a client has several kilobytes and moves with every request.
+type Own<S> = Box<AsyncConnection<S>>;
+
+impl<S: Service> Reusable for Own<S> {
+    fn restart(&mut self) {
+        AsyncConnection::restart(self);
+    }
+}
+
+/// A session in use, which has seen nothing at first.
+pub struct Session<S: Service> {
+    own: Option<Own<S>>,
+    home: Arc<Sessions<S>>,
+    /// Whether a replica may refuse the updates from this session, so that no other client must get it.
+    is_penalised: bool,
+    _turn: Lease,
+    _slow_turn: Option<Lease>,
+}
+
+impl<S: Service> Sessions<S> {
+    pub fn new(
+        config: Config,
+        credentials: Arc<Credentials>,
+        in_process: Option<InProcess>,
+        metrics: ApiMetrics,
+    ) -> Self {
+        let turns = Budget::new(SESSIONS_MAX);
+        let memory = Budget::new(
+            MEMORY_VALUES * config.value_bytes_max.unwrap_or(0).max(VALUE_BYTES_DEFAULT),
+        );
+        Self {
+            pool: Mutex::new(Pool::new(config.membership().zero())),
+            group: Mutex::default(),
+            slow_turns: Budget::new(SESSIONS_MAX / 2),
+            config,
+            credentials,
+            in_process,
+            memory,
+            metrics,
+            turns,
+            catch_ups: Default::default(),
+            penalties: Mutex::default(),
+            started: Instant::now(),
+        }
+    }
+
+    /// The current tokens and keys.
+    pub fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
+    /// The budget for the buffers of all connections, in bytes.
+    pub fn memory(&self) -> &Arc<Budget> {
+        &self.memory
+    }
+
+    /// The metrics of the API.
+    pub fn metrics(&self) -> &ApiMetrics {
+        &self.metrics
+    }
+
+    /// The name of the cluster.
+    pub fn cluster(&self) -> &str {
+        &self.config.cluster
+    }
+
+    /// The codec of the cluster, which has the limits of updates and answers.
+    pub fn codec(&self) -> Codec {
+        self.config.codec()
+    }
+
+    /// Maximum size of the body of a request, in bytes. It leaves room for the syntax of JSON.
+    pub fn body_bytes_max(&self) -> usize {
+        2 * self.config.value_bytes_max.unwrap_or(VALUE_BYTES_DEFAULT)
+    }
+
+    /// Notes that the cluster has answered a request of this session.
+    pub fn note_served(&self, session: &Session<S>) {
+        self.pool().note_served(&session.seen());
+    }
+
+    /// Runs an update of a client, but not while the client has a penalty. So a burst of updates that make
+    /// the service panic is not repeated at the other replicas.
+    ///
+    /// Errors: the penalty lasts longer than a request may.
+    async fn between_penalties<T>(
+        &self,
+        client: &Client,
+        update: impl Future<Output = T>,
+    ) -> Result<T, Problem> {
+        let end = Instant::now() + ANSWER_TIMEOUT;
+        let mut update = pin!(update);
+        let mut has_begun = false;
+        loop {
+            let polled = poll_fn(|context| {
+                let wait = self.penalties().wait(self.started.elapsed(), client);
+                if !wait.is_zero() {
+                    return Poll::Ready(Err(wait));
+                }
+                has_begun = true;
+                update.as_mut().poll(context).map(Ok)
+            });
+            match polled.await {
+                Ok(result) => return Ok(result),
+                Err(wait) if Instant::now() + wait > end => {
+                    return Err(Problem::penalty(wait, has_begun));
+                }
+                Err(wait) => sleep(wait).await,
+            }
+        }
+    }
+
+    fn pool(&self) -> MutexGuard<'_, Pool<Own<S>>> {
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn penalties(&self) -> MutexGuard<'_, Penalties<Client>> {
+        self.penalties.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether earlier responses covered all dependencies of a session, so that it will hardly wait.
+    pub fn has_served(&self, session: &Session<S>) -> bool {
+        self.pool().has_served(&session.seen())
+    }
+
+    /// Borrows a session for a request that may wait for other replicas. Such requests get only a part of the
+    /// sessions, so that the same client's other requests continue during a partition.
+    pub async fn begin_slow(self: &Arc<Self>, rights: &Rights) -> Result<Session<S>, Problem> {
+        let slow_turn = take_turn(&self.slow_turns, rights).await?;
+        let mut session = self.begin(rights).await?;
+        session._slow_turn = Some(slow_turn);
+        Ok(session)
+    }
+
+    /// Borrows a session.
+    pub async fn begin(self: &Arc<Self>, rights: &Rights) -> Result<Session<S>, Problem> {
+        let turn = take_turn(&self.turns, rights).await?;
+        let idle = self.pool().lend();
+        let own = match idle {
+            Some(own) => own,
+            None => Box::pin(self.connect_for_pool()).await.map_err(|error| {
+                let why = format!("the server has no connection to its cluster: {error}");
+                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", why)
+            })?,
+        };
+        self.exchange_group(&own);
+        Ok(Session {
+            own: Some(own),
+            home: Arc::clone(self),
+            is_penalised: false,
+            _turn: turn,
+            _slow_turn: None,
+        })
+    }
+
+    /// Does the work that a request needs before it is sent.
+    pub async fn prepare(
+        &self,
+        session: &Session<S>,
+        preparation: Option<Preparation>,
+    ) -> Result<(), ClientError> {
+        match preparation {
+            None => Ok(()),
+            Some(Preparation::CatchUp(order)) => self.catch_up(session, order).await,
+            Some(Preparation::CatchUpNearest(order)) => {
+                session.execute(Operation::CatchUpNearest(order)).await.map(drop)
+            }
+            Some(Preparation::Synchronize) => session.synchronize().await,
+        }
+    }
+
+    /// Makes a new session depend on the updates that the reachable replicas hold now.
+    pub async fn catch_up(
+        &self,
+        session: &Session<S>,
+        order: Option<Order>,
+    ) -> Result<(), ClientError> {
+        let arrived = self.started.elapsed();
+        let mut shared = self.catch_ups[SharedCatchUp::index(order)].lock().await;
+        let result = match shared.result_for(arrived) {
+            Some(result) => result,
+            None => {
+                let begun = self.started.elapsed();
+                let result = session.catch_up(order).await;
+                shared.record(begun, result.clone());
+                result
+            }
+        };
+        let context = result?;
+        session.with_session(|session| session.adopt(&context));
+        Ok(())
+    }
+
+    /// Opens a session outside the pool.
+    pub async fn connect(&self) -> Result<AsyncConnection<S>, ConnectError> {
+        let builder = AsyncClient::builder(&self.config).keys(self.credentials.keys());
+        let client = AsyncConnection::connect(builder.in_process(self.in_process.clone())).await?;
+        self.exchange_group(&client);
+        Ok(client)
+    }
+
+    /// Lets new and idle sessions find the cluster after all members that they know have left. Beside a
+    /// replica, each session learns the group from that replica.
+    fn exchange_group(&self, client: &AsyncConnection<S>) {
+        if self.in_process.is_some() {
+            return;
+        }
+        let mut shared = self.group.lock().unwrap_or_else(PoisonError::into_inner);
+        client.with_session(|session| {
+            if let Some(own) = session.known_group() {
+                own.share(&mut shared);
+            }
+            if let Some(newest) = &*shared {
+                session.adopt_group(newest);
+            }
+        });
+    }
+
+    async fn connect_for_pool(&self) -> Result<Own<S>, ConnectError> {
+        let client = self.connect().await?;
+        if let Some(replica) = &self.config.replica {
+            // Otherwise, the subscribers here and the client's next request would wait for gossip.
+            // A reader is the first one after the members, and a member that has joined the only one.
+            let is_alone = replica.join.is_some() && self.in_process.is_some();
+            let own = if is_alone { 0 } else { replica.id.min(self.config.membership().replicas) };
+            client.with_session(|session| session.prefer(ReplicaId(own)));
+        }
+        Ok(Box::new(client))
+    }
+}
+
+async fn take_turn(turns: &Arc<Budget>, rights: &Rights) -> Result<Lease, Problem> {
+    timeout(ANSWER_TIMEOUT, turns.take(rights.client(), 1)).await.map_err(|_| {
+        let why = "this client has too many requests in progress here. Try again later";
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", why)
+    })
+}
+
+impl<S: Service> Session<S> {
+    /// Asks the nearest replica for the present period. The session has seen nothing afterwards.
+    pub async fn learn_period(&mut self) -> Result<(), ClientError> {
+        self.execute(Operation::CatchUpNearest(None)).await?;
+        if let Some(own) = &mut self.own {
+            own.restart();
+        }
+        Ok(())
+    }
+
+    /// Sends an update, and returns the session with the result. If the update makes the service panic, a
+    /// replica has to reload its value, and the client gets a penalty.
+    ///
+    /// The update runs in its own task, so that closing the connection avoids no penalty.
+    pub async fn send_update(
+        mut self,
+        client: Client,
+        operation: Operation<S>,
+    ) -> Result<(Self, Result<Output<S>, ClientError>), Problem> {
+        let task = tokio::spawn(async move {
+            let home = Arc::clone(&self.home);
+            let mut sent = Instant::now();
+            let update = async {
+                sent = Instant::now();
+                self.execute(operation).await
+            };
+            let result = home.between_penalties(&client, update).await?;
+            if let Err(
+                ClientError::Refused(Refusal::ServiceFailed)
+                | ClientError::OutcomeUnknown { refused: Some(Refusal::ServiceFailed), .. },
+            ) = result
+            {
+                home.penalties().add(
+                    home.started.elapsed(),
+                    client,
+                    sent.elapsed() * PENALTY_FACTOR,
+                );
+                self.is_penalised = true;
+            }
+            Ok((self, result))
+        });
+        task.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
+    }
+}
+
+impl<S: Service> Deref for Session<S> {
+    type Target = AsyncConnection<S>;
+
+    fn deref(&self) -> &Self::Target {
+        self.own.as_ref().expect("it is there until the session is dropped")
+    }
+}
+
+impl<S: Service> Drop for Session<S> {
+    fn drop(&mut self) {
+        if let Some(own) = self.own.take().filter(|_| !self.is_penalised) {
+            self.home.exchange_group(&own);
+            self.home.pool().give_back(own);
+        }
+    }
+}

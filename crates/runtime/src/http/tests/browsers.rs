@@ -1,0 +1,63 @@
+//! Pages of other origins, and cookies behind a proxy.
+
+use super::common::{Cluster, open_to_all, send};
+use crate::http::Settings;
+use chinwag_services::Store;
+
+const APP: &str = "https://app.example";
+
+fn for_the_app() -> Settings {
+    Settings { origins: vec![APP.parse().unwrap()], ..open_to_all() }
+}
+
+#[test]
+fn only_listed_origin_uses_an_api_without_tokens() {
+    let cluster = Cluster::start::<Store>(1, &for_the_app());
+    let put = |origin| cluster.ask(0, "PUT kv/door", &[("Origin", origin)], "open");
+
+    let [listed, other] = [APP, "https://app.example.evil.example"].map(put);
+
+    assert_eq!((listed.status, listed.header("access-control-allow-origin")), (200, APP));
+    assert_eq!(listed.header("access-control-expose-headers"), "Chinwag-Session, ETag");
+    assert_eq!((other.status, other.header("access-control-allow-origin")), (403, ""));
+    assert_eq!([listed.header("vary"), other.header("vary")], ["Origin"; 2]);
+}
+
+#[test]
+fn preflight_needs_no_token_and_gives_no_rights() {
+    let tokens = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&tokens, "tokens = []").unwrap();
+    let settings = Settings { tokens: Some(tokens.path().into()), ..for_the_app() };
+    let cluster = Cluster::start::<Store>(1, &settings);
+    let preflight = |origin| {
+        let headers = [
+            ("Origin", origin),
+            ("Access-Control-Request-Method", "PUT"),
+            ("Access-Control-Request-Headers", "authorization,if-match"),
+        ];
+        send(&format!("OPTIONS {}/kv/door?ttl_ms=5", cluster.urls[0]), &headers, b"")
+    };
+
+    let [listed, other] = [APP, "https://evil.example"].map(preflight);
+    let put = cluster.ask(0, "PUT kv/door", &[("Origin", APP)], "open");
+
+    let allowed = ["origin", "methods", "headers", "credentials"]
+        .map(|name| listed.header(&format!("access-control-allow-{name}")));
+    assert_eq!(allowed, [APP, "GET, HEAD, POST, PUT, DELETE", "authorization,if-match", ""]);
+    assert_eq!([listed.status, other.status], [204, 403]);
+    assert_eq!((put.status, put.header("access-control-allow-origin")), (401, APP));
+}
+
+#[test]
+fn cookies_are_secure_behind_an_encrypting_proxy() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let old = cluster.ask(0, "PUT kv/door", &[], "open").cookies.remove(0);
+
+    let found = ["https", "HTTPS, http", "http"].map(|scheme| {
+        let headers = [("X-Forwarded-Proto", scheme), ("Cookie", &old)];
+        let cookies = cluster.ask(0, "GET kv/door", &headers, "").cookies;
+        cookies.iter().map(|cookie| cookie.ends_with("; Secure")).collect::<Vec<_>>()
+    });
+
+    assert_eq!(found, [[true; 2], [true; 2], [false; 2]]);
+}

@@ -1,0 +1,196 @@
+//! Changes of tokens, rights for conditions, and secrets in errors.
+
+use super::common::{Cluster, begin, open_to_all, read_until};
+use crate::{
+    http::{Settings, credentials::Credentials},
+    net::KeyRing,
+};
+use chinwag_node::config::Config;
+use chinwag_proto::{AppliedUpdate, Order, Service};
+use chinwag_services::Store;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeSet,
+    fs,
+    sync::{Arc, atomic::Ordering},
+};
+use tempfile::NamedTempFile;
+
+/// A file with tokens that may write everything, and the settings that name it.
+pub struct Files {
+    pub settings: Settings,
+    tokens: NamedTempFile,
+}
+
+impl Files {
+    /// Takes the name of each token, and the prefix that it may read.
+    pub fn new(rights: &[(&str, &str)]) -> Self {
+        let tokens = NamedTempFile::new().unwrap();
+        let settings = Settings { tokens: Some(tokens.path().into()), ..open_to_all() };
+        let files = Self { settings, tokens };
+        files.write(rights);
+        files
+    }
+
+    pub fn write(&self, rights: &[(&str, &str)]) {
+        let entry = |(name, read): &(&str, &str)| {
+            format!(
+                "[[tokens]]\nname = '{name}'\ntoken = '{name:x<16}'\nread = ['{read}']\nwrite = ['']\n"
+            )
+        };
+        fs::write(&self.tokens, rights.iter().map(entry).collect::<String>()).unwrap();
+    }
+}
+
+pub fn bearer(name: &str) -> String {
+    format!("Bearer {name:x<16}")
+}
+
+#[test]
+fn reload_ends_the_watches_without_rights() {
+    let files = Files::new(&[("gone", ""), ("narrowed", ""), ("kept", "")]);
+    let cluster = Cluster::start::<Store>(1, &files.settings);
+    let names = ["gone", "narrowed", "kept"];
+    // The token `narrowed` keeps its right to the first of its keys.
+    let path = |name| if name == "narrowed" { "GET watch?key=b&key=a" } else { "GET watch?key=a" };
+    let mut watches = names.map(|name| begin(&cluster.urls[0], path(name), &bearer(name), ""));
+    for watch in &mut watches {
+        assert_ne!(read_until(watch, "started"), "");
+    }
+    let ask = |what, name| cluster.ask(0, what, &[("Authorization", &bearer(name))], "").status;
+
+    files.write(&[("narrowed", "b"), ("kept", "a")]);
+    files.settings.reload.store(true, Ordering::Relaxed);
+    assert!((0..20_000).any(|_| ask("GET kv/a", "gone") == 401));
+    ask("PUT kv/a", "kept");
+
+    assert_eq!(
+        watches.map(|mut watch| read_until(&mut watch, "changed").is_empty()),
+        [true, true, false]
+    );
+    assert_eq!(names.map(|name| ask("GET kv/a", name)), [401, 403, 200]);
+}
+
+#[test]
+fn faulty_file_keeps_only_its_own_credentials() {
+    let files = Files::new(&[("a", "")]);
+    let pem = NamedTempFile::new().unwrap();
+    let made = rcgen::generate_simple_self_signed(["localhost".into()]).unwrap();
+    fs::write(&pem, made.cert.pem() + &made.signing_key.serialize_pem()).unwrap();
+    let path = Some(pem.path().to_owned());
+    let settings =
+        Settings { certificate: path.clone(), private_key: path, ..files.settings.clone() };
+    let credentials = Credentials::read(&settings, None).unwrap();
+    let kept_after_damage = |file| {
+        let tokens = credentials.tokens().unwrap();
+        let tls = credentials.tls().unwrap();
+        files.write(&[("b", "")]);
+        fs::write(file, "damaged").unwrap();
+        settings.reload.store(true, Ordering::Relaxed);
+        credentials.reload_if_asked();
+        [
+            Arc::ptr_eq(&tokens, &credentials.tokens().unwrap()),
+            Arc::ptr_eq(tls.config(), credentials.tls().unwrap().config()),
+        ]
+    };
+
+    assert_eq!([&files.tokens, &pem].map(kept_after_damage), [[true, false], [false, true]]);
+}
+
+#[test]
+fn error_about_a_file_shows_no_secret() {
+    const SECRET: &str = "f00dfeedf00dfeedf00dfeed";
+    let file = NamedTempFile::new().unwrap();
+    let errors = |path: &std::path::Path| {
+        let some = || Some(path.to_owned());
+        let tokens = Settings { tokens: some(), ..open_to_all() };
+        let tls = Settings { certificate: some(), private_key: some(), ..open_to_all() };
+        let [tokens, tls] =
+            [tokens, tls].map(|settings| Credentials::read(&settings, None).err().unwrap());
+        format!("{tokens} {tls} {}", KeyRing::read(path).unwrap_err())
+    };
+    let texts = [
+        "S",
+        "S = 1",
+        "tokens = 'S'",
+        "keys = ['S']",
+        "replicas = 'S'",
+        "[[tokens]]\nsecret = 'S'",
+        "[[tokens]]\ntoken = S",
+        "[[tokens]]\ntoken = 'S",
+        "[[tokens]]\nname = 'S'\ntoken = 'shop'",
+        "[[keys]]\nuse = 'S'",
+        "[[keys]]\nid = 'S'",
+        "S = 1\nS = 2",
+        "-----BEGIN PRIVATE KEY----- S\n",
+    ];
+
+    for text in texts {
+        fs::write(&file, text.replace('S', SECRET)).unwrap();
+        let all = format!("{} {}", errors(file.path()), Config::read(file.path()).unwrap_err());
+        assert!(
+            all.contains("line ") && !all.contains("f00d") && !all.contains("102, 48"),
+            "{all}"
+        );
+    }
+    assert!(!errors(SECRET.as_ref()).contains(SECRET));
+}
+
+/// A user's service with keys and without `concerns`. Names that end with `!` are claimed in order.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Names(BTreeSet<String>);
+
+impl Service for Names {
+    const NAME: &str = "names";
+    type Op = String;
+    type Query = String;
+    type Answer = bool;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, String>) {
+        self.0.insert(update.op.clone());
+    }
+
+    fn answer(&self, name: &String) -> bool {
+        self.0.contains(name)
+    }
+
+    fn order(name: &String) -> Order {
+        if name.ends_with('!') { Order::Forced } else { Order::Causal }
+    }
+
+    fn keys_of_update(name: &String) -> Vec<chinwag_proto::Keys<'_>> {
+        vec![chinwag_proto::Keys::One(name)]
+    }
+
+    fn keys_of_query(name: &String) -> Vec<chinwag_proto::Keys<'_>> {
+        vec![chinwag_proto::Keys::One(name)]
+    }
+}
+
+fn add(cluster: &Cluster, name: &str) -> u16 {
+    cluster.ask(0, "POST update", &[("Authorization", &bearer("a"))], &format!("{name:?}")).status
+}
+
+#[test]
+fn ordered_update_needs_the_right_to_read() {
+    let files = Files::new(&[("a", "mine")]);
+    let cluster = Cluster::start::<Names>(1, &files.settings);
+
+    assert_eq!(["other", "other!", "mine!"].map(|name| add(&cluster, name)), [200, 403, 200]);
+}
+
+#[test]
+fn watch_omits_updates_of_unreadable_keys() {
+    let files = Files::new(&[("a", "mine")]);
+    let cluster = Cluster::start::<Names>(1, &files.settings);
+    let watch = |since: &str| {
+        begin(&cluster.urls[0], &format!("GET watch?query=%22mine%22{since}"), &bearer("a"), "")
+    };
+    let position = read_until(&mut watch(""), "id: ").replace("id: ", "&since=");
+
+    add(&cluster, "other");
+    add(&cluster, "mine");
+
+    let event = read_until(&mut watch(position.trim()), "changed");
+    assert!(event.contains("mine") && !event.contains("other"), "{event}");
+}

@@ -1,0 +1,71 @@
+//! `/readyz` and the metrics, at replicas and gateways.
+
+use super::common::{Cluster, begin, open_to_all, read_until, send, wait_until};
+use crate::{
+    http::{Api, Settings},
+    net::SystemClock,
+    telemetry::{Metrics, pages::Pages},
+};
+use chinwag_services::Store;
+use std::{net::Ipv4Addr, sync::Arc};
+
+fn readiness(cluster: &Cluster, at: usize) -> u16 {
+    send(&format!("GET {}", cluster.urls[at].replace("/v1", "/readyz")), &[], b"").status
+}
+
+#[test]
+fn gateway_is_ready_while_a_replica_answers() {
+    let tokens = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&tokens, "tokens = []").unwrap();
+    let mut cluster = Cluster::start::<Store>(1, &open_to_all());
+    let gateway = cluster
+        .add_gateway::<Store>(&Settings { tokens: Some(tokens.path().into()), ..open_to_all() });
+    wait_until("the gateway is ready", || readiness(&cluster, gateway) == 200);
+
+    cluster.stop(0);
+
+    wait_until("the gateway is not ready", || readiness(&cluster, gateway) == 503);
+}
+
+#[test]
+fn api_of_a_recovering_replica_is_not_ready() {
+    let pages = Pages {
+        metrics: Metrics::default(),
+        health: Arc::default(),
+        clock: SystemClock::default(),
+    };
+
+    let cluster = Cluster::start::<Store>(1, &Settings { pages: Some(pages), ..open_to_all() });
+
+    assert_eq!(readiness(&cluster, 0), 503);
+}
+
+#[test]
+fn metrics_count_requests_and_open_watches_without_keys() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let api = Api::new::<Store>(cluster.configs[0].clone(), &open_to_all(), None).unwrap();
+    let any_port = (Ipv4Addr::LOCALHOST, 0).into();
+    let servers = [api.listen(any_port).unwrap(), api.serve_metrics(any_port).unwrap()];
+    let url = format!("http://{}/v1", servers[0].address());
+    let metrics = || send(&format!("GET http://{}/metrics", servers[1].address()), &[], b"");
+
+    for what in ["PUT kv/secret1", "PUT kv/secret2", "GET kv/secret3", "SECRET secret4"] {
+        send(&what.replace(' ', &format!(" {url}/")), &[], b"");
+    }
+    let mut watch = begin(&url, "GET watch?key=secret1", "", "");
+    read_until(&mut watch, "started");
+
+    let found = metrics();
+    for line in [
+        r#"chinwag_api_requests_total{method="PUT",route="/v1/kv/{key}",status="200"} 2"#,
+        r#"chinwag_api_requests_total{method="GET",route="/v1/kv/{key}",status="404"} 1"#,
+        r#"chinwag_api_requests_total{method="other",route="other",status="404"} 1"#,
+        r#"chinwag_api_request_seconds_count{method="PUT",route="/v1/kv/{key}"} 2"#,
+        "chinwag_api_watches 1",
+    ] {
+        assert!(found.text().lines().any(|other| other == line), "{line}: {}", found.text());
+    }
+    assert!(!found.text().to_lowercase().contains("secret"));
+    drop(watch);
+    wait_until("the watch has ended", || metrics().text().contains("chinwag_api_watches 0"));
+}

@@ -1,0 +1,150 @@
+//! The rights of a token hold for each key of a request or an event that has several.
+
+use super::common::{Cluster, begin, open_to_all, read_until};
+use crate::http::Settings;
+use chinwag_services::Store;
+use serde_json::{Value, json};
+use std::io::BufRead;
+
+const OPERATOR: &str = "Bearer 0123456789abcdef";
+const SHOP: &str = "Bearer fedcba9876543210";
+
+const TOKENS: &str = "tokens = [
+    { name = 'operator', token = '0123456789abcdef', read = [''], write = [''] },
+    { name = 'shop', token = 'fedcba9876543210', read = ['own/', 'read/'], write = ['own/', 'write/'] },
+]";
+
+/// Starts a replica and a gateway.
+fn cluster() -> Cluster {
+    let tokens = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&tokens, TOKENS).unwrap();
+    let settings = Settings { tokens: Some(tokens.path().into()), ..open_to_all() };
+    let mut cluster = Cluster::start::<Store>(1, &settings);
+    cluster.add_gateway::<Store>(&settings);
+    cluster
+}
+
+fn put(key: &str) -> Value {
+    json!({ "put": { "key": key, "value": "" } })
+}
+
+fn batch(conditions: &[Value], changes: &[Value]) -> Value {
+    json!({ "batch": { "conditions": conditions, "changes": changes } })
+}
+
+#[test]
+fn update_needs_rights_for_every_key() {
+    let cluster = cluster();
+    let status = |op: &Value| {
+        cluster.ask(0, "POST update", &[("Authorization", SHOP)], &op.to_string()).status
+    };
+    let conditions = |key: &str| {
+        let versions = json!({ "key": key, "any_of": [] });
+        [
+            json!({ "absent": key }),
+            json!({ "present": key }),
+            json!({ "equals": { "key": key, "value": "" } }),
+            json!({ "version": versions }),
+            json!({ "not_version": versions }),
+        ]
+    };
+    let readable = json!({ "absent": "read/1" });
+
+    let mut forbidden = vec![
+        batch(&[], &[put("own/1"), put("read/1"), put("own/2")]),
+        batch(&[], &[put("own/1"), json!({ "delete_prefix": "own" })]),
+        json!({ "delete_prefix": "" }),
+        json!({ "delete_prefix": "read/" }),
+        json!({ "write": { "key": "read/1", "value": { "text": "" }, "ttl_ms": 1 } }),
+    ];
+    for hidden in conditions("write/1") {
+        forbidden.push(batch(&[readable.clone(), hidden.clone()], &[put("own/1")]));
+        forbidden.push(batch(&[hidden], &[]));
+    }
+
+    for op in &forbidden {
+        assert_eq!(status(op), 403, "{op}");
+    }
+    let nested = batch(&[], &[batch(&[], &[put("read/1")])]);
+    let tick = json!({ "tick": { "now_ms": 1, "swept_ms": 1, "started": [], "expired": [] } });
+    assert_eq!([status(&nested), status(&tick)], [422, 422]);
+    let all = cluster.ask(0, "GET kv", &[("Authorization", OPERATOR)], "").body;
+    assert_eq!(all, json!({ "entries": [] }));
+    let changes = [put("own/1"), put("write/1"), json!({ "delete_prefix": "write/2" })];
+    assert_eq!(status(&batch(&[readable], &changes)), 200);
+}
+
+#[test]
+fn reads_and_conditions_need_rights_for_every_key() {
+    let cluster = cluster();
+
+    for (what, header, body, status) in [
+        ("POST query", "Accept", r#"{"read":["own/1","read/1"]}"#, 200),
+        ("POST query", "Accept", r#"{"read":["own/1","write/1","read/1"]}"#, 403),
+        ("POST query", "Accept", r#"{"scan":{"prefix":"own"}}"#, 403),
+        ("GET watch?key=own/1&key=write/1", "Accept", "", 403),
+        ("GET export?prefix=own", "Accept", "", 403),
+        ("GET watch?changes=own", "Accept", "", 403),
+        ("GET kv/write/1?raw=true", "Accept", "", 403),
+        ("GET kv/write/1", "If-None-Match", "", 403),
+        ("PUT kv/write/1", "Accept", "", 200),
+        ("PUT kv/write/1", "If-Match", "", 403),
+        ("DELETE kv/write/1", "If-None-Match", "", 403),
+        ("DELETE kv?prefix=own", "Accept", "", 403),
+        ("DELETE kv?prefix=own/", "Accept", "", 200),
+    ] {
+        let reply = cluster.ask(0, what, &[("Authorization", SHOP), (header, "*")], body);
+        assert_eq!(reply.status, status, "{what} {header} {body}");
+    }
+}
+
+#[test]
+fn import_stops_at_the_first_forbidden_key() {
+    let cluster = cluster();
+    let lines = ["write/1", "read/1", "own/1"].map(|key| super::transfer::line(key, ""));
+
+    let reply = cluster.ask(1, "POST import", &[("Authorization", SHOP)], &lines.concat());
+
+    assert_eq!((reply.status, &reply.body["line"]), (403, &json!("2")));
+    assert_eq!(cluster.ask(1, "GET export", &[("Authorization", OPERATOR)], "").text(), lines[0]);
+}
+
+#[test]
+fn watcher_gets_only_its_part_of_batches_and_ticks() {
+    let cluster = cluster();
+    let mut watchers = Vec::new();
+    for url in &cluster.urls {
+        for watched in ["changes=own/", "prefix=own/", "key=own/1&key=own/2"] {
+            let mut response = begin(url, &format!("GET watch?{watched}"), SHOP, "");
+            assert_ne!(read_until(&mut response, "started"), "");
+            watchers.push(response);
+        }
+    }
+    let expiring =
+        |key, ttl_ms| json!({ "write": { "key": key, "value": { "text": "" }, "ttl_ms": ttl_ms } });
+
+    for op in [
+        batch(&[json!({ "absent": "secret/1" })], &[put("secret/2"), put("own/1")]),
+        json!({ "delete_prefix": "" }),
+        batch(&[], &[expiring("secret/3", 1), expiring("own/2", 1), expiring("secret/4", 60_000)]),
+    ] {
+        let reply = cluster.ask(0, "POST update", &[("Authorization", OPERATOR)], &op.to_string());
+        assert_eq!(reply.status, 200, "{reply:?}");
+    }
+
+    for watcher in watchers {
+        let mut text = String::new();
+        for line in watcher.lines().take(100) {
+            text += &line.unwrap();
+            assert!(!text.contains("secret"), "{text}");
+            if text.contains(r#""expired":["own/2"]"#) {
+                break;
+            }
+        }
+        for part in
+            [r#""put":{"key":"own/1""#, r#"{"delete"#, r#""write":{"key":"own/2""#, "expired"]
+        {
+            assert!(text.contains(part), "{part}: {text}");
+        }
+    }
+}

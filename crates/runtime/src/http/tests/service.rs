@@ -1,0 +1,236 @@
+//! Updates and queries of a user-defined service.
+
+use super::common::{Cluster, open_to_all};
+use chinwag_proto::{AppliedUpdate, Order, RequestId, Service};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::collections::BTreeMap;
+
+/// Amounts by account and update.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+struct Ledger(BTreeMap<u64, BTreeMap<RequestId, i64>>);
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+enum Op {
+    Enter { account: u64, amount: i64 },
+}
+
+/// An account whose entries the leader reduces to 10.
+const LIMITED_ACCOUNT: u64 = 7;
+
+impl Service for Ledger {
+    const NAME: &'static str = "ledger";
+    type Op = Op;
+    type Query = u64;
+    type Answer = BTreeMap<RequestId, i64>;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, Op>) {
+        let Op::Enter { account, amount } = update.op;
+        self.0.entry(*account).or_default().insert(update.id, *amount);
+    }
+
+    fn order(Op::Enter { account, .. }: &Op) -> Order {
+        if *account == LIMITED_ACCOUNT { Order::Forced } else { Order::Causal }
+    }
+
+    fn decide(&self, _: &[Op], &Op::Enter { account, amount }: &Op) -> Op {
+        Op::Enter { account, amount: amount.min(10) }
+    }
+
+    fn answer(&self, account: &u64) -> Self::Answer {
+        self.0.get(account).cloned().unwrap_or_default()
+    }
+}
+
+fn cluster(replicas: u16) -> Cluster {
+    Cluster::start::<Ledger>(replicas, &open_to_all())
+}
+
+fn enter(amount: i64) -> String {
+    json!({ "Enter": { "account": u64::MAX.to_string(), "amount": amount } }).to_string()
+}
+
+const ACCOUNT: &str = "\"18446744073709551615\"";
+
+#[test]
+fn session_reads_its_own_write_at_any_replica() {
+    let cluster = cluster(3);
+    let done = cluster.ask(0, "POST update", &[], &enter(i64::MIN));
+    assert_eq!(done.status, 200, "{done:?}");
+    let entries = json!({ done.body["id"].as_str().unwrap(): i64::MIN.to_string() });
+
+    for at in [2, 1, 0] {
+        let headers = [("Chinwag-Session", &*done.session)];
+        let found = cluster.ask(at, "POST query", &headers, ACCOUNT);
+        assert_eq!((found.status, found.body), (200, json!({ "answer": entries })));
+    }
+    let found = cluster.ask(1, "POST query", &[], ACCOUNT);
+    assert_eq!(found.body, json!({ "answer": entries }), "without a session, the newest data");
+}
+
+/// A client that sends two requests at a time gets two tokens, and sends both.
+#[test]
+fn session_can_have_several_tokens() {
+    let cluster = cluster(2);
+    let [first, second] = [0, 1].map(|at| cluster.ask(at, "POST update", &[], &enter(1)));
+    let both = format!("{}, {}", first.session, second.session);
+    let found = cluster.ask(0, "POST query", &[("Chinwag-Session", &both)], ACCOUNT);
+    assert_eq!(found.body["answer"].as_object().unwrap().len(), 2);
+}
+
+#[test]
+fn browser_keeps_the_session_in_a_cookie() {
+    let cluster = cluster(2);
+    let [cookie] = &cluster.ask(0, "POST update", &[], &enter(1)).cookies[..] else { panic!() };
+    let (pair, rules) = cookie.split_once("; ").unwrap();
+    assert_eq!(rules, "Path=/; HttpOnly; SameSite=Strict");
+
+    let foreign = format!("chinwag-other-1=cw00; {pair}");
+    let found = cluster.ask(1, "POST query", &[("Cookie", &foreign)], ACCOUNT);
+    assert_eq!(found.body["answer"].as_object().unwrap().len(), 1);
+    let name = pair.split('=').next().unwrap();
+    let [old, _] = &found.cookies[..] else { panic!("{found:?}") };
+    assert!(old.starts_with(&format!("{name}=; Max-Age=0")), "{old}");
+}
+
+#[test]
+fn false_cookie_ends_the_session() {
+    let cluster = cluster(1);
+    let token = cluster.ask(0, "POST update", &[], &enter(1)).session;
+    let (head, count) = token.split_at(token.len() - 2);
+    assert_eq!(count, "01");
+
+    for value in ["damaged".into(), format!("{head}09")] {
+        let cookie = format!("chinwag-other-1=cw00; chinwag-api-old={value}");
+        let reply = cluster.ask(0, "POST update", &[("Cookie", &cookie)], &enter(1));
+
+        assert_eq!((reply.status, &reply.body["code"]), (410, &json!("session_lost")));
+        let [deleted] = &reply.cookies[..] else { panic!("{reply:?}") };
+        assert!(deleted.starts_with("chinwag-api-old=; Max-Age=0"), "{deleted}");
+    }
+}
+
+#[test]
+fn update_with_the_same_key_is_applied_once() {
+    let cluster = cluster(3);
+    let session = cluster.ask(0, "POST query", &[], ACCOUNT).session;
+    let send = |at, key: &str, amount| {
+        cluster.ask(
+            at,
+            "POST update",
+            &[("Idempotency-Key", key), ("Chinwag-Session", &session)],
+            &enter(amount),
+        )
+    };
+    let done = [0, 1, 2, 0].map(|at| send(at, "order 7", 5));
+    assert!(done.iter().all(|again| again.body == done[0].body), "{done:?}");
+    let numbered = [1, 2].map(|number| send(0, &format!("shop;n={number}"), 5));
+    assert_ne!(numbered[0].body, numbered[1].body);
+
+    let all = done.iter().chain(&numbered).map(|reply| &*reply.session);
+    let sessions = all.collect::<Vec<_>>().join(",");
+    let found = cluster.ask(1, "POST query", &[("Chinwag-Session", &sessions)], ACCOUNT);
+    assert_eq!(found.body["answer"].as_object().unwrap().len(), 3, "{found:?}");
+
+    for amount in [6, 7, 8, 9] {
+        let refused = send(1, "order 7", amount);
+        assert_eq!(
+            (refused.status, &refused.body["code"]),
+            (422, &json!("key_reused")),
+            "{refused:?}"
+        );
+    }
+}
+
+#[test]
+fn update_with_a_key_has_the_time_of_its_client() {
+    let cluster = Cluster::start::<chinwag_services::Store>(1, &open_to_all());
+    let old_token = cluster.ask(0, "GET session", &[], "").session;
+    let send = |value: &str, time: &[(&str, &str)]| {
+        let op = json!({ "set_field": { "key": "flags", "field": "beta", "value": value } });
+        let headers =
+            [&[("Idempotency-Key", value), ("Chinwag-Session", &old_token)], time].concat();
+        let status = cluster.ask(0, "POST update", &headers, &op.to_string()).status;
+        (status, cluster.ask(0, "GET kv/flags", &[], "").body["values"][0]["map"]["beta"].clone())
+    };
+
+    let found = [
+        send("second", &[("Chinwag-Time", "2000")]),
+        send("first", &[("Chinwag-Time", "1000")]),
+        send("first", &[("Chinwag-Time", "3000")]),
+        send("first", &[("Chinwag-Time", "soon")]),
+        send("now", &[]),
+    ];
+
+    let expected =
+        [(200, "second"), (200, "second"), (422, "second"), (400, "second"), (200, "now")];
+    assert_eq!(found, expected.map(|(status, value)| (status, json!(value))));
+}
+
+#[test]
+fn reply_has_a_decision_that_differs_from_the_request() {
+    let cluster = cluster(1);
+    let op =
+        |amount| json!({ "Enter": { "account": LIMITED_ACCOUNT.to_string(), "amount": amount } });
+
+    let replies =
+        ["5", "50"].map(|amount| cluster.ask(0, "POST update", &[], &op(amount).to_string()));
+
+    let found = replies.map(|reply| (reply.status, reply.body.get("outcome").cloned()));
+    assert_eq!(found, [(200, None), (200, Some(op("10")))]);
+}
+
+#[test]
+fn description_lists_the_operations_of_the_service() {
+    let api = cluster(1).ask(0, "GET openapi.json", &[], "").body;
+
+    let listed = api["paths"]["/v1/update"]["post"]["description"].as_str().unwrap();
+
+    assert!(listed.contains("operation.Enter.amount"), "{listed}");
+    let enter = &api["components"]["schemas"]["service.Op"]["oneOf"][0]["properties"]["Enter"];
+    assert_eq!(enter["required"], json!(["account", "amount"]));
+    for reference in api.to_string().split("\"$ref\":\"#").skip(1) {
+        let target = reference.split('"').next().unwrap();
+        assert!(api.pointer(target).is_some(), "{target}");
+    }
+}
+
+#[test]
+fn key_needs_the_same_token_in_a_header() {
+    let cluster = cluster(1);
+    let send =
+        |header| cluster.ask(0, "POST update", &[("Idempotency-Key", "k"), header], &enter(1));
+
+    let bare = send(("Accept", "*/*"));
+    let empty = send(("Chinwag-Session", ""));
+    let cookie = send(("Cookie", &bare.cookies[0]));
+    let done = send(("Chinwag-Session", &bare.session));
+    let changed = send(("Chinwag-Session", &done.session));
+
+    let statuses = [&bare, &empty, &cookie, &done, &changed].map(|reply| reply.status);
+    assert_eq!(statuses, [428, 428, 428, 200, 422]);
+    assert!(bare.body["message"].as_str().unwrap().contains(&bare.session));
+    let found = cluster.ask(0, "POST query", &[], ACCOUNT);
+    assert_eq!(found.body["answer"], json!({ done.body["id"].as_str().unwrap(): "1" }));
+}
+
+#[test]
+fn mistake_in_a_request_is_named() {
+    let cluster = cluster(1);
+    let fails = |what: &str, headers: &[(&str, &str)], body: &str| {
+        let reply = cluster.ask(0, what, headers, body);
+        assert_eq!(reply.body["status"], json!(reply.status));
+        assert_eq!(reply.body["may_take_effect"], json!(false));
+        (reply.status, reply.body["code"].to_string(), reply.body["message"].to_string())
+    };
+
+    let (status, code, message) =
+        fails("POST update", &[], r#"{"Enter":{"account":"x","amount":1}}"#);
+    assert_eq!((status, &*code), (400, "\"invalid_request\""));
+    assert!(message.contains("`Enter.account`: invalid value"), "{message}");
+    assert_eq!(fails("POST query", &[("Chinwag-Session", "x")], "1").0, 400);
+    assert_eq!(fails("POST updates", &[], "1").0, 404);
+    assert_eq!(fails("GET update", &[], "").0, 405);
+    assert_eq!(fails("GET kv/door", &[], "").1, "\"no_store\"");
+    assert_eq!(fails("POST query", &[("Origin", "http://evil.example")], "1").0, 403);
+}

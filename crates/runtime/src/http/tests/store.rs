@@ -1,0 +1,210 @@
+//! The paths for the store, and the description of all paths.
+
+use super::common::{Cluster, open_to_all};
+use crate::client::Client;
+use chinwag_node::session::Route;
+use chinwag_proto::ReplicaId;
+use chinwag_services::{Store, StoreOp};
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeSet,
+    thread,
+    time::{Duration, Instant},
+};
+
+#[test]
+fn keys_have_paths() {
+    let cluster = Cluster::start::<Store>(2, &open_to_all());
+    let mut session = String::new();
+    let mut ask = |at, what: &str, body: &str| {
+        let reply = cluster.ask(at, what, &[("Chinwag-Session", &session)], body);
+        session = reply.session;
+        (reply.status, reply.body)
+    };
+    let text = |text: &str| json!([{ "text": text }]);
+
+    for key in ["a/door", "a/%C3%BC%2F%3F", "b"] {
+        assert_eq!(ask(0, &format!("PUT kv/{key}"), "open").0, 200);
+    }
+    assert_eq!(ask(1, "GET kv/a/door", ""), (200, json!({ "values": text("open") })));
+    let page = |key: &str| json!({ "entries": [[key, text("open")]] });
+    assert_eq!(ask(0, "GET kv?prefix=a/&limit=1", "").1, page("a/door"));
+    assert_eq!(ask(0, "GET kv?prefix=a/&after=a/door", "").1, page("a/ü/?"));
+    assert_eq!(ask(0, "GET kv?limit=many", "").0, 400);
+
+    assert_eq!(ask(0, "DELETE kv/a/door", "").0, 200);
+    let (status, body) = ask(1, "GET kv/a/door", "");
+    assert_eq!((status, &body["code"]), (404, &json!("no_value")));
+}
+
+#[test]
+fn elements_come_in_pages() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    for element in ["blue", "red"] {
+        let insert = json!({ "insert": { "key": "a/tags", "element": element } });
+        cluster.ask(0, "POST update", &[], &insert.to_string());
+    }
+
+    let [first, second, wrong] = ["limit=1", "after=set:blue", "after=blue"]
+        .map(|selection| cluster.ask(0, &format!("GET elements/a/tags?{selection}"), &[], ""));
+
+    let page = |element: &str, next: Option<&str>| {
+        let values = json!([{ "set": [element] }]);
+        json!({ "elements": { "values": values, "total": "2", "next": next } })
+    };
+    assert_eq!([first.body, second.body], [page("blue", Some("set:blue")), page("red", None)]);
+    assert_eq!(wrong.status, 400);
+}
+
+#[test]
+fn replicas_report_whether_they_cover_a_session() {
+    let cluster = Cluster::start::<Store>(2, &open_to_all());
+    let session = cluster.ask(0, "PUT kv/door", &[], "open").session;
+    let end = Instant::now() + Duration::from_secs(60);
+    let both = json!([
+        { "replica": 0, "answers": true, "has_session": true },
+        { "replica": 1, "answers": true, "has_session": true },
+    ]);
+    let ask = || cluster.ask(0, "GET replicas", &[("Chinwag-Session", &session)], "").body;
+    while ask() != json!({ "replicas": both }) {
+        assert!(Instant::now() < end, "{}", ask());
+        thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn description_has_every_path_and_method() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let description = cluster.ask(0, "GET openapi.json", &[], "").body;
+    let paths = description["paths"].as_object().unwrap();
+
+    let routes = include_str!("../routes.rs").split(".route(").skip(1);
+    let routes = routes.filter_map(|rest| rest.split('"').nth(1));
+    let routes: BTreeSet<_> = routes.map(|path| path.replace("{*", "{")).collect();
+    assert_eq!(paths.keys().cloned().collect::<BTreeSet<_>>(), routes);
+
+    for (path, described) in paths {
+        for method in ["get", "put", "post", "delete"] {
+            let path = path.strip_prefix("/v1/").unwrap().replace("{key}", "door");
+            let what = format!("{} {}/{path}", method.to_uppercase(), cluster.urls[0]);
+            let exists = super::common::send(&what, &[], b"").status != 405;
+            assert_eq!(described.get(method).is_some(), exists, "{what}");
+        }
+    }
+    let item = &description["components"]["schemas"]["service.Item"];
+    assert_eq!(item["required"], json!(["key", "version", "values"]));
+    let problem = &description["components"]["schemas"]["Problem"];
+    let fields: Vec<_> =
+        problem["required"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
+    let found = cluster.ask(0, "GET nothing", &[], "").body;
+    assert!(fields.iter().all(|field| found.get(field).is_some()), "{found}");
+}
+
+#[test]
+fn schemas_of_all_bodies_come_from_the_types() {
+    let written: Value = include_str!("../openapi.json").parse().unwrap();
+
+    let api: Value = crate::http::description::of::<Store>().parse().unwrap();
+
+    assert!(!written["paths"].to_string().contains(r#""properties""#));
+    let schemas = &api["components"]["schemas"];
+    for (name, texts) in written["components"]["schemas"].as_object().unwrap() {
+        for (field, text) in texts["properties"].as_object().unwrap() {
+            let description = &schemas[name]["properties"][field]["description"];
+            assert_eq!(*text, json!({ "description": description }), "{name}.{field}");
+        }
+    }
+    for reference in api.to_string().split("\"$ref\":\"#").skip(1) {
+        let target = reference.split('"').next().unwrap();
+        assert!(api.pointer(target).is_some(), "{target}");
+    }
+    let required =
+        ["Problem", "Recorded", "Notification", "Line"].map(|name| &schemas[name]["required"]);
+    let expected = json!([
+        ["status", "code", "message", "may_take_effect"],
+        ["id"],
+        ["kind", "updates", "position"],
+        ["key", "values"],
+    ]);
+    assert_eq!(json!(required), expected);
+}
+
+#[test]
+fn value_can_have_a_megabyte() {
+    let cluster = Cluster::start::<Store>(2, &open_to_all());
+    let value = "v".repeat(1 << 20);
+
+    let put = cluster.ask(0, "PUT kv/large", &[], &value);
+    let too_large = cluster.ask(0, "PUT kv/large", &[], &"v".repeat(1_100_000));
+    let get = cluster.ask(1, "GET kv/large", &[("Chinwag-Session", &put.session)], "");
+
+    assert_eq!([put.status, too_large.status, get.status], [200, 413, 200]);
+    assert!(get.body == json!({ "values": [{ "text": value }] }));
+}
+
+#[test]
+fn replica_records_the_updates_of_its_own_api() {
+    let cluster = Cluster::start::<Store>(3, &open_to_all());
+    let config = &cluster.configs[0];
+    let patience = Duration::from_secs(60);
+    let mut client = Client::<Store>::builder(config).timeout(patience).connect().unwrap();
+    for at in 0..3 {
+        client.set_route(Route::Only(ReplicaId(at)));
+        client.update(StoreOp::Delete("door".into())).unwrap();
+        let token = client.token().to_string();
+
+        let put = cluster.ask(at.into(), "PUT kv/door", &[("Chinwag-Session", &token)], "open");
+
+        assert_eq!(put.status, 200);
+        // Even if a retry went elsewhere, this replica got the first copy before this further update.
+        let next = client.update(StoreOp::Delete("door".into())).unwrap();
+        assert!(next.ts.get(ReplicaId(at)) >= 3, "rm{at}: {:?}", next.ts);
+    }
+}
+
+#[test]
+fn every_route_refuses_unknown_input() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let status =
+        |what: &str, headers: &[(&str, &str)], body| cluster.ask(0, what, headers, body).status;
+
+    for (what, body) in [
+        ("PUT kv/a?", "1"),
+        ("DELETE kv/a?", ""),
+        ("GET kv/a?", ""),
+        ("GET kv?", ""),
+        ("GET replicas?", ""),
+        ("GET openapi.json?", ""),
+        ("GET watch?key=a&", ""),
+        ("POST update?", r#"{"delete":"a"}"#),
+        ("POST query?", r#"{"get":"a"}"#),
+    ] {
+        assert_eq!(status(&format!("{what}ttl=1"), &[], body), 400, "{what}");
+        for name in
+            ["If-Match", "Content-Range", "Chinwag-Fresh", "Chinwag-Nearest", "Chinwag-Sesion"]
+        {
+            assert_eq!(status(what, &[(name, "1")], body), 400, "{what} {name}");
+        }
+    }
+    assert_eq!(status("DELETE kv/a", &[], "old"), 400);
+    assert_eq!(status("GET kv?prefix=%ff", &[], ""), 400);
+    assert_eq!(status("GET kv", &[("Chinwag-Fresh", "false"), ("Chinwag-Fresh", "true")], ""), 400);
+    assert_eq!(status("PUT kv/a", &[("Content-Encoding", "gzip")], "1"), 415);
+    assert_eq!(status("PUT kv/a", &[("Content-Type", "text/plain; charset=UTF-16")], "1"), 415);
+    assert_eq!(status("GET kv/a", &[("Chinwag-Fresh", "True")], ""), 404);
+}
+
+#[test]
+fn declined_update_advances_the_session() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let old = cluster.ask(0, "PUT kv/a", &[], "1").session;
+    let lock = r#"{"compare_and_set":{"key":"lock","value":"held"}}"#;
+    cluster.ask(0, "POST update", &[], lock);
+
+    let declined = cluster.ask(0, "POST update", &[("Chinwag-Session", &old)], lock);
+
+    // A token ends with its timestamp, after the time at which it was issued.
+    let timestamp = |token: &str| token[token.len() - 6..].to_owned();
+    let latest = cluster.ask(0, "GET kv/lock", &[], "").session;
+    assert_eq!((declined.status, timestamp(&declined.session)), (409, timestamp(&latest)));
+}

@@ -1,0 +1,182 @@
+//! Changes as server-sent events.
+
+use super::common::{Cluster, begin, open_to_all, read_until};
+use chinwag_services::Store;
+use serde_json::{Value, json};
+use std::{
+    io::{BufRead, BufReader},
+    time::Duration,
+};
+
+/// The events of one connection: the position and the content of each.
+fn events(
+    cluster: &Cluster,
+    at: usize,
+    what: &str,
+) -> impl Iterator<Item = (String, Value)> + use<> {
+    let agent = ureq::Agent::config_builder()
+        .timeout_recv_body(Some(Duration::from_secs(60)))
+        .build()
+        .new_agent();
+    let response = agent.get(format!("{}/watch?{what}", cluster.urls[at])).call().unwrap();
+    let lines = BufReader::new(response.into_body().into_reader()).lines();
+    let mut fields = lines.map(Result::unwrap).filter_map(|line| {
+        line.split_once(": ").map(|(name, value)| (name.to_string(), value.to_string()))
+    });
+    std::iter::from_fn(move || {
+        let mut next = |name| Some(fields.find(|field| field.0 == name)?.1);
+        Some((next("id")?, serde_json::from_str(&next("data")?).unwrap()))
+    })
+}
+
+#[test]
+fn watcher_gets_each_change_and_resumes_at_another_replica() {
+    watch_and_resume(&Cluster::start::<Store>(2, &open_to_all()));
+}
+
+#[test]
+fn edited_and_foreign_tokens_and_positions_are_gone() {
+    let issue = |cluster: &Cluster| {
+        let token = cluster.ask(0, "PUT kv/door", &[], "open").session;
+        [token, events(cluster, 0, "key=door").next().unwrap().0]
+    };
+    let edit = |mut text: String| {
+        let digit = if text.pop() == Some('7') { "3" } else { "7" };
+        text + digit
+    };
+    let mut cluster = Cluster::start::<Store>(1, &open_to_all());
+    let gateway = super::common::serve::<Store>(&cluster.configs[0], &open_to_all(), None);
+    cluster.urls.push(gateway);
+    let foreign = issue(&Cluster::start::<Store>(1, &open_to_all()));
+    let own = issue(&cluster);
+
+    for [token, position] in [own.clone().map(edit), foreign] {
+        for at in [0, 1] {
+            let cookie = format!("chinwag-api-1={token}");
+            for what in ["DELETE kv/door", "GET kv/door", "GET replicas", "GET watch?key=door"] {
+                for header in [("Chinwag-Session", token.as_str()), ("Cookie", &cookie)] {
+                    assert_eq!(
+                        cluster.ask(at, what, &[header], "").status,
+                        410,
+                        "{at} {what} {header:?}"
+                    );
+                }
+            }
+            let header = ("Last-Event-ID", position.as_str());
+            assert_eq!(cluster.ask(at, "GET watch?key=door", &[header], "").status, 410, "{at}");
+            assert_eq!(
+                cluster.ask(at, "GET kv/door", &[("Chinwag-Session", &own[0])], "").status,
+                200
+            );
+        }
+    }
+}
+
+#[test]
+fn gateway_sends_changes_and_resumes() {
+    let mut cluster = Cluster::start::<Store>(2, &open_to_all());
+    let gateway = super::common::serve::<Store>(&cluster.configs[0], &open_to_all(), None);
+    cluster.urls.fill(gateway);
+
+    watch_and_resume(&cluster);
+}
+
+#[test]
+fn prefix_watcher_gets_changes_after_the_first_page() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    cluster.ask(0, "PUT kv/p/a", &[], &"v".repeat(40_000));
+    let mut changes = events(&cluster, 0, "prefix=p/");
+    changes.next().unwrap();
+
+    cluster.ask(0, "PUT kv/p/b", &[], "new");
+
+    assert_eq!(changes.next().unwrap().1["updates"][0]["op"]["put"]["key"], "p/b");
+}
+
+#[test]
+fn first_page_is_marked_and_changes_have_no_page() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    for key in ["p/a", "p/b"] {
+        cluster.ask(0, &format!("PUT kv/{key}"), &[], &"v".repeat(40_000));
+    }
+    let mut all = ["prefix=p/", "prefix=q/", "changes=p/"].map(|what| events(&cluster, 0, what));
+    let more = all.each_mut().map(|events| events.next().unwrap().1["more"].clone());
+
+    cluster.ask(0, "DELETE kv/p/b", &[], "");
+
+    assert_eq!(more, [json!(true), Value::Null, Value::Null]);
+    let change = all[2].next().unwrap().1;
+    assert_eq!(change["updates"][0]["op"], json!({ "delete": "p/b" }));
+    assert_eq!(change["answer"], json!({ "keys": [] }));
+}
+
+#[test]
+fn one_watch_follows_several_keys() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let mut changes = events(&cluster, 0, "key=a&key=b%26c");
+    changes.next().unwrap();
+
+    let found = [["ab", "a"], ["b", "b&c"]].map(|keys| {
+        for key in keys {
+            cluster.ask(0, &format!("PUT kv/{key}"), &[], "");
+        }
+        let answer = changes.next().unwrap().1["answer"].take();
+        answer["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|item| item["key"].clone())
+            .collect::<Value>()
+    });
+
+    assert_eq!(found, [json!(["a"]), json!(["a", "b&c"])]);
+    for wrong in ["", "key=a&prefix=b", "prefix=a&prefix=b", "key=a&changes=b"] {
+        assert_eq!(cluster.ask(0, &format!("GET watch?{wrong}"), &[], "").status, 400, "{wrong}");
+    }
+}
+
+#[test]
+fn watcher_is_told_of_isolation_and_continues() {
+    let mut cluster = Cluster::start::<Store>(2, &open_to_all());
+    let gateway = cluster.add_gateway::<Store>(&open_to_all());
+    let watch = |cluster: &Cluster, at: usize| {
+        let mut response = begin(&cluster.urls[at], "GET watch?key=door", "", "");
+        assert_ne!(read_until(&mut response, "started"), "");
+        response
+    };
+    let mut all = vec![watch(&cluster, 0), watch(&cluster, gateway)];
+    let expect = |all: &mut [_], text| {
+        for (number, response) in all.iter_mut().enumerate() {
+            assert_ne!(read_until(response, text), "", "watch {number} lacks {text}");
+        }
+    };
+
+    cluster.stop(1);
+    expect(&mut all, "event: isolated");
+    all.push(watch(&cluster, 0));
+    expect(&mut all[2..], "event: isolated");
+    cluster.restart::<Store>(1);
+
+    expect(&mut all, "event: connected");
+    cluster.ask(0, "PUT kv/door", &[], "open");
+    expect(&mut all, "changed");
+}
+
+fn watch_and_resume(cluster: &Cluster) {
+    let put = |value| cluster.ask(0, "PUT kv/door", &[], value);
+    let answer = |value: &str| json!({ "values": [{ "text": value }] });
+
+    let mut first = events(cluster, 0, "key=door");
+    assert_eq!(first.next().unwrap().1["answer"], json!({ "values": [] }));
+    put("open");
+    let (position, event) = first.next().unwrap();
+    assert_eq!((&event["kind"], &event["answer"]), (&json!("changed"), &answer("open")));
+    assert_eq!(event["updates"][0]["op"], json!({ "put": { "key": "door", "value": "open" } }));
+    drop(first);
+
+    put("shut");
+    let mut second = events(cluster, 1, &format!("key=door&since={position}"));
+    let event = second.next().unwrap().1;
+    assert_eq!((&event["kind"], &event["answer"]), (&json!("changed"), &answer("shut")));
+    assert_eq!(event["updates"].as_array().unwrap().len(), 1);
+}

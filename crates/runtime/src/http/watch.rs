@@ -1,0 +1,376 @@
+//! `GET /v1/watch`: the changes of an answer, as server-sent events.
+
+use crate::{
+    client::AsyncConnection,
+    http::{
+        access::Rights,
+        admission::BODY_BYTES_FREE,
+        bodies::{self, Empty},
+        budget::Lease,
+        problem::Problem,
+        seen::Seen,
+        sessions::{Api, Sessions},
+        store::{of_store, to_store},
+    },
+    telemetry::OpenWatch,
+};
+use axum::{
+    Extension,
+    body::{Body, Bytes},
+    extract::{Query, State, rejection::QueryRejection},
+    http::{HeaderMap, StatusCode},
+    response::{IntoResponse, Response},
+};
+use chinwag_node::{
+    host::{Subscription, Subscriptions},
+    session::ClientError,
+    wire::{Notification, NotificationKind, SeenUpdate, Since, SubscribeError},
+};
+use chinwag_proto::{Refusal, Service};
+use chinwag_reflect::json;
+use chinwag_services::{Page, StoreQuery};
+use futures_util::{StreamExt, stream::unfold};
+use std::{
+    convert::Infallible,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+use tokio::time::timeout;
+
+/// A response without events gets a comment at this interval, so that proxies keep it open.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+
+/// How long an event waits for memory. Then the response ends.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// The headers of the response. Without the last one, nginx holds the events back.
+const HEADERS: [(&str, &str); 3] = [
+    ("content-type", "text/event-stream"),
+    ("cache-control", "no-cache"),
+    ("x-accel-buffering", "no"),
+];
+
+/// The header in which a browser repeats the position of the last event, when it connects again.
+const LAST_EVENT_ID: &str = "last-event-id";
+
+/// The parameters in their order. `strict.rs` has refused unknown ones, and repetitions of all but `key`.
+type Parameters = Vec<(String, String)>;
+
+/// Returns the query that the parameters other than `since` name.
+fn watched<S: Service>(parameters: Parameters) -> Result<S::Query, Problem> {
+    let (names, mut values): (Vec<_>, Vec<_>) = parameters.into_iter().unzip();
+    let names: Vec<_> = names.iter().map(String::as_str).collect();
+    let query = match names[..] {
+        ["query"] => return json::parse(values[0].as_bytes()).map_err(Problem::invalid),
+        ["key"] => StoreQuery::Get(values.remove(0)),
+        ["key", ..] if names.iter().all(|name| *name == "key") => {
+            StoreQuery::check_keys(&values).map_err(Problem::invalid)?;
+            StoreQuery::Read(values)
+        }
+        ["prefix"] => StoreQuery::Entries(Page { prefix: values.remove(0), ..Page::default() }),
+        ["changes"] => StoreQuery::Changes(values.remove(0)),
+        _ => return Err(Problem::invalid("name one of `query`, `key`, `prefix` and `changes`")),
+    };
+    of_store::<S, _>(&query)
+}
+
+/// Sends an event for the current answer, and then for every later change.
+pub async fn watch<S: Service>(
+    State(api): Api<S>,
+    rights: Rights,
+    Extension(local): Extension<Option<Arc<Local<S>>>>,
+    parameters: Result<Query<Parameters>, QueryRejection>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let Query(mut parameters) = parameters.map_err(|error| Problem::invalid(error.body_text()))?;
+    let since = parameters.extract_if(.., |(name, _)| name == "since").next().map(|(_, text)| text);
+    let last = headers.get(LAST_EVENT_ID).and_then(|value| value.to_str().ok());
+    let since = match last.or(since.as_deref()) {
+        Some(position) => {
+            let position = position.parse();
+            Since::Position(position.map_err(|error| Problem::invalid(format!("since: {error}")))?)
+        }
+        None => {
+            let session = api.begin(&rights).await?;
+            if Seen::of(&headers, &session, api.cluster())?.is_nothing() {
+                api.catch_up(&session, None).await?;
+            }
+            Since::Session(session.token())
+        }
+    };
+    let query = watched::<S>(parameters)?;
+    rights.check_read(&S::keys_of_query(&query))?;
+    // A gateway cannot check the start itself.
+    if local.is_none() {
+        check_start(&*api.begin_slow(&rights).await?, &query, &since).await?;
+    }
+    let source = match local {
+        Some(local) => Source::Replica(
+            local.subscriptions.subscribe(query.clone(), since.clone()).map_err(refused)?,
+            local,
+        ),
+        None => {
+            let client = api.connect().await.map_err(|error| {
+                let why = format!("the gateway has no connection to its cluster: {error}");
+                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", why)
+            })?;
+            client.subscribe(&query, since.clone()).map_err(refused)?;
+            Source::Cluster(Box::new(client))
+        }
+    };
+    let prefixes = S::keys_of_query(&query).iter().map(|keys| keys.prefix().into()).collect();
+    let revoked = api.credentials().revoked(rights.clone(), prefixes);
+    let page = to_store::<S, _>(&query).ok().filter(is_page);
+    let _open = api.metrics().open_watch();
+    let watcher = Watcher { source, query, page, since, rights, api, is_isolated: false, _open };
+    let events = unfold(Some(Box::new(watcher)), |watcher| async {
+        let mut watcher = watcher?;
+        Some(match watcher.next().await {
+            Ok(event) => (event, Some(watcher)),
+            Err(end) => (end.text().into(), None),
+        })
+    });
+    Ok((HEADERS, Body::from_stream(events.take_until(revoked).map(Ok::<_, Infallible>)))
+        .into_response())
+}
+
+/// The subscriptions of the replica in this process.
+pub struct Local<S: Service> {
+    subscriptions: Subscriptions<S>,
+    /// The last notification with its event. Subscribers of the same query get it one after the other.
+    last: Mutex<Option<(Arc<Notification<S>>, Bytes)>>,
+}
+
+impl<S: Service> Local<S> {
+    pub fn new(subscriptions: Subscriptions<S>) -> Arc<Self> {
+        Arc::new(Self { subscriptions, last: Mutex::default() })
+    }
+
+    fn event(
+        &self,
+        notification: Arc<Notification<S>>,
+        page: Option<&StoreQuery>,
+    ) -> Option<Bytes> {
+        let last = || self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((known, event)) = &*last()
+            && Arc::ptr_eq(known, &notification)
+        {
+            return Some(event.clone());
+        }
+        let event = event(&notification, page)?;
+        *last() = Some((notification, event.clone()));
+        Some(event)
+    }
+}
+
+fn is_page(query: &StoreQuery) -> bool {
+    matches!(query, StoreQuery::Keys(_) | StoreQuery::Entries(_) | StoreQuery::Scan(_))
+}
+
+/// Writes a notification as an event. `page` is its query, if that selects a page of the store.
+fn event<S: Service>(notification: &Notification<S>, page: Option<&StoreQuery>) -> Option<Bytes> {
+    let named =
+        |name| Some(format!("event: {name}\ndata: {}\n\n", serde_json::json!(Empty {})).into());
+    match notification.kind {
+        NotificationKind::Isolated => return named("isolated"),
+        NotificationKind::Connected => return named("connected"),
+        NotificationKind::Started
+        | NotificationKind::Changed
+        | NotificationKind::TooOld
+        | NotificationKind::Progress => {}
+    }
+    let next_page = || page?.next_page(&to_store::<S, _>(notification.answer.as_ref()?).ok()?);
+    let update = |seen: &SeenUpdate<S>| bodies::Update { id: seen.id, op: Arc::clone(&seen.op) };
+    let data = bodies::Notification {
+        kind: notification.kind,
+        updates: notification.updates.iter().map(update).collect(),
+        answer: notification.answer.clone(),
+        position: notification.position.to_string(),
+        more: next_page().is_some(),
+    };
+    let head = format!("id: {}\ndata: ", data.position);
+    Some([head.as_bytes(), &json::write_data::<S>(&data).ok()?, b"\n\n"].concat().into())
+}
+
+/// The origin of the notifications for one connection.
+enum Source<S: Service> {
+    /// The replica in this process.
+    Replica(Subscription<S>, Arc<Local<S>>),
+    /// Any replica. The client is not borrowed, because subscribers would use up the sessions for requests.
+    Cluster(Box<AsyncConnection<S>>),
+}
+
+/// Checks by a query that the cluster has issued the start of a subscription and has all its updates.
+async fn check_start<S: Service>(
+    client: &AsyncConnection<S>,
+    query: &S::Query,
+    since: &Since,
+) -> Result<(), Problem> {
+    match since {
+        Since::Now => {}
+        Since::Session(token) => client.merge_token(token)?,
+        Since::Position(position) => client.merge_token(position.session())?,
+    }
+    client.query(query.clone()).await?;
+    match client.subscribe(query, since.clone()) {
+        Err(SubscribeError::Token(error)) => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+fn refused(error: SubscribeError) -> Problem {
+    match error {
+        SubscribeError::Token(error) => error.into(),
+        SubscribeError::QueryTooLarge | SubscribeError::Encoding(_) => {
+            Problem::invalid(error.to_string())
+        }
+        SubscribeError::TooMany => {
+            Problem::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", error.to_string())
+        }
+    }
+}
+
+/// The reason to end a response.
+enum End {
+    /// The client can continue at its position, here or at another server.
+    Interrupted(String),
+    /// The service has panicked on the query, so the client must not try again.
+    Failed,
+}
+
+impl End {
+    fn text(&self) -> String {
+        match self {
+            Self::Interrupted(why) => format!(": {}\n\n", why.replace(['\r', '\n'], " ")),
+            Self::Failed => {
+                let problem = Problem::from(ClientError::Refused(Refusal::ServiceFailed));
+                format!("event: failed\ndata: {}\n\n", serde_json::json!(problem))
+            }
+        }
+    }
+}
+
+impl From<String> for End {
+    fn from(why: String) -> Self {
+        Self::Interrupted(why)
+    }
+}
+
+/// A client with a lost session gets its error as the status of its next attempt.
+impl From<ClientError> for End {
+    fn from(error: ClientError) -> Self {
+        if matches!(error, ClientError::Refused(Refusal::ServiceFailed)) {
+            Self::Failed
+        } else {
+            Self::Interrupted(error.to_string())
+        }
+    }
+}
+
+/// The subscription of one connection.
+struct Watcher<S: Service> {
+    source: Source<S>,
+    query: S::Query,
+    /// The query again, if it selects a page of the store.
+    page: Option<StoreQuery>,
+    /// The position of the last event that was sent.
+    since: Since,
+    rights: Rights,
+    api: Arc<Sessions<S>>,
+    /// Whether the client was last told that the replica is isolated.
+    is_isolated: bool,
+    _open: OpenWatch,
+}
+
+impl<S: Service> Watcher<S> {
+    /// Returns the next event, or a comment after a quiet time. An error is the reason to end the response.
+    async fn next(&mut self) -> Result<Bytes, End> {
+        let mut reserved: Option<Lease> = None;
+        loop {
+            let Ok(next) = timeout(KEEP_ALIVE_INTERVAL, self.receive()).await else {
+                return Ok(Bytes::from_static(b":\n\n"));
+            };
+            let (mut event, after) = next?;
+            let bytes = event.len();
+            if bytes > BODY_BYTES_FREE {
+                let lease = reserved.take().filter(|lease| lease.amount() >= bytes);
+                let Some(lease) =
+                    lease.or_else(|| self.api.memory().try_take(self.rights.client(), bytes))
+                else {
+                    // A new subscription would not report the end of this isolation.
+                    if self.is_isolated {
+                        return Err("the server has no memory for the next event"
+                            .to_owned()
+                            .into());
+                    }
+                    // Wait without the event, and get its updates again afterwards.
+                    drop(event);
+                    reserved = Some(self.wait_for_memory(bytes).await?);
+                    self.resume().map_err(|error| error.to_string())?;
+                    continue;
+                };
+                event = lease.attach(event);
+            }
+            self.since = after;
+            return Ok(event);
+        }
+    }
+
+    /// Returns the next event with its position. Dropping the future loses no event.
+    async fn receive(&mut self) -> Result<(Bytes, Since), End> {
+        let next = match &mut self.source {
+            Source::Replica(subscription, _) => {
+                match (subscription.next().await, subscription.failure()) {
+                    (None, Some(reason)) => return Err(ClientError::Refused(reason).into()),
+                    (next, _) => next,
+                }
+            }
+            Source::Cluster(client) => client.next_notification().await?.map(Arc::new),
+        };
+        let next = self.readable(next.ok_or_else(|| "the replica has stopped".to_owned())?);
+        if matches!(next.kind, NotificationKind::Isolated | NotificationKind::Connected) {
+            self.is_isolated = next.kind == NotificationKind::Isolated;
+        }
+        let after = Since::Position(next.position.clone());
+        let event = match &self.source {
+            Source::Replica(_, local) => local.event(next, self.page.as_ref()),
+            Source::Cluster(_) => event(&next, self.page.as_ref()),
+        };
+        Ok((event.ok_or_else(|| "the notification cannot be written as JSON".to_owned())?, after))
+    }
+
+    /// Removes the updates of keys that the client may not read. A service without `concerns` reports all
+    /// updates of a step.
+    fn readable(&self, notification: Arc<Notification<S>>) -> Arc<Notification<S>> {
+        let Some(tokens) = self.api.credentials().tokens() else { return notification };
+        let may_read = |update: &SeenUpdate<S>| {
+            let keys = [S::keys_of_update(&update.op), S::keys_of_condition(&update.op)].concat();
+            keys.iter().all(|keys| tokens.may_still_read(&self.rights, keys.prefix()))
+        };
+        if notification.updates.iter().all(may_read) {
+            return notification;
+        }
+        let mut copy = Notification::clone(&notification);
+        copy.updates.retain(may_read);
+        Arc::new(copy)
+    }
+
+    async fn wait_for_memory(&mut self, bytes: usize) -> Result<Lease, String> {
+        let lease =
+            timeout(MEMORY_TIMEOUT, self.api.memory().take(self.rights.client(), bytes)).await;
+        lease.map_err(|_| {
+            format!("an event of {bytes} bytes exceeds this client's share of the memory")
+        })
+    }
+
+    fn resume(&mut self) -> Result<(), SubscribeError> {
+        match &mut self.source {
+            Source::Replica(subscription, local) => {
+                *subscription =
+                    local.subscriptions.subscribe(self.query.clone(), self.since.clone())?;
+                Ok(())
+            }
+            Source::Cluster(client) => client.subscribe(&self.query, self.since.clone()),
+        }
+    }
+}

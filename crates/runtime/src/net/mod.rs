@@ -1,0 +1,28 @@
+//! Connections, names and keys.
+
+// A truncated length makes stored or sent data unreadable.
+#![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
+
+mod clock;
+mod keys;
+mod ports;
+mod process;
+mod quic;
+mod resolve;
+mod socket;
+mod system_drops;
+
+pub use clock::{STOP_POLL, SystemClock};
+pub use keys::{Key, KeyFile, KeyRing, KeyUse, NamedKey, Role};
+pub use ports::free_addresses;
+pub(crate) use process::Process;
+pub use quic::{
+    CLIENT_CONNECTIONS_MAX, ClientOptions, ClientTransport, IN_PROCESS, InProcess, ReplicaOptions,
+    ReplicaTransport, TransportDrop,
+};
+pub(crate) use resolve::{AddressBook, Found, LOOKUP_POLL, Lookups, ProbeLookups};
+pub use resolve::{lookup, resolve};
+#[cfg(feature = "http")]
+pub(crate) use socket::listen;
+pub(crate) use system_drops::SystemDrops;
+pub use system_drops::dropped_by_system;

@@ -1,0 +1,232 @@
+//! The transport of one session. All sessions of a process with the same settings share one socket, and one
+//! connection to each replica.
+
+use super::{
+    InProcess,
+    driver::Driver,
+    endpoint::{Endpoint, join_channel},
+    inbox::{IN_PROCESS, Inbox},
+    lock,
+};
+use crate::net::{
+    KeyFile, KeyUse, Process,
+    keys::{session, write_seed},
+    socket::UdpSocket,
+};
+use chinwag_node::transport::{Address, CongestionControl, Link, Transport};
+use chinwag_proto::ClientId;
+use std::{
+    fmt, io, mem,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::{
+        Arc, Mutex, OnceLock, TryLockError, Weak,
+        atomic::{AtomicU32, Ordering},
+    },
+    task::Waker,
+    time::{Duration, Instant},
+};
+
+/// The endpoints of this process. The child of a `fork` also finds those of its parent here.
+static ENDPOINTS: Mutex<Vec<(Process, ClientOptions, Weak<Driver>)>> = Mutex::new(Vec::new());
+
+/// The process that has first used [`ENDPOINTS`].
+static FIRST_PROCESS: OnceLock<Process> = OnceLock::new();
+
+/// The number of the last session in this process.
+static LAST_SESSION: AtomicU32 = AtomicU32::new(0);
+
+/// The settings of a [`ClientTransport`].
+#[derive(Clone, Debug, Default)]
+pub struct ClientOptions {
+    /// The keys of the client. With `None`, only replicas without keys accept it.
+    pub keys: Option<KeyFile>,
+    /// How the client finds the rate at which it sends.
+    pub congestion_control: CongestionControl,
+    /// Whether a replica has an address of IPv6.
+    pub is_ipv6: bool,
+    /// Whether the session never waits in [`Transport::receive`], and uses
+    /// [`ClientTransport::set_waker`] instead.
+    pub is_async: bool,
+    /// The replica that has the address [`IN_PROCESS`].
+    pub in_process: Option<InProcess>,
+}
+
+/// The way of one session to the replicas. The connections close with the last session that shares them.
+pub struct ClientTransport {
+    driver: Arc<Driver>,
+    inbox: Arc<Inbox>,
+    number: u32,
+    options: ClientOptions,
+    /// The name of the key and the seed of the current session, for a client with a named key.
+    named: Option<(String, u64)>,
+    /// Whether a message has gone to a connection since the last flush.
+    has_queued: bool,
+    process: Process,
+}
+
+impl fmt::Debug for ClientTransport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the transport of session {} at {}", self.number, self.address())
+    }
+}
+
+impl ClientTransport {
+    /// Prepares a session. It connects to a replica with its first message.
+    pub fn open(options: ClientOptions) -> io::Result<Self> {
+        Ok(Self::of(shared_driver(&options)?, options))
+    }
+
+    /// Prepares a session with connections of its own, as another process would have them.
+    pub fn open_alone(options: ClientOptions) -> io::Result<Self> {
+        Ok(Self::of(start_driver(&options)?, options))
+    }
+
+    fn of(driver: Arc<Driver>, options: ClientOptions) -> Self {
+        let inbox = Arc::<Inbox>::default();
+        let number = loop {
+            let number = LAST_SESSION.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
+            if number != 0 && driver.with(|endpoint| endpoint.add_session(number, &inbox)) {
+                break number;
+            }
+        };
+        if let Some(replica) = &options.in_process {
+            lock(&replica.sessions).insert(join_channel(0, number), Arc::clone(&inbox));
+        }
+        let process = Process::current();
+        Self { driver, inbox, number, options, named: None, has_queued: false, process }
+    }
+
+    /// Returns the address of the socket.
+    pub fn address(&self) -> SocketAddr {
+        self.driver.socket().address()
+    }
+
+    /// Begins a session, and returns the identifier that its requests must have.
+    ///
+    /// With the shared key, this is `seed`. With a named key, it is a hash of the name and `seed`, and
+    /// requests of all other sessions are refused from now on.
+    pub fn begin_session(&mut self, seed: ClientId) -> ClientId {
+        let name = self.options.keys.as_ref().and_then(|keys| keys.name(KeyUse::Client));
+        self.named = name.map(|name| (name, seed.0));
+        self.named.as_ref().map_or(seed, |(name, seed)| session(name, *seed))
+    }
+
+    /// Calls `waker` whenever a message arrives.
+    pub fn set_waker(&mut self, waker: Waker) {
+        self.inbox.set_waker(Some(waker));
+    }
+
+    /// Makes the transport behave as in the child of a `fork`.
+    #[cfg(test)]
+    pub(crate) fn set_process(&mut self, process: Process) {
+        self.process = process;
+    }
+
+    #[cfg(test)]
+    pub(super) fn driver(&self) -> &Driver {
+        &self.driver
+    }
+
+    /// The child of a `fork` would encrypt with the nonces of its parent, and take its replies.
+    fn check_process(&self) -> io::Result<()> {
+        if self.process.is_current() {
+            return Ok(());
+        }
+        Err(io::Error::other("the client belongs to the process before a fork: open a new one"))
+    }
+}
+
+impl Transport for ClientTransport {
+    fn send(&mut self, to: Address, mut bytes: Vec<u8>) -> io::Result<()> {
+        self.check_process()?;
+        if let Some(in_process) =
+            self.options.in_process.as_ref().filter(|_| to.socket == IN_PROCESS)
+        {
+            let from = Address { socket: IN_PROCESS, channel: join_channel(0, self.number) };
+            let is_taken = in_process.replica.push(from, bytes);
+            return if is_taken { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) };
+        }
+        if let Some((name, seed)) = &self.named {
+            write_seed(&mut bytes, name, *seed).ok_or(io::ErrorKind::PermissionDenied)?;
+        }
+        let now = Instant::now();
+        self.driver.with(|endpoint| endpoint.send_to_replica(now, self.number, to.socket, bytes));
+        self.has_queued = true;
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        if mem::take(&mut self.has_queued) { self.driver.flush() } else { Ok(()) }
+    }
+
+    fn receive(&mut self, wait: Duration) -> io::Result<Option<(Address, Vec<u8>)>> {
+        if self.options.is_async {
+            return Ok(self.inbox.pop());
+        }
+        self.check_process()?;
+        self.driver.receive(&self.inbox, wait)
+    }
+
+    fn link(&self, to: SocketAddr) -> Option<Link> {
+        self.driver.with(|endpoint| endpoint.link(self.number, to))
+    }
+
+    fn take_back(&mut self, from: &[SocketAddr]) -> bool {
+        !from.contains(&IN_PROCESS) && self.driver.with(|all| all.take_back(self.number, from))
+    }
+}
+
+impl Drop for ClientTransport {
+    fn drop(&mut self) {
+        // After a fork, the connections belong to the parent, and their lock can be held forever.
+        if !self.process.is_current() {
+            return mem::forget(Arc::clone(&self.driver));
+        }
+        self.driver.with(|endpoint| endpoint.remove_session(self.number));
+        if let Some(replica) = &self.options.in_process {
+            lock(&replica.sessions).remove(&join_channel(0, self.number));
+        }
+    }
+}
+
+impl ClientOptions {
+    /// Returns whether sessions with these settings can share their connections.
+    fn is_compatible(&self, other: &Self) -> bool {
+        let has_same_keys = match (&self.keys, &other.keys) {
+            (Some(own), Some(other)) => own.is_same(other),
+            (own, other) => own.is_none() && other.is_none(),
+        };
+        let settings = |of: &Self| (of.congestion_control, of.is_ipv6, of.is_async);
+        has_same_keys && settings(self) == settings(other)
+    }
+}
+
+fn shared_driver(options: &ClientOptions) -> io::Result<Arc<Driver>> {
+    let process = Process::current();
+    let is_child = *FIRST_PROCESS.get_or_init(|| process) != process;
+    let mut endpoints = match ENDPOINTS.try_lock() {
+        // In the child of a `fork`, the thread that holds the lock may not exist.
+        Err(TryLockError::WouldBlock) if is_child => return start_driver(options),
+        Err(TryLockError::WouldBlock) => lock(&ENDPOINTS),
+        Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
+        Ok(endpoints) => endpoints,
+    };
+    endpoints.retain(|(owner, _, driver)| *owner == process && driver.strong_count() > 0);
+    let mut compatible = endpoints.iter().filter(|(_, other, _)| other.is_compatible(options));
+    if let Some(driver) = compatible.find_map(|(.., driver)| driver.upgrade()) {
+        return Ok(driver);
+    }
+    let driver = start_driver(options)?;
+    let settings = ClientOptions { in_process: None, ..options.clone() };
+    endpoints.push((process, settings, Arc::downgrade(&driver)));
+    Ok(driver)
+}
+
+fn start_driver(options: &ClientOptions) -> io::Result<Arc<Driver>> {
+    let any: IpAddr =
+        if options.is_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+    let socket = Arc::new(UdpSocket::bind((any, 0).into())?);
+    let endpoint =
+        Endpoint::new(Arc::clone(&socket), options.keys.clone(), options.congestion_control, None);
+    Driver::start(socket, endpoint).map(Arc::new)
+}

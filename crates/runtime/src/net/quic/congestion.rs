@@ -1,0 +1,182 @@
+//! The congestion controllers of `quinn-proto`, with two corrections.
+//!
+//! - Packets that were sent before the other end could be reached do not count as congestion. Otherwise a
+//!   connection that begins during an outage would skip its slow start, and need many seconds to fill a link.
+//! - The library's BBR overestimates the bandwidth, and then loses more than half of its packets. Its window
+//!   is limited to twice the measured bandwidth-delay product, as the design of BBR intends.
+
+use chinwag_node::transport::CongestionControl;
+use quinn_proto::{
+    RttEstimator,
+    congestion::{BbrConfig, Controller, ControllerFactory, CubicConfig},
+};
+use std::{
+    any::Any,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// The number of recent round trips of which the best gives the bandwidth.
+const SAMPLES: usize = 8;
+
+/// A shorter round trip counts as this long, because the processor then decides when packets arrive.
+const ROUND_TRIP_MIN: Duration = Duration::from_millis(10);
+
+/// The part of BBR's window that needs no measurement.
+const WINDOW_BYTES_MIN: u64 = 32 << 10;
+
+pub(super) struct Factory(pub CongestionControl);
+
+impl ControllerFactory for Factory {
+    fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
+        let (inner, delivery) = match self.0 {
+            CongestionControl::Cubic => (Arc::new(CubicConfig::default()).build(now, mtu), None),
+            CongestionControl::Bbr => {
+                (Arc::new(BbrConfig::default()).build(now, mtu), Some(Delivery::new(now)))
+            }
+        };
+        Box::new(Corrected { inner, reached_at: None, delivery })
+    }
+}
+
+struct Corrected {
+    inner: Box<dyn Controller>,
+    /// When the first acknowledged packet was sent.
+    reached_at: Option<Instant>,
+    delivery: Option<Delivery>,
+}
+
+/// Measures how many bytes the path delivers in its shortest round trip.
+#[derive(Clone, Copy)]
+struct Delivery {
+    /// The finished samples, newest first.
+    samples: [u64; SAMPLES],
+    since: Instant,
+    bytes: u64,
+}
+
+impl Delivery {
+    fn new(now: Instant) -> Self {
+        Self { samples: [0; SAMPLES], since: now, bytes: 0 }
+    }
+
+    /// `is_limited` says that the sender had too little to send, so a low sample means nothing.
+    fn on_ack(&mut self, now: Instant, bytes: u64, round_trip: Duration, is_limited: bool) {
+        let elapsed = now.saturating_duration_since(self.since);
+        let period = round_trip.max(ROUND_TRIP_MIN);
+        if elapsed >= period {
+            let sample = u128::from(self.bytes) * period.as_micros() / elapsed.as_micros();
+            let sample = u64::try_from(sample).unwrap_or(self.bytes);
+            if !is_limited || self.samples.iter().all(|earlier| sample > *earlier) {
+                self.samples.rotate_right(1);
+                self.samples[0] = sample;
+            }
+            self.since = now;
+            self.bytes = 0;
+        }
+        self.bytes += bytes;
+    }
+
+    fn bytes_per_round_trip(&self) -> u64 {
+        self.samples.into_iter().fold(self.bytes, u64::max)
+    }
+}
+
+impl Controller for Corrected {
+    fn on_ack(
+        &mut self,
+        now: Instant,
+        sent: Instant,
+        bytes: u64,
+        is_limited: bool,
+        rtt: &RttEstimator,
+    ) {
+        self.reached_at.get_or_insert(sent);
+        if let Some(delivery) = &mut self.delivery {
+            delivery.on_ack(now, bytes, rtt.min(), is_limited);
+        }
+        self.inner.on_ack(now, sent, bytes, is_limited, rtt);
+    }
+
+    fn on_congestion_event(
+        &mut self,
+        now: Instant,
+        sent: Instant,
+        is_persistent: bool,
+        bytes: u64,
+    ) {
+        if self.reached_at.is_some_and(|reached_at| sent >= reached_at) {
+            self.inner.on_congestion_event(now, sent, is_persistent, bytes);
+        }
+    }
+
+    fn window(&self) -> u64 {
+        let limit = |delivery: Delivery| WINDOW_BYTES_MIN + 2 * delivery.bytes_per_round_trip();
+        self.inner.window().min(self.delivery.map_or(u64::MAX, limit))
+    }
+
+    fn on_sent(&mut self, now: Instant, bytes: u64, last_packet: u64) {
+        self.inner.on_sent(now, bytes, last_packet);
+    }
+
+    fn on_end_acks(
+        &mut self,
+        now: Instant,
+        in_flight: u64,
+        is_limited: bool,
+        largest: Option<u64>,
+    ) {
+        self.inner.on_end_acks(now, in_flight, is_limited, largest);
+    }
+
+    fn on_mtu_update(&mut self, mtu: u16) {
+        self.inner.on_mtu_update(mtu);
+    }
+
+    fn clone_box(&self) -> Box<dyn Controller> {
+        Box::new(Self { inner: self.inner.clone_box(), ..*self })
+    }
+
+    fn initial_window(&self) -> u64 {
+        self.inner.initial_window()
+    }
+
+    fn into_any(self: Box<Self>) -> Box<dyn Any> {
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ROUND_TRIP: Duration = Duration::from_millis(100);
+
+    #[test]
+    fn only_losses_after_the_first_contact_slow_a_connection() {
+        let start = Instant::now();
+        let [early, reached, late] = [1, 2, 3].map(|count| start + ROUND_TRIP * count);
+        let inner = Arc::new(CubicConfig::default()).build(start, 1_200);
+        let mut controller = Corrected { inner, reached_at: Some(reached), delivery: None };
+        controller.on_congestion_event(late, early, false, 1_200);
+        assert_eq!(controller.window(), controller.initial_window());
+        controller.on_congestion_event(late, late, false, 1_200);
+        assert!(controller.window() < controller.initial_window());
+    }
+
+    #[test]
+    fn bandwidth_follows_a_busy_link_and_survives_an_idle_one() {
+        let mut now = Instant::now();
+        let mut delivery = Delivery::new(now);
+        let mut after = |bytes: u64, is_limited| {
+            for _ in 0..10 * (SAMPLES + 2) {
+                now += ROUND_TRIP / 10;
+                delivery.on_ack(now, bytes / 10, ROUND_TRIP, is_limited);
+            }
+            delivery.bytes_per_round_trip()
+        };
+        assert_eq!(after(500_000, true), 500_000);
+        assert_eq!(after(1_000, true), 500_000);
+        assert_eq!(after(20_000, false), 20_000);
+    }
+}

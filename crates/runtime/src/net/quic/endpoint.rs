@@ -1,0 +1,685 @@
+//! All connections of one socket: which ones are accepted, and which one gets a message. `driver.rs` waits
+//! for the socket and the timers.
+//!
+//! A replica dials its peers from the port on which it listens, and both ends send on the same connection.
+//! So one open direction is enough, as behind a NAT.
+
+use super::{
+    TransportDrop,
+    connection::{Change, Connection, Remote, settings},
+    inbox::Inbox,
+    streams::{Arrival, Limits, SharedMemory, Streams},
+    tls,
+};
+use crate::net::{
+    KeyFile, KeyRing, KeyUse,
+    keys::{AcceptKey, DialKey, Secret, write_session},
+    socket::{ReadBuffer, UdpSocket},
+};
+use chinwag_node::{
+    transport::{Address, CongestionControl, Link, Shares, canonical, machine},
+    wire::{Direction, KIND_AT, LinkError, MESSAGE_BYTES_MAX, payload::direction},
+};
+use chinwag_proto::ReplicaId;
+use quinn_proto::{
+    ClientConfig, ConnectionHandle, DatagramEvent, EcnCodepoint, EndpointConfig,
+    HashedConnectionIdGenerator, Incoming, ServerConfig, Transmit,
+};
+use quinn_udp::RecvMeta;
+use ring::hmac;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io, mem,
+    net::{IpAddr, SocketAddr},
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+/// Maximum number of connections of clients at one replica. A further one closes the connection that was
+/// idle longest, of the IP address with the most.
+pub const CLIENT_CONNECTIONS_MAX: usize = 4_096;
+
+/// Maximum number of unfinished handshakes at one replica. A further one ends one of them in the same way.
+const HANDSHAKES_MAX: usize = 512;
+
+/// With this number of unfinished handshakes, a new connection must first prove its address (`Retry`).
+const HANDSHAKES_WITHOUT_RETRY_MAX: usize = 64;
+
+/// The memory for the queued and the long messages of all clients at one replica, in bytes.
+const CLIENT_BYTES_MAX: usize = 256 << 20;
+
+/// An IP address can hold this multiple of the free memory, which is three quarters of all.
+const ADDRESS_FACTOR: usize = 3;
+
+/// Maximum size of the messages that wait for the handshake with one replica, in bytes.
+const WAITING_BYTES_MAX: usize = 64 << 20;
+
+/// The time from the beginning of a failed handshake to the next one. A replica refuses a wrong key at once,
+/// and each repeated request would dial again.
+const REDIAL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// With more addresses of replicas, those without a connection are forgotten.
+const ROUTES_MAX: usize = 1_024;
+
+/// Maximum number of system calls that read the socket in a row, so that a flood cannot delay the timers.
+const READS_IN_A_ROW_MAX: usize = 8;
+
+/// How often at most a restarted replica tells the other end of an old connection that it has ended.
+const RESET_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The settings that only a replica has.
+#[derive(Clone, Copy)]
+pub(super) struct Serving {
+    pub id: ReplicaId,
+    pub request_bytes_max: usize,
+}
+
+pub(super) struct Endpoint {
+    quic: quinn_proto::Endpoint,
+    socket: Arc<UdpSocket>,
+    serving: Option<Serving>,
+    congestion: CongestionControl,
+    keys: Keys,
+    connections: BTreeMap<ConnectionHandle, Entry>,
+    /// The open connections that were accepted: those in their handshake, and the others of clients by their
+    /// number.
+    handshakes: BTreeSet<ConnectionHandle>,
+    clients: BTreeMap<u32, ConnectionHandle>,
+    routes: BTreeMap<SocketAddr, Route>,
+    /// The receivers of messages: the sessions of a client by their number, or the replica as number zero.
+    sessions: BTreeMap<u32, Session>,
+    /// The connections that may have something to transmit.
+    changed: BTreeSet<ConnectionHandle>,
+    /// An entry can be earlier than the deadline of its connection, because most deadlines only move later.
+    timers: BTreeSet<(Instant, ConnectionHandle)>,
+    client_memory: SharedMemory,
+    last_number: u32,
+    read_buffer: Option<ReadBuffer>,
+    write_buffer: Vec<u8>,
+    pub problems: Problems,
+}
+
+struct Entry {
+    connection: Connection,
+    /// The entry in `timers`.
+    wake_at: Option<Instant>,
+}
+
+pub(super) struct Keys {
+    /// The source of the ring, and the version of it that was read. `None` for the public ring.
+    file: Option<(KeyFile, u64)>,
+    ring: KeyRing,
+    dial: DialKey,
+}
+
+/// The way to one replica.
+#[derive(Default)]
+struct Route {
+    /// The established connection that gets new messages.
+    current: Option<ConnectionHandle>,
+    dialing: Option<ConnectionHandle>,
+    /// Messages are lost until this time, because the last handshake has failed.
+    paused_until: Option<Instant>,
+    /// The messages that wait for a handshake, each with its session, and their total size.
+    waiting: Vec<(u32, Vec<u8>)>,
+    waiting_bytes: usize,
+    /// The round trip of the last connection that has ended.
+    round_trip: Option<Duration>,
+}
+
+struct Session {
+    inbox: Arc<Inbox>,
+    /// The replicas that may have got a message of this session.
+    reached: BTreeSet<SocketAddr>,
+}
+
+/// The failures of an endpoint, for its operator.
+#[derive(Default)]
+pub(super) struct Problems {
+    pub dropped: BTreeMap<TransportDrop, u64>,
+    pub on_drop: Option<Box<dyn FnMut(TransportDrop) + Send>>,
+    /// Only addresses with a route have an entry, because anyone can send datagrams.
+    pub link_errors: BTreeMap<SocketAddr, LinkError>,
+    pub send_error: Option<io::Error>,
+}
+
+impl Problems {
+    pub fn count(&mut self, why: TransportDrop) {
+        *self.dropped.entry(why).or_default() += 1;
+        if let Some(notify) = &mut self.on_drop {
+            notify(why);
+        }
+    }
+}
+
+impl Keys {
+    pub fn read(file: Option<KeyFile>, serving: Option<Serving>) -> Self {
+        // The version is read first, so that a change in between is noticed later.
+        let file = file.map(|file| (file.version(), file)).map(|(version, file)| (file, version));
+        let ring = file.as_ref().map_or_else(KeyRing::public, |(file, _)| file.ring());
+        let used_by = if serving.is_some() { KeyUse::Peer } else { KeyUse::Client };
+        let dial = ring.dial_key(used_by).expect("a key file has the keys of its role");
+        Self { file, ring, dial }
+    }
+
+    /// Returns the secret with which a replica resets its connections from before a restart. No other replica
+    /// may have it, or that one could be made to reset a live connection.
+    pub fn reset_secret(&self, id: ReplicaId) -> Secret {
+        let own = if self.file.is_some() { id.0 } else { 0 };
+        self.dial.secret.derive(b"reset").derive(&own.to_le_bytes())
+    }
+}
+
+impl Endpoint {
+    pub fn new(
+        socket: Arc<UdpSocket>,
+        keys: Option<KeyFile>,
+        congestion: CongestionControl,
+        serving: Option<Serving>,
+    ) -> Self {
+        let keys = Keys::read(keys, serving);
+        let mut config = EndpointConfig::default();
+        let mut server = None;
+        if let Some(Serving { id, .. }) = serving {
+            // After a restart, the replica must recognise the identifiers of its old connections and be able
+            // to reset them. Otherwise their other ends would wait for `SILENCE_MAX`.
+            let secret = keys.reset_secret(id);
+            let seed = secret.derive(b"identifiers");
+            let seed = u64::from_le_bytes(*seed.bytes().first_chunk().expect("it has 32 bytes"));
+            config
+                .reset_key(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, secret.bytes())))
+                .cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(seed)))
+                .min_reset_interval(RESET_INTERVAL);
+            // These settings only read first packets. Each connection is accepted with those of its key.
+            let key = keys.ring.accept_key(keys.dial.id).expect("a replica accepts its own key");
+            server = Some(Arc::new(ServerConfig::with_crypto(tls::accepting(&key))));
+        }
+        Self {
+            quic: quinn_proto::Endpoint::new(
+                Arc::new(config),
+                server,
+                !socket.may_fragment(),
+                None,
+            ),
+            socket,
+            serving,
+            congestion,
+            keys,
+            connections: BTreeMap::new(),
+            handshakes: BTreeSet::new(),
+            clients: BTreeMap::new(),
+            routes: BTreeMap::new(),
+            sessions: BTreeMap::new(),
+            changed: BTreeSet::new(),
+            timers: BTreeSet::new(),
+            client_memory: Arc::new(Mutex::new(Shares::new(CLIENT_BYTES_MAX, ADDRESS_FACTOR))),
+            last_number: 0,
+            read_buffer: None,
+            write_buffer: Vec::new(),
+            problems: Problems::default(),
+        }
+    }
+
+    // ---- sessions ----
+
+    /// Delivers the messages for this session to an inbox. Returns false if the number is in use.
+    pub fn add_session(&mut self, session: u32, inbox: &Arc<Inbox>) -> bool {
+        let new = || Session { inbox: Arc::clone(inbox), reached: BTreeSet::new() };
+        Arc::ptr_eq(&self.sessions.entry(session).or_insert_with(new).inbox, inbox)
+    }
+
+    pub fn remove_session(&mut self, session: u32) {
+        self.sessions.remove(&session);
+    }
+
+    /// See [`Transport::take_back`](chinwag_node::transport::Transport::take_back).
+    pub fn take_back(&mut self, session: u32, from: &[SocketAddr]) -> bool {
+        let reached = &self.sessions[&session].reached;
+        if from.iter().any(|address| reached.contains(&canonical(*address))) {
+            return false;
+        }
+        for address in from {
+            if let Some(route) = self.routes.get_mut(&canonical(*address)) {
+                route.waiting.retain(|(own, _)| *own != session);
+                route.waiting_bytes = route.waiting.iter().map(|(_, bytes)| bytes.len()).sum();
+            }
+        }
+        true
+    }
+
+    pub fn link(&self, session: u32, to: SocketAddr) -> Option<Link> {
+        let route = self.routes.get(&canonical(to))?;
+        match route.current {
+            Some(handle) => Some(self.connections[&handle].connection.link(session)),
+            None => Some(Link { round_trip: route.round_trip?, ..Link::default() }),
+        }
+    }
+
+    // ---- sending ----
+
+    /// Queues a message of a session for a replica.
+    pub fn send_to_replica(&mut self, now: Instant, session: u32, to: SocketAddr, bytes: Vec<u8>) {
+        self.follow_keys(now);
+        let to = canonical(to);
+        let route = self.route(to);
+        if let Some(handle) = route.current {
+            if let Some(own) = self.sessions.get_mut(&session) {
+                own.reached.insert(to);
+            }
+            return self.send_on(now, handle, session, &bytes);
+        }
+        if route.paused_until.is_some_and(|until| now < until) {
+            return self.problems.count(TransportDrop::NoConnection);
+        }
+        if route.waiting_bytes + bytes.len() > WAITING_BYTES_MAX {
+            return self.problems.count(TransportDrop::QueueFull);
+        }
+        route.waiting_bytes += bytes.len();
+        route.waiting.push((session, bytes));
+        if route.dialing.is_none() {
+            self.dial(now, to);
+        }
+    }
+
+    /// Queues a reply on the connection of its request.
+    pub fn send_to_client(&mut self, now: Instant, to: Address, bytes: &[u8]) {
+        let (number, session) = split_channel(to.channel);
+        match self.clients.get(&number) {
+            Some(handle) => self.send_on(now, *handle, session, bytes),
+            None => self.problems.count(TransportDrop::NoConnection),
+        }
+    }
+
+    fn send_on(&mut self, now: Instant, handle: ConnectionHandle, session: u32, bytes: &[u8]) {
+        self.changed.insert(handle);
+        if let Err(why) = self.connection(handle).send(now, session, bytes) {
+            self.problems.count(why);
+        }
+    }
+
+    /// Transmits all that congestion control permits, and sets the timers.
+    pub fn flush(&mut self, now: Instant) {
+        let segments_max = self.socket.segments_max();
+        while let Some(handle) = self.changed.pop_first() {
+            self.connection(handle).write();
+            let mut buffer = mem::take(&mut self.write_buffer);
+            loop {
+                buffer.clear();
+                let quic = &mut self.connection(handle).quic;
+                let Some(transmit) = quic.poll_transmit(now, segments_max, &mut buffer) else {
+                    break;
+                };
+                self.transmit(&transmit, &buffer);
+            }
+            self.write_buffer = buffer;
+            self.set_timer(handle);
+        }
+    }
+
+    fn transmit(&mut self, transmit: &Transmit, buffer: &[u8]) {
+        if let Err(error) = self.socket.send(transmit, buffer) {
+            let to = canonical(transmit.destination);
+            self.report(to, TransportDrop::NotSent);
+            self.problems.send_error = Some(io::Error::new(error.kind(), format!("{to}: {error}")));
+        }
+    }
+
+    /// Tells the other ends that this one has ended.
+    pub fn close(&mut self, now: Instant) {
+        self.flush(now);
+        for (handle, entry) in &mut self.connections {
+            entry.connection.close(now);
+            self.changed.insert(*handle);
+        }
+        self.flush(now);
+    }
+
+    // ---- time ----
+
+    /// Returns when to call [`Endpoint::on_timeout`], as of the last flush.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    pub fn on_timeout(&mut self, now: Instant) {
+        self.follow_keys(now);
+        while let Some(&(at, handle)) = self.timers.first().filter(|(at, _)| *at <= now) {
+            self.timers.remove(&(at, handle));
+            let entry = self.connections.get_mut(&handle).expect("a timer has a connection");
+            entry.wake_at = None;
+            entry.connection.on_timeout(now);
+            self.advance(now, handle);
+        }
+    }
+
+    fn set_timer(&mut self, handle: ConnectionHandle) {
+        let entry = self.connections.get_mut(&handle).expect("the caller has used it");
+        let Some(deadline) = entry.connection.deadline() else { return };
+        if entry.wake_at.is_none_or(|at| deadline < at) {
+            if let Some(later) = entry.wake_at.replace(deadline) {
+                self.timers.remove(&(later, handle));
+            }
+            self.timers.insert((deadline, handle));
+        }
+    }
+
+    // ---- receiving ----
+
+    /// Handles the datagrams that have arrived, and delivers their messages.
+    pub fn read_socket(&mut self, now: Instant) -> io::Result<()> {
+        self.follow_keys(now);
+        let socket = Arc::clone(&self.socket);
+        let mut buffer = self.read_buffer.take().unwrap_or_default();
+        for _ in 0..READS_IN_A_ROW_MAX {
+            if !socket.receive(&mut buffer, |meta, bytes| self.on_datagram(now, meta, bytes))? {
+                break;
+            }
+        }
+        self.read_buffer = Some(buffer);
+        Ok(())
+    }
+
+    fn on_datagram(&mut self, now: Instant, meta: &RecvMeta, bytes: &[u8]) {
+        let ecn = meta.ecn.and_then(|ecn| EcnCodepoint::from_bits(ecn as u8));
+        let mut response = Vec::new();
+        match self.quic.handle(now, meta.addr, meta.dst_ip, ecn, bytes.into(), &mut response) {
+            Some(DatagramEvent::ConnectionEvent(handle, event)) => {
+                self.connection(handle).quic.handle_event(event);
+                self.advance(now, handle);
+            }
+            Some(DatagramEvent::NewConnection(incoming)) => {
+                if let Some(transmit) = self.on_incoming(now, incoming, &mut response) {
+                    self.transmit(&transmit, &response);
+                }
+            }
+            Some(DatagramEvent::Response(transmit)) => self.transmit(&transmit, &response),
+            None => self.problems.count(TransportDrop::InvalidDatagram),
+        }
+    }
+
+    /// Handles all events of a connection, and forgets the connection when QUIC has finished with it.
+    fn advance(&mut self, now: Instant, handle: ConnectionHandle) {
+        self.changed.insert(handle);
+        let mut arrivals = Vec::new();
+        while let Some(change) = self.connection(handle).poll(now, &mut arrivals) {
+            match change {
+                Change::Established => self.on_established(now, handle),
+                Change::Ended => self.on_ended(handle),
+            }
+        }
+        for arrival in arrivals {
+            if let Err(why) = self.deliver(handle, arrival) {
+                self.problems.count(why);
+            }
+        }
+        while let Some(event) = self.connection(handle).quic.poll_endpoint_events() {
+            let is_last = event.is_drained();
+            if let Some(answer) = self.quic.handle_event(handle, event) {
+                self.connection(handle).quic.handle_event(answer);
+            }
+            if is_last {
+                let wake_at = self.connections.remove(&handle).and_then(|entry| entry.wake_at);
+                self.timers.remove(&(wake_at.unwrap_or(now), handle));
+                self.changed.remove(&handle);
+                return;
+            }
+        }
+    }
+
+    /// Passes a message to its receiver, if the key of its connection may send it.
+    fn deliver(&self, handle: ConnectionHandle, arrival: Arrival) -> Result<(), TransportDrop> {
+        let (session, mut bytes) = arrival?;
+        let Connection { remote, address, number, key, .. } = &self.connections[&handle].connection;
+        let (allowed, receiver, channel) = match remote {
+            Remote::Peer => (Direction::BetweenReplicas, 0, 0),
+            Remote::Client => (Direction::ToReplica, 0, join_channel(*number, session)),
+            Remote::Replica => (Direction::ToClient, session, 0),
+        };
+        // The receiver counts a message of an unknown kind, and does nothing else with it.
+        if bytes.get(KIND_AT).copied().and_then(direction).is_some_and(|found| found != allowed) {
+            return Err(TransportDrop::NotAllowed);
+        }
+        if let Some(name) = key.as_ref().and_then(|key| key.name.as_ref()) {
+            write_session(&mut bytes, name).ok_or(TransportDrop::NotAllowed)?;
+        }
+        let receiver = self.sessions.get(&receiver).ok_or(TransportDrop::NoConnection)?;
+        let is_taken = receiver.inbox.push(Address { socket: *address, channel }, bytes);
+        if is_taken { Ok(()) } else { Err(TransportDrop::QueueFull) }
+    }
+
+    // ---- the beginning and the end of connections ----
+
+    fn dial(&mut self, now: Instant, to: SocketAddr) {
+        let remote = if self.serving.is_some() { Remote::Peer } else { Remote::Replica };
+        let identifier = tls::first_identifier(&self.keys.dial, self.keys.file.is_some());
+        let mut config = ClientConfig::new(tls::dialing(&self.keys.dial));
+        config
+            .transport_config(settings(remote, self.congestion))
+            .initial_dst_cid_provider(Arc::new(move || identifier));
+        let Ok((handle, quic)) = self.quic.connect(now, config, self.socket.native(to), "chinwag")
+        else {
+            self.route(to).discard_waiting();
+            return self.report(to, TransportDrop::NotSent);
+        };
+        let key = self.serving.and_then(|_| self.keys.ring.accept_key(self.keys.dial.id));
+        self.add(now, (handle, quic), remote, key);
+        self.route(to).dialing = Some(handle);
+    }
+
+    /// Accepts or refuses a new connection. Returns the answer of a replica that stores nothing.
+    fn on_incoming(
+        &mut self,
+        now: Instant,
+        incoming: Incoming,
+        response: &mut Vec<u8>,
+    ) -> Option<Transmit> {
+        let has_keys = self.keys.file.is_some();
+        let key = match tls::admit(incoming.orig_dst_cid(), &self.keys.ring, has_keys) {
+            Ok(key) => key,
+            Err(why) => {
+                self.report(canonical(incoming.remote_address()), why);
+                return Some(self.quic.refuse(incoming, response));
+            }
+        };
+        if self.handshakes.len() >= HANDSHAKES_WITHOUT_RETRY_MAX && incoming.may_retry() {
+            return Some(self.quic.retry(incoming, response).expect("`may_retry` allows it"));
+        }
+        if self.handshakes.len() >= HANDSHAKES_MAX {
+            self.evict(now, self.handshakes.iter().copied().collect());
+        }
+        let remote = if key.used_by == KeyUse::Peer { Remote::Peer } else { Remote::Client };
+        let mut config = ServerConfig::with_crypto(tls::accepting(&key));
+        config.transport_config(settings(remote, self.congestion));
+        match self.quic.accept(incoming, now, response, Some(Arc::new(config))) {
+            Ok((handle, quic)) => {
+                self.add(now, (handle, quic), remote, Some(key));
+                self.handshakes.insert(handle);
+                self.advance(now, handle);
+                None
+            }
+            Err(error) => {
+                self.problems.count(TransportDrop::HandshakeFailed);
+                error.response
+            }
+        }
+    }
+
+    fn add(
+        &mut self,
+        now: Instant,
+        (handle, quic): (ConnectionHandle, quinn_proto::Connection),
+        remote: Remote,
+        key: Option<AcceptKey>,
+    ) {
+        let mut number = self.last_number.wrapping_add(1);
+        while number == 0 || self.clients.contains_key(&number) {
+            number = number.wrapping_add(1);
+        }
+        self.last_number = number;
+        let address = canonical(quic.remote_address());
+        let of_client = self.serving.filter(|_| remote == Remote::Client);
+        let message_bytes_max = of_client.map_or(MESSAGE_BYTES_MAX, |own| own.request_bytes_max);
+        let share =
+            of_client.map(|_| (Arc::clone(&self.client_memory), (machine(address.ip()), number)));
+        let limits = Limits { message_bytes_max, has_gossip: remote == Remote::Peer };
+        let streams = Streams::new(limits, share);
+        let connection = Connection::new(now, (quic, streams), (remote, address, number), key);
+        self.connections.insert(handle, Entry { connection, wake_at: None });
+        self.changed.insert(handle);
+    }
+
+    fn on_established(&mut self, now: Instant, handle: ConnectionHandle) {
+        let was_accepted = self.handshakes.remove(&handle);
+        let Connection { remote, address, number, .. } = *self.connection(handle);
+        if remote == Remote::Client {
+            if self.clients.len() >= CLIENT_CONNECTIONS_MAX {
+                self.evict(now, self.clients.values().copied().collect());
+            }
+            self.clients.insert(number, handle);
+            return;
+        }
+        // The key has changed since this end dialed.
+        if self.route(address).dialing.take_if(|dialing| *dialing == handle).is_none()
+            && !was_accepted
+        {
+            return;
+        }
+        if self.route(address).current.is_none_or(|current| self.replaces(handle, current)) {
+            self.route(address).current = Some(handle);
+        }
+        for (session, bytes) in self.route(address).discard_waiting() {
+            self.send_to_replica(now, session, address, bytes);
+        }
+    }
+
+    /// Returns whether a new connection to a peer takes the place of the current one.
+    ///
+    /// Usually the peer has restarted or given up the current one. But if both peers have dialed at the same
+    /// time, they choose the same connection, and the other one ends when it has been idle.
+    fn replaces(&self, new: ConnectionHandle, current: ConnectionHandle) -> bool {
+        let [new, current] = [new, current].map(|handle| &self.connections[&handle].connection);
+        let has_crossed = new.quic.side() != current.quic.side()
+            && current.established_at.is_some_and(|at| at >= new.began_at);
+        !has_crossed || new.shared_number() > current.shared_number()
+    }
+
+    fn on_ended(&mut self, handle: ConnectionHandle) {
+        if self.handshakes.remove(&handle) {
+            self.problems.count(TransportDrop::HandshakeFailed);
+        }
+        let Connection { address, number, quic, began_at, .. } =
+            &self.connections[&handle].connection;
+        self.clients.remove(number);
+        let Some(route) = self.routes.get_mut(address) else { return };
+        if route.current.take_if(|current| *current == handle).is_some() {
+            route.round_trip = Some(quic.rtt());
+        }
+        if route.dialing.take_if(|dialing| *dialing == handle).is_some() {
+            route.paused_until = Some(*began_at + REDIAL_INTERVAL);
+            route.discard_waiting();
+        }
+    }
+
+    /// Closes one of these connections: of the IP address with the most, the one that was idle longest.
+    fn evict(&mut self, now: Instant, candidates: Vec<ConnectionHandle>) {
+        let mut by_address = BTreeMap::<IpAddr, Vec<_>>::new();
+        for handle in candidates {
+            let Connection { address, used_at, .. } = self.connections[&handle].connection;
+            by_address.entry(machine(address.ip())).or_default().push((used_at, handle));
+        }
+        let most = by_address.into_values().max_by_key(Vec::len).unwrap_or_default();
+        if let Some((_, handle)) = most.into_iter().min() {
+            self.problems.count(TransportDrop::ConnectionLimit);
+            self.end(now, handle);
+        }
+    }
+
+    fn end(&mut self, now: Instant, handle: ConnectionHandle) {
+        self.connection(handle).close(now);
+        self.advance(now, handle);
+    }
+
+    /// Takes over a key ring that was read again. Connections with a removed or revoked key end, and new
+    /// messages go to connections with the primary key.
+    fn follow_keys(&mut self, now: Instant) {
+        let has_changed = |(file, version): &&(KeyFile, u64)| file.version() != *version;
+        let Some((file, _)) = self.keys.file.as_ref().filter(has_changed) else { return };
+        let keys = Keys::read(Some(file.clone()), self.serving);
+        let earlier = mem::replace(&mut self.keys, keys);
+        if earlier.dial != self.keys.dial {
+            for route in self.routes.values_mut() {
+                route.current = None;
+                route.dialing = None;
+                route.paused_until = None;
+            }
+        }
+        let is_revoked = |key: &AcceptKey| self.keys.ring.accept_key(key.id).as_ref() != Some(key);
+        let revoked = self.connections.iter();
+        let revoked = revoked.filter(|(_, entry)| entry.connection.key.iter().any(is_revoked));
+        for handle in revoked.map(|(handle, _)| *handle).collect::<Vec<_>>() {
+            self.end(now, handle);
+        }
+    }
+
+    /// Counts a failure with this address, and keeps its reason if the address belongs to a replica.
+    fn report(&mut self, address: SocketAddr, why: TransportDrop) {
+        self.problems.count(why);
+        let error = match why {
+            TransportDrop::MissingKey => LinkError::WithoutKeys,
+            TransportDrop::UnexpectedKey => LinkError::WithKeys,
+            TransportDrop::UnknownKey => LinkError::UnknownKey,
+            TransportDrop::WrongKey => LinkError::OtherKey,
+            TransportDrop::NotSent => LinkError::Unreachable,
+            _ => return,
+        };
+        if self.routes.contains_key(&address) {
+            self.problems.link_errors.insert(address, error);
+        }
+    }
+
+    fn route(&mut self, to: SocketAddr) -> &mut Route {
+        if self.routes.len() >= ROUTES_MAX && !self.routes.contains_key(&to) {
+            self.routes.retain(|_, route| route.current.or(route.dialing).is_some());
+            self.problems.link_errors.clear();
+        }
+        self.routes.entry(to).or_default()
+    }
+
+    fn connection(&mut self, handle: ConnectionHandle) -> &mut Connection {
+        &mut self.connections.get_mut(&handle).expect("QUIC still has the connection").connection
+    }
+
+    /// Returns the number of established connections of clients.
+    pub fn client_count(&self) -> usize {
+        self.clients.len()
+    }
+}
+
+#[cfg(test)]
+impl Endpoint {
+    pub fn is_dialing(&self, to: SocketAddr) -> bool {
+        self.routes.get(&to).is_some_and(|route| route.dialing.is_some())
+    }
+
+    /// Returns the memory of each connection.
+    pub fn used_bytes(&self) -> Vec<usize> {
+        self.connections.values().map(|entry| entry.connection.streams.memory.used()).collect()
+    }
+}
+
+impl Route {
+    fn discard_waiting(&mut self) -> Vec<(u32, Vec<u8>)> {
+        self.waiting_bytes = 0;
+        mem::take(&mut self.waiting)
+    }
+}
+
+/// Returns the channel of a session on the connection with this number. Number zero is this process.
+pub(super) fn join_channel(connection: u32, session: u32) -> u64 {
+    u64::from(connection) << 32 | u64::from(session)
+}
+
+pub(super) fn split_channel(channel: u64) -> (u32, u32) {
+    let [a, b, c, d, session @ ..] = channel.to_be_bytes();
+    (u32::from_be_bytes([a, b, c, d]), u32::from_be_bytes(session))
+}

@@ -1,0 +1,361 @@
+//! The messages in the streams of one connection. `connection.rs` decides when the connection ends.
+//!
+//! Each end sends on unidirectional streams. A message is `session u32 | length u32 | bytes`, little-endian.
+//!
+//! | Stream | Content | Because |
+//! |---|---|---|
+//! | first | short messages, with priority | a vote or a reply must not wait behind a backlog |
+//! | second | gossip | its receiver accepts no record after a gap |
+//! | each further one | one long message | it must delay no other message |
+
+use super::{TransportDrop, lock};
+use bytes::Bytes;
+use chinwag_node::{transport::Shares, wire::payload::is_gossip};
+use quinn_proto::{Connection, Dir, ReadError, StreamEvent, StreamId, VarInt, WriteError};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    net::IpAddr,
+    slice,
+    sync::{Arc, Mutex},
+};
+
+/// Maximum number of streams that the other end can have open. Further long messages wait.
+pub(super) const STREAMS_MAX: u32 = 2 + 32;
+
+/// A message with more bytes than this is long.
+pub(super) const SHORT_BYTES_MAX: usize = 8 << 10;
+
+/// Maximum size of the messages that one connection sends and receives at once, in bytes.
+const CONNECTION_BYTES_MAX: usize = 128 << 20;
+
+/// The bytes that a client's connection can use without a share of the common memory.
+const FREE_BYTES: usize = 16 << 10;
+
+const HEADER_BYTES: usize = 8;
+const SHORT: usize = 0;
+const GOSSIP: usize = 1;
+
+/// The memory that the connections of all clients share, by IP address and number of the connection.
+pub(super) type SharedMemory = Arc<Mutex<Shares<IpAddr, u32>>>;
+
+/// A message that has arrived, with the number of its session; or the reason why one was dropped.
+pub(super) type Arrival = Result<(u32, Vec<u8>), TransportDrop>;
+
+/// The other end has not followed the format.
+pub(super) struct Violation;
+
+pub(super) struct Streams {
+    /// The streams for short messages and for gossip, with the bytes that QUIC has not taken yet.
+    ordered: [(Option<StreamId>, VecDeque<Bytes>); 2],
+    /// The long messages that the other end has not acknowledged completely, oldest first.
+    long: VecDeque<LongMessage>,
+    incoming: BTreeMap<StreamId, Incoming>,
+    pub memory: Memory,
+    limits: Limits,
+}
+
+/// The messages that the other end may send.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    pub message_bytes_max: usize,
+    pub has_gossip: bool,
+}
+
+struct LongMessage {
+    session: u32,
+    whole: Bytes,
+    /// The bytes that QUIC has not taken yet.
+    rest: Bytes,
+    stream: Option<StreamId>,
+}
+
+/// The message that is arriving on a stream.
+#[derive(Default)]
+struct Incoming {
+    /// The session and the length, once the header is complete.
+    header: Option<(u32, usize)>,
+    /// The header so far, and afterwards the message so far.
+    bytes: Vec<u8>,
+}
+
+/// The bytes that a connection holds. Dropping this value frees its share.
+pub(super) struct Memory {
+    used: usize,
+    share: Option<(SharedMemory, (IpAddr, u32))>,
+}
+
+impl Streams {
+    pub fn new(limits: Limits, share: Option<(SharedMemory, (IpAddr, u32))>) -> Self {
+        let (ordered, long, incoming) = Default::default();
+        Self { ordered, long, incoming, memory: Memory { used: 0, share }, limits }
+    }
+
+    /// Opens the two ordered streams, before any other one.
+    pub fn open(&mut self, quic: &mut Connection) {
+        for (stream, _) in &mut self.ordered {
+            *stream = quic.streams().open(Dir::Uni);
+        }
+        if let Some(stream) = self.ordered[SHORT].0 {
+            let _ = quic.send_stream(stream).set_priority(1);
+        }
+    }
+
+    // ---- sending ----
+
+    /// Queues a message. A long one that is on its way already is not sent again.
+    pub fn send(
+        &mut self,
+        quic: &mut Connection,
+        session: u32,
+        message: &[u8],
+    ) -> Result<(), TransportDrop> {
+        let is_long = message.len() > SHORT_BYTES_MAX && !is_gossip(message);
+        let is_same =
+            |long: &LongMessage| long.session == session && long.whole[HEADER_BYTES..] == *message;
+        if is_long && self.long.iter().any(is_same) {
+            return Ok(());
+        }
+        let length = u32::try_from(message.len()).map_err(|_| TransportDrop::TooLarge)?;
+        if !self.memory.take(HEADER_BYTES + message.len()) {
+            return Err(TransportDrop::QueueFull);
+        }
+        let whole = Bytes::from([&session.to_le_bytes(), &length.to_le_bytes(), message].concat());
+        if is_long {
+            self.long.push_back(LongMessage { session, rest: whole.clone(), whole, stream: None });
+        } else {
+            let lane = if is_gossip(message) { GOSSIP } else { SHORT };
+            self.ordered[lane].1.push_back(whole);
+            self.write_ordered(quic, lane);
+        }
+        Ok(())
+    }
+
+    /// Passes as many queued bytes to QUIC as flow control permits.
+    pub fn write(&mut self, quic: &mut Connection) {
+        self.write_ordered(quic, SHORT);
+        self.write_ordered(quic, GOSSIP);
+        for long in self.long.iter_mut().filter(|long| !long.rest.is_empty()) {
+            long.stream = long.stream.or_else(|| quic.streams().open(Dir::Uni));
+            let Some(stream) = long.stream else { return };
+            write(quic, stream, &mut long.rest);
+            if long.rest.is_empty() {
+                // This fails only if the other end has stopped the stream, which an event reports.
+                let _ = quic.send_stream(stream).finish();
+            }
+        }
+    }
+
+    fn write_ordered(&mut self, quic: &mut Connection, lane: usize) {
+        let (Some(stream), queue) = &mut self.ordered[lane] else { return };
+        while let Some(first) = queue.front_mut() {
+            self.memory.release(write(quic, *stream, first));
+            if !first.is_empty() {
+                return;
+            }
+            queue.pop_front();
+        }
+    }
+
+    // ---- receiving ----
+
+    /// Handles an event of a stream, and adds the complete messages to `arrivals`.
+    pub fn on_event(
+        &mut self,
+        quic: &mut Connection,
+        event: StreamEvent,
+        arrivals: &mut Vec<Arrival>,
+    ) -> Result<(), Violation> {
+        match event {
+            StreamEvent::Opened { .. } => {
+                while let Some(id) = quic.streams().accept(Dir::Uni) {
+                    self.incoming.insert(id, Incoming::default());
+                    self.read(quic, id, arrivals)?;
+                }
+            }
+            StreamEvent::Readable { id } => self.read(quic, id, arrivals)?,
+            StreamEvent::Finished { id } => self.end_long(id)?,
+            StreamEvent::Stopped { id, .. } => {
+                let _ = quic.send_stream(id).reset(VarInt::default());
+                self.end_long(id)?;
+            }
+            // Each flush writes to all streams.
+            StreamEvent::Writable { .. } | StreamEvent::Available { .. } => {}
+        }
+        Ok(())
+    }
+
+    fn end_long(&mut self, id: StreamId) -> Result<(), Violation> {
+        let index = self.long.iter().position(|long| long.stream == Some(id));
+        if let Some(long) = index.and_then(|index| self.long.remove(index)) {
+            self.memory.release(long.whole.len());
+        }
+        if is_ordered(id) { Err(Violation) } else { Ok(()) }
+    }
+
+    fn read(
+        &mut self,
+        quic: &mut Connection,
+        id: StreamId,
+        arrivals: &mut Vec<Arrival>,
+    ) -> Result<(), Violation> {
+        let Some(incoming) = self.incoming.get_mut(&id) else { return Ok(()) };
+        let mut stream = quic.recv_stream(id);
+        let Ok(mut chunks) = stream.read(true) else { return Ok(()) };
+        let limit = self.limits.of_stream(id);
+        let mut refused = None;
+        let has_ended = loop {
+            match chunks.next(usize::MAX) {
+                Ok(Some(chunk)) => {
+                    refused = incoming.add(&chunk.bytes, limit, &mut self.memory, arrivals).err();
+                    if refused.is_some() {
+                        break true;
+                    }
+                }
+                Err(ReadError::Blocked) => break false,
+                Ok(None) | Err(ReadError::Reset(_)) => break true,
+            }
+        };
+        // The caller transmits in any case.
+        let _ = chunks.finalize();
+        if let Some(why) = refused {
+            let _ = stream.stop(VarInt::default());
+            arrivals.push(Err(why));
+        }
+        if has_ended {
+            self.memory.release(incoming.reserved());
+            self.incoming.remove(&id);
+        }
+        if has_ended && is_ordered(id) { Err(Violation) } else { Ok(()) }
+    }
+
+    // ---- measurements ----
+
+    /// Returns the size of the long messages that are being sent, of one session or of all.
+    pub fn sending_bytes(&self, session: Option<u32>) -> usize {
+        let own = self.long.iter().filter(|long| session.is_none_or(|own| own == long.session));
+        own.map(|long| long.whole.len()).sum()
+    }
+
+    /// Returns the size of the long messages that are arriving.
+    pub fn receiving_bytes(&self) -> usize {
+        self.incoming.values().map(Incoming::reserved).sum()
+    }
+
+    /// Returns whether a long message other than gossip is arriving for this session.
+    pub fn is_receiving(&self, session: u32) -> bool {
+        let mut long = self.incoming.iter().filter(|(id, _)| !is_ordered(**id));
+        long.any(|(_, incoming)| incoming.header.is_some_and(|(own, _)| own == session))
+    }
+
+    pub fn is_receiving_gossip(&self) -> bool {
+        self.incoming.iter().any(|(id, incoming)| is_ordered(*id) && incoming.reserved() > 0)
+    }
+
+    /// Returns whether a long message is on its way, or a message waits for flow control.
+    pub fn is_busy(&self) -> bool {
+        !self.long.is_empty()
+            || self.receiving_bytes() > 0
+            || self.ordered.iter().any(|(_, queue)| !queue.is_empty())
+    }
+}
+
+impl Limits {
+    /// Returns the maximum size of a message on this stream.
+    fn of_stream(self, id: StreamId) -> usize {
+        let is_gossip = id.index() == GOSSIP as u64 && self.has_gossip;
+        if is_ordered(id) && !is_gossip { SHORT_BYTES_MAX } else { self.message_bytes_max }
+    }
+}
+
+impl Incoming {
+    /// Appends the next bytes of the stream. Errors: the reason to refuse the message that begins in them.
+    fn add(
+        &mut self,
+        mut bytes: &[u8],
+        length_max: usize,
+        memory: &mut Memory,
+        arrivals: &mut Vec<Arrival>,
+    ) -> Result<(), TransportDrop> {
+        loop {
+            let wanted = self.header.map_or(HEADER_BYTES, |(_, length)| length);
+            let (part, rest) = bytes.split_at(bytes.len().min(wanted - self.bytes.len()));
+            self.bytes.extend_from_slice(part);
+            bytes = rest;
+            if self.bytes.len() < wanted {
+                return Ok(());
+            }
+            if let Some((session, _)) = self.header {
+                memory.release(self.reserved());
+                arrivals.push(Ok((session, std::mem::take(self).bytes)));
+                continue;
+            }
+            let (fields, _) = self.bytes.as_chunks();
+            let [session, length] = [fields[0], fields[1]].map(u32::from_le_bytes);
+            let length = length as usize;
+            if length > length_max {
+                return Err(TransportDrop::TooLarge);
+            }
+            if length > SHORT_BYTES_MAX && !memory.take(length) {
+                return Err(TransportDrop::QueueFull);
+            }
+            self.header = Some((session, length));
+            self.bytes.clear();
+            self.bytes.reserve_exact(length);
+        }
+    }
+
+    /// Returns the memory that the message has taken. A short one takes none, so it is never refused.
+    fn reserved(&self) -> usize {
+        self.header.map_or(0, |(_, length)| if length > SHORT_BYTES_MAX { length } else { 0 })
+    }
+}
+
+impl Memory {
+    /// Counts further bytes. Returns false if they exceed the limit or the share of the connection.
+    pub fn take(&mut self, bytes: usize) -> bool {
+        let shared = beyond_free(self.used + bytes) - beyond_free(self.used);
+        let has_share = |(memory, client): &(SharedMemory, _)| lock(memory).take(client, shared);
+        let has_room = self.used + bytes <= CONNECTION_BYTES_MAX
+            && (shared == 0 || self.share.as_ref().is_none_or(has_share));
+        if has_room {
+            self.used += bytes;
+        }
+        has_room
+    }
+
+    #[cfg(test)]
+    pub fn used(&self) -> usize {
+        self.used
+    }
+
+    fn release(&mut self, bytes: usize) {
+        let shared = beyond_free(self.used) - beyond_free(self.used - bytes);
+        self.used -= bytes;
+        if let Some((memory, client)) = self.share.as_ref().filter(|_| shared > 0) {
+            lock(memory).release(client, shared);
+        }
+    }
+}
+
+impl Drop for Memory {
+    fn drop(&mut self) {
+        self.release(self.used);
+    }
+}
+
+fn beyond_free(bytes: usize) -> usize {
+    bytes.saturating_sub(FREE_BYTES)
+}
+
+fn is_ordered(id: StreamId) -> bool {
+    id.index() <= GOSSIP as u64
+}
+
+/// Moves the first bytes into a stream, and returns their number.
+fn write(quic: &mut Connection, stream: StreamId, bytes: &mut Bytes) -> usize {
+    match quic.send_stream(stream).write_chunks(slice::from_mut(bytes)) {
+        Ok(written) => written.bytes,
+        // An event reports a stream that the other end has stopped.
+        Err(WriteError::Blocked | WriteError::Stopped(_) | WriteError::ClosedStream) => 0,
+    }
+}

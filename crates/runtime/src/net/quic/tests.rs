@@ -1,0 +1,615 @@
+//! Tests with real sockets on loopback: admission, delivery, and the limits for a hostile end.
+
+use super::{
+    endpoint::{Endpoint, split_channel},
+    streams::{Limits, SHORT_BYTES_MAX, Streams},
+    *,
+};
+use crate::net::{
+    KeyFile, KeyRing, KeyUse, Role, STOP_POLL,
+    keys::{AcceptKey, DialKey},
+};
+use chinwag_node::{
+    transport::{Address, CongestionControl, SILENCE_MAX, Shares, Transport},
+    wire::{ClusterId, Codec, LinkError, Packet},
+};
+use chinwag_proto::{ClientId, Membership, Message, ReplicaId, Sender};
+use chinwag_services::Counter;
+use quinn_proto::crypto::{ClientConfig, ServerConfig};
+use std::{
+    net::{SocketAddr, UdpSocket},
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tempfile::TempDir;
+
+/// The time limit for every expected event. After it, the test fails.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+const CODEC: Codec = Codec::new(ClusterId(7), Membership::of(2));
+
+/// The ring of a cluster, and a directory for its files.
+struct Keys(KeyRing, TempDir);
+
+impl Keys {
+    fn new() -> Self {
+        let mut ring = KeyRing::default();
+        ring.add(KeyUse::Peer).and_then(|_| ring.add(KeyUse::Client)).unwrap();
+        Self(ring, tempfile::tempdir().unwrap())
+    }
+
+    fn write(&self, ring: &KeyRing, name: &str) -> PathBuf {
+        let path = self.1.path().join(name);
+        ring.write(&path).unwrap();
+        path
+    }
+
+    fn of_replicas(&self) -> Option<KeyFile> {
+        Some(KeyFile::open(&self.write(&self.0, "ring"), Role::Replica).unwrap())
+    }
+
+    fn of_clients(&self) -> Option<KeyFile> {
+        Some(KeyFile::open(&self.write(&self.0.for_clients(), "clients"), Role::Client).unwrap())
+    }
+
+    fn issue(&mut self, name: &str) -> Option<KeyFile> {
+        let ring = self.0.issue(name).unwrap();
+        Some(KeyFile::open(&self.write(&ring, name), Role::Client).unwrap())
+    }
+}
+
+fn replica(keys: Option<KeyFile>) -> ReplicaTransport {
+    let congestion_control = CongestionControl::Cubic;
+    let request_bytes_max = REQUEST_BYTES_MAX;
+    let options = ReplicaOptions { id: ReplicaId(0), keys, congestion_control, request_bytes_max };
+    ReplicaTransport::bind(([127, 0, 0, 1], 0).into(), options).unwrap()
+}
+
+fn client(keys: Option<KeyFile>) -> ClientTransport {
+    ClientTransport::open_alone(ClientOptions { keys, ..ClientOptions::default() }).unwrap()
+}
+
+/// Returns a message with this sender and kind, followed by this number of bytes.
+fn message(sender: Sender, packet: &Packet<Counter>, length: usize) -> Vec<u8> {
+    let mut bytes = CODEC.encode(sender, packet).unwrap();
+    bytes.extend((0..length).map(|at| (at / 7).to_le_bytes()[0]));
+    bytes
+}
+
+fn request_of(session: ClientId, length: usize) -> Vec<u8> {
+    message(Sender::FrontEnd(session), &Packet::StatusRequest { round: 1 }, length)
+}
+
+fn request(length: usize) -> Vec<u8> {
+    request_of(ClientId(1), length)
+}
+
+fn reply(length: usize) -> Vec<u8> {
+    message(Sender::Replica(ReplicaId(0)), &Packet::Restores(Vec::new()), length)
+}
+
+fn pull() -> Vec<u8> {
+    let pull = Message::Pull { replica_ts: CODEC.membership.zero() };
+    message(Sender::Replica(ReplicaId(1)), &Packet::Message(pull), 0)
+}
+
+fn send(from: &mut impl Transport, to: impl Into<Address>, bytes: Vec<u8>) {
+    from.send(to.into(), bytes).unwrap();
+    from.flush().unwrap();
+}
+
+fn receive(transport: &mut impl Transport) -> (Address, Vec<u8>) {
+    transport.receive(TIMEOUT).unwrap().expect("a message arrives")
+}
+
+/// Waits until a replica has dropped something for this reason. No message may arrive meanwhile.
+fn expect_drop(replica: &mut ReplicaTransport, why: TransportDrop) {
+    let end = Instant::now() + TIMEOUT;
+    while !replica.drops().contains_key(&why) {
+        assert!(Instant::now() < end, "no {why:?} among {:?}", replica.drops());
+        assert_eq!(replica.receive(STOP_POLL).unwrap(), None);
+    }
+}
+
+fn wait_until(mut is_reached: impl FnMut() -> bool) {
+    let end = Instant::now() + TIMEOUT;
+    while !is_reached() {
+        assert!(Instant::now() < end, "the event does not happen");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+#[test]
+fn messages_of_any_size_arrive_in_both_directions() {
+    let keys = Keys::new();
+    let mut replica = replica(keys.of_replicas());
+    let mut client = client(keys.of_clients());
+
+    for length in [0, SHORT_BYTES_MAX - 20, SHORT_BYTES_MAX, 300_000] {
+        send(&mut client, replica.address(), request(length));
+        let (from, bytes) = receive(&mut replica);
+        send(&mut replica, from, reply(length));
+
+        assert!(bytes == request(length) && receive(&mut client).1 == reply(length));
+    }
+}
+
+#[test]
+fn sessions_share_a_connection_and_get_their_own_replies() {
+    let keys = Keys::new();
+    let mut replica = replica(keys.of_replicas());
+    let options = ClientOptions { keys: keys.of_clients(), ..ClientOptions::default() };
+    let mut sessions = [(); 2].map(|()| ClientTransport::open(options.clone()).unwrap());
+
+    for (length, session) in sessions.iter_mut().enumerate() {
+        send(session, replica.address(), request(0));
+        let (from, _) = receive(&mut replica);
+        send(&mut replica, from, reply(length));
+    }
+
+    assert_eq!(sessions.each_mut().map(|session| receive(session).1), [reply(0), reply(1)]);
+    assert_eq!(replica.client_connections(), 1);
+    drop(sessions);
+    wait_until(|| replica.client_connections() == 0);
+}
+
+#[test]
+fn session_in_the_process_needs_no_connection() {
+    let mut replica = replica(Keys::new().of_replicas());
+    let options = ClientOptions { in_process: Some(replica.in_process()), ..Default::default() };
+    let mut client = ClientTransport::open_alone(options).unwrap();
+
+    send(&mut client, IN_PROCESS, request(0));
+    let (from, _) = receive(&mut replica);
+    send(&mut replica, from, reply(0));
+
+    assert_eq!((receive(&mut client).1, replica.client_connections()), (reply(0), 0));
+}
+
+#[test]
+fn peer_is_answered_on_the_connection_that_it_opened() {
+    let keys = Keys::new();
+    let [mut outside, mut inside] = [(); 2].map(|()| replica(keys.of_replicas()));
+
+    send(&mut inside, outside.address(), pull());
+    let (from, _) = receive(&mut outside);
+
+    assert_eq!(from, inside.address().into());
+    assert!(outside.link(from.socket).is_some(), "it need not dial");
+}
+
+#[test]
+fn stranger_is_refused_before_a_handshake() {
+    let mut other = Keys::new();
+    let strangers = [
+        (None, TransportDrop::MissingKey),
+        (other.of_clients(), TransportDrop::WrongKey),
+        (other.issue("mallory"), TransportDrop::UnknownKey),
+    ];
+    let mut replica = replica(Keys::new().of_replicas());
+
+    for (keys, why) in strangers {
+        let mut stranger = client(keys);
+        send(&mut stranger, replica.address(), request(0));
+
+        expect_drop(&mut replica, why);
+        assert!(stranger.take_back(&[replica.address()]), "its request has no effect");
+    }
+    assert!(!replica.drops().contains_key(&TransportDrop::HandshakeFailed));
+}
+
+/// Returns the endpoint of a client that does nothing unless the test calls it.
+fn manual_client(keys: Option<KeyFile>) -> Endpoint {
+    let socket = Arc::new(crate::net::socket::UdpSocket::bind(([127, 0, 0, 1], 0).into()).unwrap());
+    Endpoint::new(socket, keys, CongestionControl::Cubic, None)
+}
+
+#[test]
+fn refused_client_pauses_before_it_dials_again() {
+    let mut replica = replica(Keys::new().of_replicas());
+    let mut client = manual_client(None);
+    let start = Instant::now();
+    let mut dials_at = |now| {
+        client.send_to_replica(now, 1, replica.address(), request(0));
+        let dials = client.is_dialing(replica.address());
+        client.flush(now);
+        wait_until(|| {
+            assert_eq!(replica.receive(Duration::ZERO).unwrap(), None);
+            client.read_socket(now).unwrap();
+            !client.is_dialing(replica.address())
+        });
+        dials
+    };
+
+    let dials = [0, 199, 200].map(|ms| dials_at(start + Duration::from_millis(ms)));
+
+    assert_eq!(dials, [true, false, true]);
+}
+
+/// The first request waits for the handshake, and so takes another way than later ones.
+#[test]
+fn delivered_request_cannot_be_taken_back() {
+    let mut replica = replica(None);
+    let mut client = client(None);
+
+    send(&mut client, replica.address(), request(0));
+    receive(&mut replica);
+
+    assert!(!client.take_back(&[replica.address()]));
+}
+
+#[test]
+fn peers_name_the_difference_of_their_keys() {
+    let [mut with, mut without] = [Keys::new().of_replicas(), None].map(replica);
+    let mut errors = [None, None];
+
+    wait_until(|| {
+        send(&mut with, without.address(), pull());
+        send(&mut without, with.address(), pull());
+        errors = [errors[0].or(with.link_error()), errors[1].or(without.link_error())];
+        errors.iter().all(Option::is_some)
+    });
+
+    let expected =
+        [(without.address(), LinkError::WithoutKeys), (with.address(), LinkError::WithKeys)];
+    assert_eq!(errors, expected.map(Some));
+}
+
+/// Runs only the handshake of TLS, without the proof in the first packet. Returns whether it succeeds.
+fn shakes_hands(dial: &DialKey, accept: &AcceptKey) -> bool {
+    use quinn_proto::{Side, transport_parameters::TransportParameters};
+    let parameters = TransportParameters::read(Side::Server, &mut &[1, 1, 1][..]).unwrap();
+    let mut ends = [
+        tls::dialing(dial).start_session(1, "chinwag", &parameters).unwrap(),
+        tls::accepting(accept).start_session(1, &parameters),
+    ];
+    for turn in 0..4 {
+        // The messages of each key must arrive separately.
+        for _ in 0..3 {
+            let mut bytes = Vec::new();
+            ends[turn % 2].write_handshake(&mut bytes);
+            if ends[1 - turn % 2].read_handshake(&bytes).is_err() {
+                return false;
+            }
+        }
+    }
+    ends.iter().all(|end| !end.is_handshaking())
+}
+
+#[test]
+fn handshake_needs_the_secret_of_each_end() {
+    let Keys(mut ring, _) = Keys::new();
+    let dial = ring.dial_key(KeyUse::Client).unwrap();
+    let accept = ring.accept_key(dial.id).unwrap();
+    let named = ring.issue("alice").unwrap().dial_key(KeyUse::Client).unwrap();
+    let client_as_replica = AcceptKey { secret: dial.secret, ..accept.clone() };
+    let peer = ring.dial_key(KeyUse::Peer).unwrap();
+    let client_as_peer = DialKey { secret: dial.secret, ..peer.clone() };
+
+    assert!(shakes_hands(&dial, &accept));
+    assert!(!shakes_hands(&named, &accept));
+    assert!(!shakes_hands(&dial, &client_as_replica));
+    assert!(!shakes_hands(&client_as_peer, &ring.accept_key(peer.id).unwrap()));
+}
+
+#[test]
+fn client_cannot_send_the_messages_of_a_peer() {
+    let keys = Keys::new();
+    let mut replica = replica(keys.of_replicas());
+    let mut client = client(keys.of_clients());
+
+    send(&mut client, replica.address(), pull());
+
+    expect_drop(&mut replica, TransportDrop::NotAllowed);
+}
+
+#[test]
+fn named_key_cannot_use_the_session_of_another_client() {
+    let mut keys = Keys::new();
+    let [mut alice, mut mallory] = ["alice", "mallory"].map(|name| client(keys.issue(name)));
+    let mut replica = replica(keys.of_replicas());
+    let session = alice.begin_session(ClientId(1));
+
+    // Without `begin_session`, the transport sends the bytes as they are.
+    let arrived = [&mut alice, &mut mallory].map(|client| {
+        send(client, replica.address(), request_of(session, 0));
+        receive(&mut replica).1 == request_of(session, 0)
+    });
+
+    assert_eq!(arrived, [true, false]);
+}
+
+#[test]
+fn revocation_closes_an_open_connection() {
+    let mut keys = Keys::new();
+    let mut alice = client(keys.issue("alice"));
+    let file = keys.of_replicas();
+    let mut replica = replica(file.clone());
+    let session = alice.begin_session(ClientId(1));
+    send(&mut alice, replica.address(), request_of(session, 0));
+    receive(&mut replica);
+
+    keys.0.revoke("alice").unwrap();
+    keys.write(&keys.0, "ring");
+    file.unwrap().reload().unwrap();
+
+    wait_until(|| {
+        send(&mut alice, replica.address(), request_of(session, 0));
+        assert_eq!(replica.receive(STOP_POLL).unwrap(), None);
+        replica.drops().contains_key(&TransportDrop::UnknownKey)
+    });
+    assert_eq!(replica.client_connections(), 0);
+}
+
+/// An operator replaces a leaked ring by a new one from `keygen`, whose keys have the same numbers.
+#[test]
+fn new_secret_under_the_same_number_closes_connections() {
+    let mut keys = Keys::new();
+    let file = keys.of_replicas();
+    let mut replica = replica(file.clone());
+    let mut client = client(keys.of_clients());
+    send(&mut client, replica.address(), request(0));
+    receive(&mut replica);
+
+    keys.0 = Keys::new().0;
+    keys.write(&keys.0, "ring");
+    file.unwrap().reload().unwrap();
+    send(&mut client, replica.address(), request(0));
+
+    wait_until(|| {
+        assert_eq!(replica.receive(STOP_POLL).unwrap(), None);
+        replica.client_connections() == 0
+    });
+}
+
+#[test]
+fn new_primary_key_takes_over_without_a_loss() {
+    let mut keys = Keys::new();
+    let new = keys.0.add(KeyUse::Client).unwrap();
+    let mut replica = replica(keys.of_replicas());
+    let file = keys.of_clients();
+    let mut client = client(file.clone());
+    send(&mut client, replica.address(), request(0));
+    let (before, _) = receive(&mut replica);
+
+    keys.0.make_primary(new).unwrap();
+    keys.of_clients();
+    file.unwrap().reload().unwrap();
+    send(&mut client, replica.address(), request(0));
+    let (after, _) = receive(&mut replica);
+    send(&mut replica, before, reply(0));
+
+    assert_ne!(split_channel(before.channel).0, split_channel(after.channel).0);
+    assert_eq!(receive(&mut client).1, reply(0));
+}
+
+#[test]
+fn request_beyond_the_limit_is_refused_at_its_header() {
+    let mut replica = replica(None);
+    let mut client = client(None);
+
+    send(&mut client, replica.address(), request(REQUEST_BYTES_MAX));
+    expect_drop(&mut replica, TransportDrop::TooLarge);
+    send(&mut client, replica.address(), request(0));
+
+    assert_eq!(receive(&mut replica).1, request(0));
+}
+
+#[test]
+fn long_message_in_transit_is_not_sent_twice() {
+    let mut replica = replica(None);
+    let mut client = client(None);
+
+    for length in [100_000, 100_000, 0] {
+        client.send(replica.address().into(), request(length)).unwrap();
+    }
+    client.flush().unwrap();
+
+    assert!([receive(&mut replica).1, receive(&mut replica).1] == [request(0), request(100_000)]);
+    wait_until(|| client.link(replica.address()).is_some_and(|link| !link.is_busy()));
+    assert_eq!(replica.receive(Duration::ZERO).unwrap(), None);
+}
+
+/// Neither end waits for a message, as during a write to the disk.
+#[test]
+fn connections_work_while_nobody_waits() {
+    let replica = replica(None);
+    let mut client = client(None);
+
+    send(&mut client, replica.address(), request(300_000));
+
+    wait_until(|| client.link(replica.address()).is_some_and(|link| !link.is_busy()));
+}
+
+#[test]
+fn replies_that_do_not_leave_use_only_a_share_of_the_memory() {
+    let mut replica = replica(None);
+    let mut clients = [(); 2].map(|()| client(None));
+    let [greedy, modest] = clients.each_mut().map(|client| {
+        send(client, replica.address(), request(0));
+        receive(&mut replica).0
+    });
+    let large = [reply(0), vec![0; 8 << 20]].concat();
+
+    // Each reply is for another session, so none is a repetition.
+    for session in 1..=1_000 {
+        let to = Address { channel: greedy.channel + session, ..greedy };
+        replica.send(to, large.clone()).unwrap();
+        if replica.drops().contains_key(&TransportDrop::QueueFull) {
+            break;
+        }
+    }
+    send(&mut replica, modest, reply(100_000));
+
+    assert_eq!(replica.drops()[&TransportDrop::QueueFull], 1);
+    assert!(receive(&mut clients[1]).1 == reply(100_000));
+}
+
+#[test]
+fn long_messages_free_their_memory_at_both_ends() {
+    let mut replica = replica(None);
+    let mut client = client(None);
+    send(&mut client, replica.address(), request(REQUEST_BYTES_MAX / 2));
+    let (from, _) = receive(&mut replica);
+
+    send(&mut replica, from, reply(REQUEST_BYTES_MAX));
+    receive(&mut client);
+
+    wait_until(|| replica.driver().with(|all| all.used_bytes()) == [0]);
+    wait_until(|| client.driver().with(|all| all.used_bytes()) == [0]);
+}
+
+#[test]
+fn ended_connection_frees_its_share_of_the_memory() {
+    let shared = Arc::new(Mutex::new(Shares::new(1 << 20, 3)));
+    let limits = Limits { message_bytes_max: REQUEST_BYTES_MAX, has_gossip: false };
+    let take_all = |connection| {
+        let share = (Arc::clone(&shared), ([10, 0, 0, 1].into(), connection));
+        Streams::new(limits, Some(share)).memory.take(1 << 20)
+    };
+
+    assert_eq!([1, 2].map(take_all), [true, true]);
+}
+
+#[test]
+fn full_inbox_keeps_room_for_other_senders() {
+    let inbox = inbox::Inbox::default();
+    let socket = ([10, 0, 0, 1], 9).into();
+    let is_taken =
+        |connection: u64| inbox.push(Address { socket, channel: connection << 32 }, Vec::new());
+
+    let taken = (0..20_000).filter(|_| is_taken(1)).count();
+
+    assert_eq!((taken, is_taken(2), is_taken(0)), (8_192, true, true));
+}
+
+/// Forwards datagrams between one client and the address in `target`, or drops them if there is none.
+fn relay(target: &Arc<Mutex<Option<SocketAddr>>>) -> SocketAddr {
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    socket.set_read_timeout(Some(STOP_POLL)).unwrap();
+    let address = socket.local_addr().unwrap();
+    let target = Arc::downgrade(target);
+    std::thread::spawn(move || {
+        let mut buffer = [0; 2_000];
+        let mut client = None;
+        while let Some(target) = target.upgrade() {
+            let Ok((length, from)) = socket.recv_from(&mut buffer) else { continue };
+            let client = *client.get_or_insert(from);
+            let Some(target) = *lock(&target) else { continue };
+            if from == client || from == target {
+                let _ =
+                    socket.send_to(&buffer[..length], if from == client { target } else { client });
+            }
+        }
+    });
+    address
+}
+
+/// Returns a client whose connection leads through a relay, and the setting of that relay.
+fn behind_relay(
+    keys: &Keys,
+    replica: &mut ReplicaTransport,
+) -> (ClientTransport, SocketAddr, Arc<Mutex<Option<SocketAddr>>>) {
+    let target = Arc::new(Mutex::new(Some(replica.address())));
+    let address = relay(&target);
+    let mut client = client(keys.of_clients());
+    send(&mut client, address, request(0));
+    let (from, _) = receive(replica);
+    send(replica, from, reply(0));
+    receive(&mut client);
+    (client, address, target)
+}
+
+#[test]
+fn restarted_replica_resets_an_old_connection() {
+    let keys = Keys::new();
+    let mut first = replica(keys.of_replicas());
+    let mut second = replica(keys.of_replicas());
+    let target = Arc::new(Mutex::new(Some(first.address())));
+    let address = relay(&target);
+    // No timer of this client ever fires, so only a reset can end its connection.
+    let mut client = manual_client(keys.of_clients());
+    let mut reach = |replica: &mut ReplicaTransport| {
+        *lock(&target) = Some(replica.address());
+        wait_until(|| {
+            client.read_socket(Instant::now()).unwrap();
+            client.send_to_replica(Instant::now(), 1, address, request(100));
+            client.flush(Instant::now());
+            replica.receive(STOP_POLL).unwrap().is_some()
+        });
+    };
+
+    reach(&mut first);
+    reach(&mut second);
+}
+
+/// Otherwise, anyone who sees a packet could pass it to another replica, and use the answer to end the
+/// connection.
+#[test]
+fn each_replica_has_its_own_reset_secret() {
+    let keys = endpoint::Keys::read(Keys::new().of_replicas(), None);
+
+    let [first, second] = [0, 1].map(|id| keys.reset_secret(ReplicaId(id)));
+
+    assert!(first != second);
+}
+
+#[test]
+fn distant_connection_may_be_silent_for_longer() {
+    let waits = [1, 1_000].map(|ms| connection::silence_max(Duration::from_millis(ms)));
+
+    assert_eq!(waits, [SILENCE_MAX, Duration::from_secs(6)]);
+}
+
+#[test]
+fn silent_connection_ends_before_its_idle_timeout() {
+    let keys = Keys::new();
+    let mut replica = replica(keys.of_replicas());
+    let (mut client, address, target) = behind_relay(&keys, &mut replica);
+
+    *lock(&target) = None;
+    send(&mut client, address, request(100_000));
+    wait_until(|| client.link(address).is_some_and(|link| link.window_bytes == 0));
+    *lock(&target) = Some(replica.address());
+    send(&mut client, address, request(0));
+
+    assert_eq!(receive(&mut replica).1, request(0));
+    assert_eq!(replica.client_connections(), 2, "the replica has not given up the first one yet");
+}
+
+/// The first packet of a client with a key is replayed from many ports, or the client never answers.
+#[test]
+fn unfinished_handshakes_leave_room_for_a_client() {
+    let keys = Keys::new();
+    let mut replica = replica(keys.of_replicas());
+    let sink = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let mut buffer = [0; 2_000];
+    let mut victim = client(keys.of_clients());
+    let mut has_retry = false;
+    let end = Instant::now() + TIMEOUT;
+    while !has_retry {
+        assert!(Instant::now() < end, "the replica never asks for a proof of the address");
+        // The packets are collected first, because a handshake without an answer soon ends.
+        let first_packets = [(); 80].map(|()| {
+            let trap = UdpSocket::bind("127.0.0.1:0").unwrap();
+            send(&mut victim, trap.local_addr().unwrap(), request(0));
+            let length = trap.recv(&mut buffer).unwrap();
+            (buffer[..length].to_vec(), trap)
+        });
+        for (packet, _) in &first_packets {
+            sink.send_to(packet, replica.address()).unwrap();
+            assert_eq!(replica.receive(Duration::ZERO).unwrap(), None);
+        }
+        sink.set_nonblocking(true).unwrap();
+        while sink.recv(&mut buffer).is_ok() {
+            // These bits of the first byte mark a packet of the type Retry (RFC 9000, section 17.2.5).
+            has_retry |= buffer[0] & 0xb0 == 0xb0;
+        }
+    }
+
+    let mut client = client(keys.of_clients());
+    send(&mut client, replica.address(), request(0));
+
+    assert_eq!(receive(&mut replica).1, request(0));
+}

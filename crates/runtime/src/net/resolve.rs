@@ -1,0 +1,311 @@
+//! Looks host names up repeatedly, because a replica that restarts may have another address.
+//!
+//! One lookup can take many seconds, so each name has a thread of its own. A name without an address delays
+//! no other name.
+
+use chinwag_node::wire::NameProbe;
+use chinwag_proto::{Group, Member, ReplicaId};
+use std::{
+    collections::BTreeMap,
+    net::{SocketAddr, ToSocketAddrs},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+        mpsc::{Receiver, Sender, channel},
+    },
+    thread::{self, JoinHandle},
+    time::Duration,
+};
+
+/// How often a replica looks the names of its peers up.
+pub const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How often a client looks names up while a replica does not answer.
+pub const RESOLVE_SILENT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a client checks whether a lookup has ended.
+pub(crate) const LOOKUP_POLL: Duration = Duration::from_millis(10);
+
+/// How long a new client waits for the addresses of further names once it has one address.
+pub const FURTHER_NAMES_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Maximum number of names of new replicas that a member looks up at once.
+const PROBE_LOOKUPS_MAX: usize = 16;
+
+/// Looks names up, now and every `RESOLVE_INTERVAL`, and reports the addresses. Reports literal addresses
+/// once.
+///
+/// An IPv4 socket (`is_ipv6` is false) gets only addresses that it can reach.
+pub fn resolve(
+    names: Vec<String>,
+    is_ipv6: bool,
+    stop: Arc<AtomicBool>,
+) -> Receiver<(ReplicaId, SocketAddr)> {
+    resolve_members((0..).map(ReplicaId).zip(names), is_ipv6, stop)
+}
+
+/// Does [`resolve`] for replicas with any numbers.
+fn resolve_members(
+    names: impl IntoIterator<Item = (ReplicaId, String)>,
+    is_ipv6: bool,
+    stop: Arc<AtomicBool>,
+) -> Receiver<(ReplicaId, SocketAddr)> {
+    let (sender, receiver) = channel();
+    for (replica, name) in names {
+        let sender = sender.clone();
+        let stop = Arc::clone(&stop);
+        if let Ok(address) = name.parse() {
+            sender.send((replica, address)).expect("the receiver is here");
+            continue;
+        }
+        thread::spawn(move || {
+            while !stop.load(Ordering::Relaxed) {
+                if let Some(address) = lookup_for(&name, is_ipv6)
+                    && sender.send((replica, address)).is_err()
+                {
+                    return;
+                }
+                thread::sleep(RESOLVE_INTERVAL);
+            }
+        });
+    }
+    receiver
+}
+
+type Addresses = Receiver<(ReplicaId, SocketAddr)>;
+
+/// The addresses of the members of a replica's group.
+///
+/// The configuration has the addresses of founding members, which can differ between hosts. Group records
+/// have those of later members.
+#[derive(Debug)]
+pub(crate) struct AddressBook {
+    is_ipv6: bool,
+    configured: BTreeMap<ReplicaId, SocketAddr>,
+    /// The members at the last update.
+    members: Vec<Member>,
+    /// The lookups of later members, with the flag that ends them.
+    lookups: Option<(Addresses, Arc<AtomicBool>)>,
+}
+
+impl AddressBook {
+    pub fn new(is_ipv6: bool) -> Self {
+        Self { is_ipv6, configured: BTreeMap::new(), members: Vec::new(), lookups: None }
+    }
+
+    /// Returns the addresses that are new since the last call, and all of them after a change of the group.
+    pub fn update(
+        &mut self,
+        group: &Group,
+        configured: &Receiver<(ReplicaId, SocketAddr)>,
+    ) -> Vec<(ReplicaId, SocketAddr)> {
+        let mut found: Vec<_> = configured.try_iter().collect();
+        self.configured.extend(found.iter().copied());
+        let has_joined = |id: ReplicaId| {
+            group.entries.get(id.index()).is_some_and(|member| member.directory != 0)
+        };
+        if self.members != group.entries {
+            self.members.clone_from(&group.entries);
+            self.end_lookups();
+            let later = group.members().filter(|(name, _)| has_joined(name.id));
+            let names = later.map(|(name, member)| (name.id, member.address.clone()));
+            let stop = Arc::default();
+            self.lookups = Some((resolve_members(names, self.is_ipv6, Arc::clone(&stop)), stop));
+            found = self.configured.clone().into_iter().collect();
+        }
+        found.retain(|(id, _)| !has_joined(*id));
+        found.extend(self.lookups.iter().flat_map(|(addresses, _)| addresses.try_iter()));
+        found
+    }
+
+    fn end_lookups(&mut self) {
+        if let Some((_, stop)) = self.lookups.take() {
+            stop.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for AddressBook {
+    fn drop(&mut self) {
+        self.end_lookups();
+    }
+}
+
+/// The running lookups of a member for the names of new replicas.
+pub(crate) struct ProbeLookups {
+    is_ipv6: bool,
+    running: Vec<(NameProbe, JoinHandle<Option<SocketAddr>>)>,
+}
+
+impl ProbeLookups {
+    pub fn new(is_ipv6: bool) -> Self {
+        Self { is_ipv6, running: Vec::new() }
+    }
+
+    /// Begins a lookup, unless it runs already or there is no room. The new replica repeats its request.
+    pub fn begin(&mut self, probe: NameProbe) {
+        if self.running.len() >= PROBE_LOOKUPS_MAX
+            || self.running.iter().any(|(other, _)| *other == probe)
+        {
+            return;
+        }
+        let name = probe.name.clone();
+        let is_ipv6 = self.is_ipv6;
+        let started =
+            thread::Builder::new().name("lookup".into()).spawn(move || lookup_for(&name, is_ipv6));
+        self.running.extend(started.ok().map(|thread| (probe, thread)));
+    }
+
+    /// Returns the addresses that were found since the last call, each with the number of its directory.
+    pub fn take(&mut self) -> impl Iterator<Item = (SocketAddr, u32)> {
+        let finished = self.running.extract_if(.., |(_, thread)| thread.is_finished());
+        finished.filter_map(|(probe, thread)| Some((thread.join().ok()??, probe.directory)))
+    }
+}
+
+/// Returns the first address of a name, if it has one at present.
+pub fn lookup(name: &str) -> Option<SocketAddr> {
+    lookup_for(name, true)
+}
+
+/// Returns the first address of a name that a socket of this family can reach.
+fn lookup_for(name: &str, is_ipv6: bool) -> Option<SocketAddr> {
+    name.to_socket_addrs().ok()?.find(|address| is_ipv6 || address.is_ipv4())
+}
+
+/// The result of one lookup.
+#[derive(Clone, Debug)]
+pub(crate) struct Found {
+    /// The number that the session has for the name.
+    pub number: u16,
+    pub name: String,
+    pub address: Option<SocketAddr>,
+}
+
+/// The lookups of one client.
+#[derive(Debug)]
+pub(crate) struct Lookups {
+    /// The configured names that are not literal addresses, each with its number.
+    configured: Vec<(u16, String)>,
+    /// The names of further members.
+    learnt: Vec<(u16, String)>,
+    running: Vec<(u16, String)>,
+    channel: (Sender<Found>, Receiver<Found>),
+    /// Can the socket send to IPv6 addresses?
+    pub is_ipv6: bool,
+    only_loopback: bool,
+    next_at: Duration,
+}
+
+impl Lookups {
+    /// Begins to look up these names. With `only_loopback`, other addresses are ignored.
+    pub fn new(names: &[String], only_loopback: bool) -> (Self, Vec<Found>) {
+        let numbered = (0..).zip(names.iter().cloned());
+        let (literal, configured): (Vec<_>, Vec<_>) =
+            numbered.partition(|(_, name)| name.parse::<SocketAddr>().is_ok());
+        let found = literal.into_iter().map(|(number, name)| {
+            let address = name.parse().ok();
+            Found { number, name, address }
+        });
+        let mut lookups = Self { configured, only_loopback, ..Self::none() };
+        lookups.begin(Duration::ZERO);
+        (lookups, found.collect())
+    }
+
+    /// No names.
+    pub fn none() -> Self {
+        Self {
+            configured: Vec::new(),
+            learnt: Vec::new(),
+            running: Vec::new(),
+            channel: channel(),
+            is_ipv6: true,
+            only_loopback: false,
+            next_at: Duration::ZERO,
+        }
+    }
+
+    /// Replaces the names of further members, and begins to look up the new ones.
+    pub fn set_learnt(&mut self, names: Vec<(u16, String)>) {
+        let earlier = std::mem::replace(&mut self.learnt, names.clone());
+        for name in names.into_iter().filter(|name| !earlier.contains(name)) {
+            self.look_up(name);
+        }
+    }
+
+    /// Looks up each name that is not being looked up, but not more often than every
+    /// [`RESOLVE_SILENT_INTERVAL`].
+    pub fn begin(&mut self, now: Duration) {
+        if now < self.next_at {
+            return;
+        }
+        self.next_at = now + RESOLVE_SILENT_INTERVAL;
+        for name in [&self.configured[..], &self.learnt].concat() {
+            self.look_up(name);
+        }
+    }
+
+    fn look_up(&mut self, numbered: (u16, String)) {
+        if self.running.contains(&numbered) {
+            return;
+        }
+        let sender = self.channel.0.clone();
+        let is_ipv6 = self.is_ipv6;
+        let (number, name) = numbered.clone();
+        let started = thread::Builder::new().name("lookup".into()).spawn(move || {
+            let address = lookup_for(&name, is_ipv6);
+            // The client may have ended.
+            let _ = sender.send(Found { number, name, address });
+        });
+        // If no thread is left, the name is looked up next time.
+        self.running.extend(started.is_ok().then_some(numbered));
+    }
+
+    /// Returns the results of the finished lookups.
+    pub fn take(&mut self) -> Vec<Found> {
+        let all: Vec<_> = self.channel.1.try_iter().collect();
+        for found in &all {
+            self.running.retain(|(number, name)| (*number, name) != (found.number, &found.name));
+        }
+        all
+    }
+
+    /// May a request go to this address? Without keys, only to this machine.
+    pub fn allows(&self, address: SocketAddr) -> bool {
+        !self.only_loopback || address.ip().is_loopback()
+    }
+
+    /// Must a new client wait for more results, after this time and with the results `found` so far?
+    pub fn must_wait(&self, found: &[Found], waited: Duration) -> bool {
+        let has_one = found.iter().any(|found| found.address.is_some());
+        let has_enough = has_one && waited >= FURTHER_NAMES_TIMEOUT;
+        !self.running.is_empty() && !has_enough
+    }
+
+    /// Returns when to begin or to take results, if the caller would otherwise wait until `end`.
+    pub fn wake_at(&self, now: Duration, must_begin: bool, end: Duration) -> Duration {
+        let has_names = !self.configured.is_empty() || !self.learnt.is_empty();
+        match self.running.len() {
+            0 if must_begin && has_names => end.min(self.next_at.max(now)),
+            0 => end,
+            _ => end.min(now + LOOKUP_POLL),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lookups_for_probes_are_distinct_and_limited() {
+        let mut lookups = ProbeLookups::new(false);
+
+        for number in 0..100 {
+            lookups.begin(NameProbe { name: "127.0.0.1:1".into(), directory: number / 2 });
+        }
+
+        let running: Vec<_> = lookups.running.iter().map(|(probe, _)| probe.directory).collect();
+        assert_eq!(running, Vec::from_iter((0..).take(PROBE_LOOKUPS_MAX)));
+    }
+}

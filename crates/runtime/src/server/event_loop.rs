@@ -1,0 +1,198 @@
+//! The event loop of a replica, with its connections and the system clock.
+
+use crate::{
+    net::{AddressBook, ProbeLookups, ReplicaTransport, STOP_POLL, lookup},
+    settings::replica_options,
+    telemetry::Warnings,
+};
+use chinwag_node::{
+    config::{Config, ReplicaConfig},
+    host::{Applicant, BATCH_INPUTS_MAX, DropReason, Host, HostConfig, HostError, Input, Observer},
+    storage::{Background, Storage, StorageError},
+    transport::{Clock, Transport},
+};
+use chinwag_proto::{ReplicaId, Service};
+use std::{
+    io::{self, ErrorKind},
+    net::SocketAddr,
+    sync::{
+        atomic::{AtomicBool, Ordering},
+        mpsc::Receiver,
+    },
+    thread,
+    time::Duration,
+};
+use tracing::warn;
+
+/// Maximum number of consecutive socket errors that count as temporary. They span one second.
+pub const RECEIVE_FAILURES_MAX: u32 = 100;
+
+/// A batch with answers ends after this time, because slow answers are large and stay in memory until then.
+const ANSWER_BATCH_DURATION_MAX: Duration = Duration::from_millis(10);
+
+/// Every batch ends after this time, because the replica sends nothing meanwhile. Steps that read a long log
+/// from disk are so slow that its peers would otherwise count it as lost.
+const BATCH_DURATION_MAX: Duration = Duration::from_millis(50);
+
+/// How often the host gets the measurements of the transport.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The pause after a socket error.
+pub const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
+
+/// Why a replica stopped serving.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ServerError {
+    /// The replica cannot continue, for example because its data directory is damaged. The message of the
+    /// error names the remedy.
+    #[error(transparent)]
+    Host(#[from] HostError),
+    /// The socket failed, or the configuration is unusable.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// The host of the replica that a configuration describes.
+///
+/// Every peer's address must be set, or resolved while serving: see `net::resolve`.
+pub fn open<S: Service, D: Storage, O: Observer<S>>(
+    config: &Config,
+    storage: D,
+    observer: O,
+    clock: &impl Clock,
+) -> Result<Host<S, D, O>, HostError> {
+    open_with(config, None, storage, observer, clock)
+}
+
+/// Does [`open`], also for a reader that wants to join.
+pub(super) fn open_with<S: Service, D: Storage, O: Observer<S>>(
+    config: &Config,
+    applicant: Option<Applicant>,
+    storage: D,
+    observer: O,
+    clock: &impl Clock,
+) -> Result<Host<S, D, O>, HostError> {
+    let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
+    let mut random = [0; 26];
+    getrandom::fill(&mut random).map_err(|error| StorageError::Io {
+        doing: "generate a random number for this process",
+        path: replica.data_dir.clone(),
+        error: io::Error::other(error),
+    })?;
+    let [low, high, secret @ ..] = random;
+    let config = HostConfig::new(config, u16::from_le_bytes([low, high]), secret);
+    Host::open(
+        HostConfig { background: Background::Threads, applicant, ..config },
+        storage,
+        observer,
+        clock.now(),
+    )
+}
+
+/// Serves until `stop` is set. All acknowledged updates are durable when this function returns.
+///
+/// All inputs that arrived during a disk write are handled together, and share the next write.
+/// `addresses` are those of the founding members. The addresses of later ones are in the group records.
+pub fn serve<S: Service, D: Storage, O: Observer<S>>(
+    host: &mut Host<S, D, O>,
+    transport: &mut impl Transport,
+    clock: &impl Clock,
+    addresses: &Receiver<(ReplicaId, SocketAddr)>,
+    stop: &AtomicBool,
+) -> Result<(), ServerError> {
+    let mut wake_at = clock.now();
+    let mut failures = 0;
+    let mut book = AddressBook::new(transport.is_ipv6());
+    let mut probes = ProbeLookups::new(transport.is_ipv6());
+    let mut warnings = Warnings::default();
+    let mut measure_at = clock.now();
+    while !stop.load(Ordering::Relaxed) {
+        let mut wait = wake_at.saturating_sub(clock.now()).min(STOP_POLL);
+        let mut batch_began = None;
+        for _ in 0..BATCH_INPUTS_MAX {
+            let received = transport.receive(wait);
+            failures = if received.is_ok() { 0 } else { failures + 1 };
+            let (from, bytes) = match received {
+                Ok(Some(received)) => received,
+                Ok(None) => break,
+                Err(error) if failures > RECEIVE_FAILURES_MAX => Err(ServerError::Io(error))?,
+                Err(error) => {
+                    host.record_drop(DropReason::NotReceived);
+                    if let Some(count) = warnings.count("receive", clock.now()) {
+                        warn!(count, "cannot receive a datagram: {error}");
+                    }
+                    thread::sleep(RECEIVE_PAUSE);
+                    break;
+                }
+            };
+            let now = clock.now();
+            host.handle_input(now, Input::Message { from, bytes: &bytes })?;
+            if let Some(probe) = host.take_name_probe() {
+                probes.begin(probe);
+            }
+            let limit = if host.has_queued_answer() {
+                ANSWER_BATCH_DURATION_MAX
+            } else {
+                BATCH_DURATION_MAX
+            };
+            if clock.now() > *batch_began.get_or_insert(now) + limit || host.has_full_batch() {
+                break;
+            }
+            wait = Duration::ZERO;
+        }
+        // Take new addresses before sending, because a lookup may have finished during the wait.
+        for (peer, address) in book.update(host.group(), addresses) {
+            host.set_peer(peer, address);
+        }
+        for (address, directory) in probes.take() {
+            host.send_probe(address, directory);
+        }
+        let now = clock.now();
+        if now >= measure_at {
+            measure_at = now + MEASURE_INTERVAL;
+            host.measure_links(now, |address| transport.link(address));
+            host.set_transport_drops(transport.dropped());
+            while let Some((from, link_error)) = transport.link_error() {
+                host.record_link_error(now, from, link_error);
+            }
+        }
+        host.handle_input(clock.now(), Input::Tick)?;
+        let output = host.commit(clock.now())?;
+        // After an error, a message is lost. The protocol repeats necessary ones.
+        let sent = output.messages.into_iter().map(|(to, bytes)| transport.send(to, bytes));
+        let sent = sent.fold(Ok(()), Result::and);
+        if let Err(error) = transport.flush().and(sent)
+            && let Some(count) = warnings.count("send", clock.now())
+        {
+            warn!(count, "cannot send to {error}");
+        }
+        wake_at = output.wake_at;
+    }
+    host.sync()?;
+    Ok(())
+}
+
+/// Opens the transport of a replica, with the keys that the configuration names.
+///
+/// Errors name the setting. [`ErrorKind::InvalidInput`] and [`ErrorKind::InvalidData`] mean that the operator
+/// must correct the configuration or the key ring. All other kinds may be temporary: the address does not
+/// exist yet, another process still uses it, or the key ring cannot be read.
+pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<ReplicaTransport> {
+    let name = replica.listen.as_ref().unwrap_or_else(|| &config.replicas[usize::from(replica.id)]);
+    let problem = |kind, why: String| io::Error::new(kind, format!("replica.listen: {why}"));
+    let address = lookup(name).ok_or_else(|| {
+        problem(ErrorKind::NotFound, format!("{name:?} has no address at present"))
+    })?;
+    if !address.ip().is_loopback() && config.key_file.is_none() {
+        let why = format!(
+            "{address}: without keys, the replica would trust every sender. Make a key ring with \
+             `chinwag keygen FILE` and name it by `key_file = \"FILE\"`, or listen on loopback"
+        );
+        return Err(problem(ErrorKind::InvalidInput, why));
+    }
+    let options = replica_options(config, ReplicaId(replica.id))
+        .map_err(|error| io::Error::new(error.kind(), format!("key_file: {error}")))?;
+    ReplicaTransport::bind(address, options)
+        .map_err(|error| problem(error.kind(), format!("{address}: {error}")))
+}

@@ -1,0 +1,93 @@
+//! The HTTP servers of a replica, as its configuration describes them.
+
+use crate::{
+    http::{Api, Listening, Settings, pages},
+    net::InProcess,
+    telemetry::pages::Pages,
+};
+use chinwag_node::{
+    config::{Config, ReplicaConfig},
+    host::Subscriptions,
+};
+use chinwag_proto::{ReplicaId, Service};
+use std::{
+    io,
+    sync::{Arc, atomic::AtomicBool},
+};
+use tracing::info;
+
+/// The HTTP API and the monitoring pages. Their ports close when this value is dropped.
+pub(super) struct HttpServers {
+    pages: Pages,
+    replica: InProcess,
+    /// Made on demand, so that the port of the API and its routers share their sessions and limits.
+    api: Option<Api>,
+    listening: Vec<Listening>,
+}
+
+impl HttpServers {
+    /// Serves the monitoring pages, if the replica has an address for them.
+    pub fn start(replica: &ReplicaConfig, pages: Pages, in_process: InProcess) -> io::Result<Self> {
+        let mut listening = Vec::new();
+        if let Some(at) = replica.http_address() {
+            let server = pages::serve_monitoring(pages.clone(), at)
+                .map_err(|error| of_setting(&format!("replica.http_listen: {at}"), &error))?;
+            let id = ReplicaId(replica.id);
+            info!("{id:?}: http://{}/metrics, /healthz and /readyz", server.address());
+            listening.push(server);
+        }
+        Ok(Self { pages, replica: in_process, api: None, listening })
+    }
+
+    /// Serves the API, if the replica has an address for it.
+    pub fn start_api<S: Service>(
+        &mut self,
+        config: &Config,
+        subscriptions: &Subscriptions<S>,
+        reload: &Arc<AtomicBool>,
+    ) -> io::Result<()> {
+        if let Some(at) = config.replica.as_ref().and_then(ReplicaConfig::api_address) {
+            let server = self.api(config, subscriptions, reload)?.listen(at);
+            self.listening.push(server.map_err(|error| of_setting("replica.api", &error))?);
+        }
+        Ok(())
+    }
+
+    /// Returns the API, which the first call makes.
+    pub fn api<S: Service>(
+        &mut self,
+        config: &Config,
+        subscriptions: &Subscriptions<S>,
+        reload: &Arc<AtomicBool>,
+    ) -> io::Result<&Api> {
+        if let Some(ref api) = self.api {
+            return Ok(api);
+        }
+        let replica = config.replica.as_ref().expect("a server has the settings of a replica");
+        let settings = Settings {
+            tokens: replica.api_tokens.clone(),
+            certificate: replica.api_certificate.clone(),
+            private_key: replica.api_private_key.clone(),
+            origins: replica.api_origins.clone(),
+            reload: Arc::clone(reload),
+            pages: Some(self.pages.clone()),
+        };
+        let replica = (self.replica.clone(), subscriptions.clone());
+        let api = Api::new(config.clone(), &settings, Some(replica))
+            .map_err(|error| of_setting("replica.api", &error))?;
+        Ok(self.api.insert(api))
+    }
+
+    pub fn monitoring_router(&self) -> axum::Router {
+        pages::monitoring_router(&self.pages)
+    }
+
+    /// Returns the flag by which the API passes on each request to reload, because it clears the original.
+    pub fn reloaded(&self) -> Option<Arc<AtomicBool>> {
+        self.api.as_ref().map(Api::reloaded)
+    }
+}
+
+fn of_setting(key: &str, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{key}: {error}"))
+}

@@ -1,0 +1,82 @@
+//! Prepares the data directory of a reader. A reader loses nothing with its data, so it needs no `--init`.
+
+use chinwag_node::{
+    config::Config,
+    host::HostError,
+    storage::{Checkpoint, Identity, Storage},
+};
+use chinwag_proto::{Replica, ReplicaId, Service};
+use std::{io, path::Path, slice, sync::atomic::AtomicBool, time::Duration};
+use tempfile::TempDir;
+use tracing::info;
+
+/// How long a reader waits for the present members before it starts with the founding ones.
+const FOUNDER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Gives a reader without a data directory a temporary one, which is deleted when the result is dropped.
+pub(super) fn provide(config: &mut Config) -> io::Result<Option<TempDir>> {
+    let lacks_one =
+        config.replica.as_mut().filter(|replica| replica.data_dir.as_os_str().is_empty());
+    let Some(replica) = lacks_one else { return Ok(None) };
+    let directory = TempDir::with_prefix("chinwag-reader-").map_err(|error| {
+        let why = format!("cannot create a temporary directory: {error}. Name one by --data-dir");
+        io::Error::new(error.kind(), why)
+    })?;
+    replica.data_dir = directory.path().into();
+    Ok(Some(directory))
+}
+
+/// Asks the followed member for the present members, unless the configuration has them. A reader with the
+/// address of a founding member also starts while that member is down.
+pub(super) fn learn_members(config: &mut Config, stop: &AtomicBool) -> io::Result<()> {
+    let follow = config.replica.as_ref().and_then(|replica| replica.follow.clone());
+    let Some(address) = follow else { return Ok(()) };
+    if config.group.is_none() {
+        let keys = config.key_file.as_deref();
+        let fetched = match config.followed_member() {
+            Some(_) => crate::settings::fetch_config(&address, keys, FOUNDER_TIMEOUT).ok(),
+            None => crate::settings::fetch_config_until(slice::from_ref(&address), keys, stop)?
+                .map(|(_, settings)| settings),
+        };
+        config.group = fetched.and_then(|settings| settings.group);
+    }
+    // The member can have another address here than among its peers.
+    let name = config
+        .group
+        .as_ref()
+        .and_then(|group| group.find(&address))
+        .filter(|name| name.generation == 0);
+    if let Some(own) = name.and_then(|name| config.replicas.get_mut(name.id.index())) {
+        *own = address;
+    }
+    Ok(())
+}
+
+/// Empties the directory of a reader from before a restore with other founding members. Returns whether the
+/// directory holds any replica.
+pub(super) fn adapt<S: Service>(config: &Config) -> Result<bool, HostError> {
+    let directory = &config.replica.as_ref().expect("a reader has these settings").data_dir;
+    let Some(found) = crate::files::identity_in(directory)? else { return Ok(false) };
+    let expected = config.identity::<S>(ReplicaId::READER);
+    let is_own = found.replica == expected.replica
+        && found.cluster == expected.cluster
+        && found.service == expected.service;
+    if is_own && found.membership != expected.membership {
+        info!("reader: drops its data, because the cluster has other founding members now");
+        clear::<S>(directory, &found, &expected)?;
+    }
+    Ok(true)
+}
+
+/// Gives a directory an empty state, and its next identity.
+pub(super) fn clear<S: Service>(
+    directory: &Path,
+    found: &Identity,
+    next: &Identity,
+) -> Result<(), HostError> {
+    let mut storage = crate::files::open_storage(directory, found, false)?;
+    storage.load()?;
+    let mut empty = Replica::<S>::empty(next.membership.replicas.into());
+    storage.change_identity(next, Checkpoint::of(&mut empty)?)?;
+    Ok(())
+}

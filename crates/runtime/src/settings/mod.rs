@@ -1,0 +1,132 @@
+//! The settings that all processes of a cluster share, and how a process gets them from a replica.
+
+mod transport;
+
+pub(crate) use transport::lookups;
+pub use transport::{client_options, key_file, replica_options};
+
+use crate::net::{ClientOptions, ClientTransport, SystemClock, lookup};
+use chinwag_node::{
+    config::{Config, ConfigError, address_problem},
+    transport::{Clock, Transport},
+    wire::{Description, description},
+};
+use chinwag_proto::{ClientId, ReplicaId};
+use std::{
+    fs,
+    io::{self, ErrorKind},
+    path::Path,
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+    time::{Duration, Instant},
+};
+use tracing::warn;
+use transport::options_with_keys;
+
+/// How often the request for the settings is repeated.
+const ASK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The file in which a replica that has joined keeps the shared settings, so that it starts without its
+/// peers.
+pub(crate) const SETTINGS_FILE: &str = "cluster.toml";
+
+/// How long a process waits for the settings of its cluster before it checks whether it should stop.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How many of these waits pass before the first warning, and between later ones.
+const WARN_AFTER_FETCHES: u32 = 2;
+const WARN_EVERY_FETCHES: u32 = 30;
+
+/// Asks the member at `address` (`host:port`) for the settings of its cluster. In the result, `key_file`
+/// names the given key ring.
+///
+/// Errors of the kinds [`InvalidInput`](ErrorKind::InvalidInput) and
+/// [`InvalidData`](ErrorKind::InvalidData) mean that the caller must correct an argument. All others may
+/// be temporary, such as [`TimedOut`](ErrorKind::TimedOut) after `wait`.
+pub fn fetch_config(address: &str, key_file: Option<&Path>, wait: Duration) -> io::Result<Config> {
+    let Description { replica, settings, mut group, .. } = describe(address, key_file, wait)?;
+    let config = Config::parse(Path::new("its settings"), &settings).map_err(unreadable)?;
+    if group.name_of(replica).is_none() {
+        let members: Vec<_> = group.members().map(|(_, member)| member.address.as_str()).collect();
+        let role = if replica == ReplicaId::READER { "is a reader" } else { "was removed" };
+        let why = format!("it {role}. Name one of the members: {}", members.join(", "));
+        return Err(io::Error::new(ErrorKind::InvalidInput, why));
+    }
+    group.entries[replica.index()].address = address.into();
+    Ok(Config { key_file: key_file.map(Path::to_path_buf), group: Some(group), ..config })
+}
+
+/// Repeats [`fetch_config`] with each of these addresses in turn, until a member answers. Also returns
+/// its address. Returns `None` if `stop` is set before.
+pub fn fetch_config_until(
+    addresses: &[String],
+    key_file: Option<&Path>,
+    stop: &AtomicBool,
+) -> io::Result<Option<(String, Config)>> {
+    let attempts = (1..).take_while(|_| !stop.load(Ordering::Relaxed));
+    for (attempt, address) in attempts.zip(addresses.iter().cycle()) {
+        let began = Instant::now();
+        let error = match fetch_config(
+            address,
+            key_file,
+            FETCH_TIMEOUT * attempt.min(WARN_AFTER_FETCHES + 1),
+        ) {
+            Ok(config) => return Ok(Some((address.clone(), config))),
+            Err(error) => error,
+        };
+        let may_pass = matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::HostUnreachable);
+        // One of several replicas can be a reader while it joins.
+        if !may_pass && (addresses.len() == 1 || error.kind() != ErrorKind::InvalidInput) {
+            return Err(error);
+        }
+        if attempt % WARN_EVERY_FETCHES == WARN_AFTER_FETCHES {
+            warn!("waits for {address}: {error}");
+        }
+        thread::sleep(FETCH_TIMEOUT.saturating_sub(began.elapsed()));
+    }
+    Ok(None)
+}
+
+/// Returns the settings that a replica has stored in its data directory when it joined, if it has.
+pub fn stored_config(data_dir: &Path) -> io::Result<Option<Config>> {
+    let path = data_dir.join(SETTINGS_FILE);
+    match fs::read_to_string(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(io::Error::new(error.kind(), format!("{}: {error}", path.display()))),
+        Ok(text) => Config::parse(&path, &text).map(Some).map_err(unreadable),
+    }
+}
+
+/// Asks the replica at `address` how it sees its cluster. The errors are those of [`fetch_config`].
+pub fn describe(address: &str, key_file: Option<&Path>, wait: Duration) -> io::Result<Description> {
+    let invalid = |why: String| io::Error::new(ErrorKind::InvalidInput, why);
+    if let Some(problem) = address_problem(address) {
+        return Err(invalid(problem));
+    }
+    let no_address =
+        || io::Error::new(ErrorKind::HostUnreachable, "the name has no address at present");
+    let socket = lookup(address).ok_or_else(no_address)?;
+    if key_file.is_none() && !socket.ip().is_loopback() {
+        let why = "it is not on loopback, so anyone on the way could answer. Name the key ring of the \
+                   cluster by --keys";
+        return Err(invalid(why.into()));
+    }
+    let options = options_with_keys(key_file)?;
+    let mut transport =
+        ClientTransport::open(ClientOptions { is_ipv6: socket.is_ipv6(), ..options })?;
+    let client = transport.begin_session(ClientId(getrandom::u64().map_err(io::Error::other)?));
+    let clock = SystemClock::default();
+    while clock.now() < wait {
+        transport.send(socket.into(), description::request(client))?;
+        let Some((_, bytes)) = transport.receive(ASK_INTERVAL)? else { continue };
+        if let Some(description) = description::read_reply(&bytes) {
+            return Ok(description);
+        }
+    }
+    let why = "it does not answer. Check that the replica runs, and that it has the same key ring";
+    Err(io::Error::new(ErrorKind::TimedOut, why))
+}
+
+fn unreadable(error: ConfigError) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, error)
+}

@@ -1,0 +1,101 @@
+//! The timing and the size limit of snapshots.
+
+use super::*;
+use chinwag_proto::{
+    ClientId, Input, Membership, Message, Replica, ReplicaManager, Sender, Serial, Update,
+};
+use chinwag_services::Counter;
+
+const fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
+}
+
+#[test]
+fn snapshots_are_on_demand_and_rate_limited() {
+    let live = Live::default();
+    let made = std::cell::Cell::new(0);
+    let publish = |at| {
+        live.publish(at, || {
+            made.set(made.get() + 1);
+            json!(made.get())
+        });
+        made.get()
+    };
+    assert_eq!(publish(ms(1_000)), 0, "the page was never requested");
+    assert_eq!(live.request(ms(1_010)), Value::Null);
+    assert_eq!(publish(ms(1_020)), 1);
+    assert_eq!(publish(ms(1_219)), 1, "the last one is young");
+    assert_eq!(publish(ms(1_220)), 2);
+    assert_eq!(live.request(ms(1_250)), json!({ "age_ms": 30, "state": 2 }));
+    assert_eq!(publish(ms(6_249)), 3, "someone asked five seconds ago");
+    assert_eq!(publish(ms(6_500)), 3, "the page is no longer requested");
+    assert_eq!(live.request(ms(60_000)), Value::Null, "the old picture is not taken for a new one");
+}
+
+fn id(number: u64) -> RequestId {
+    RequestId { front_end: ClientId(number), serial: Serial { incarnation: 0, number: 1 } }
+}
+
+/// A replica with this number of updates from different clients. The last `waiting` ones depend on a
+/// missing update of rm1.
+fn sent(updates: u64, waiting: u64) -> ManagerState<Counter> {
+    let membership = Membership::of(2);
+    let manager = ReplicaManager::new(ReplicaId(0), membership);
+    let mut state = manager.start(Replica::empty(2), &mut Default::default());
+    for number in 1..=updates {
+        let mut prev = membership.zero();
+        prev.set(ReplicaId(1), u64::from(number > updates - waiting));
+        let id = id(number);
+        let update = Update { id, period: 0, acknowledged: id.serial, prev, op: 1, time_ms: 0 };
+        let input = Input::Message(Sender::FrontEnd(id.front_end), Message::Update(update));
+        manager.handle(&mut state, input, &mut Default::default());
+    }
+    state
+}
+
+/// Returns the numbers of the shown records. Those of blocked records are negative.
+fn shown(state: &ManagerState<Counter>) -> Vec<i64> {
+    let seen = live_view(
+        (ReplicaId(0), Membership::of(2)),
+        state,
+        &BTreeMap::new(),
+        &BTreeMap::new(),
+        ms(0),
+    );
+    let rows = seen["log"].as_array().unwrap();
+    let number = |row: &Value| -> i64 {
+        let seq = row["id"].as_str().unwrap().trim_start_matches("rm0:").parse::<i64>().unwrap();
+        assert_eq!(
+            row["waits_for"],
+            if row["waits"] == true { json!("rm1:1") } else { Value::Null }
+        );
+        if row["waits"] == true { -seq } else { seq }
+    };
+    rows.iter().map(number).collect()
+}
+
+#[test]
+fn truncated_log_shows_blocked_records_first() {
+    assert_eq!(shown(&sent(3, 1)), [1, 2, -3]);
+    let mixed = sent(200, 10);
+    assert_eq!(shown(&mixed), (1..=30).chain((191..=200).map(|n| -n)).collect::<Vec<_>>());
+    assert_eq!(shown(&sent(200, 100)), (101..=140).map(|n| -n).collect::<Vec<_>>());
+
+    let seen = live_view(
+        (ReplicaId(0), Membership::of(2)),
+        &mixed,
+        &BTreeMap::new(),
+        &BTreeMap::new(),
+        ms(0),
+    );
+    let notes = [
+        "200 records in the log, of which 40 are shown",
+        "190 updates in the deduplication table, of which 40 are shown",
+    ];
+    assert_eq!(seen["notes"], json!(notes));
+    assert_eq!(seen["waiting_updates"], 10);
+    let gossip = json!([{
+        "peer": "rm1", "lag": 200, "sent": 0, "received": 0, "heard_ago_ms": null,
+    }]);
+    assert_eq!(seen["gossip"], gossip);
+}

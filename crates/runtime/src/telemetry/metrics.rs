@@ -1,0 +1,330 @@
+//! The metrics of a replica, as OpenMetrics text. Names and meanings: docs/monitoring.md.
+
+use crate::{net::SystemDrops, telemetry::ApiMetrics};
+use chinwag_node::{
+    host::lags,
+    wire::{LostPeer, PeerLink, Readiness},
+};
+use chinwag_proto::{ManagerState, Membership, ReplicaId, Service};
+use prometheus_client::{
+    encoding::text,
+    metrics::{
+        counter::Counter,
+        family::Family,
+        gauge::Gauge,
+        histogram::{Histogram, exponential_buckets},
+    },
+    registry::{Registry, Unit},
+};
+use std::{
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
+
+type Label = [(&'static str, String); 1];
+type Real = Gauge<f64, AtomicU64>;
+
+/// The media type of [`Metrics::text`].
+pub const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// A counter for each value of one label. The values are string constants, so there are few.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LabelledCounter {
+    label: &'static str,
+    family: Family<Label, Counter>,
+    /// A cache of counters by the address of their text, which avoids a lock and a search in the family.
+    /// Equal texts at two addresses have two entries here, and share one counter.
+    known: Vec<(&'static str, Counter)>,
+}
+
+impl LabelledCounter {
+    pub fn add(&mut self, value: &'static str, by: u64) {
+        let known = self.known.iter().find(|(text, _)| std::ptr::eq(*text, value));
+        if let Some((_, counter)) = known {
+            counter.inc_by(by);
+            return;
+        }
+        let counter = self.family.get_or_create_owned(&[(self.label, word(value))]);
+        counter.inc_by(by);
+        self.known.push((value, counter));
+    }
+}
+
+/// The text as a label: `update reply` is `update_reply`.
+fn word(text: &str) -> String {
+    let parts = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|part| !part.is_empty());
+    parts.collect::<Vec<_>>().join("_").to_ascii_lowercase()
+}
+
+/// The durations of disk operations.
+#[derive(Clone, Debug)]
+pub(crate) struct DiskMetrics {
+    pub sync: Histogram,
+    pub checkpoint: Histogram,
+}
+
+/// The metrics of a replica. Clones share them, and any thread can read them.
+#[derive(Clone, Debug)]
+pub struct Metrics {
+    registry: Arc<Registry>,
+    /// The metrics of the replica's HTTP API.
+    pub api: ApiMetrics,
+    pub(crate) received: LabelledCounter,
+    pub(crate) received_bytes: LabelledCounter,
+    pub(crate) sent: LabelledCounter,
+    pub(crate) sent_bytes: LabelledCounter,
+    pub(crate) dropped: LabelledCounter,
+    pub(crate) updates: Counter,
+    pub(crate) queries: Counter,
+    pub(crate) blocked_queries: Counter,
+    pub(crate) blocked_for: Histogram,
+    pub(crate) oldest: Real,
+    pub(crate) batch_records: Histogram,
+    pub(crate) batch_bytes: Histogram,
+    pub(crate) checkpoint_bytes: Gauge,
+    pub(crate) torn_bytes: Counter,
+    pub(crate) panics: Counter,
+    pub(crate) disk: DiskMetrics,
+    gauges: Gauges,
+    system_drops: SystemDrops,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Gauges {
+    waiting: Gauge,
+    log: Gauge,
+    pending: Gauge,
+    failed: Gauge,
+    executed: Gauge,
+    readiness: Family<Label, Gauge>,
+    lag: Family<Label, Gauge>,
+    silent: Family<Label, Gauge>,
+    round_trip: Family<Label, Gauge<f64, AtomicU64>>,
+    in_flight: Family<Label, Gauge>,
+    loss: Family<Label, Gauge<f64, AtomicU64>>,
+    leader_changes: Counter,
+    differs: Family<Label, Gauge>,
+    uncompared: Family<Label, Real>,
+    held: Family<Label, Gauge>,
+}
+
+fn seconds() -> Histogram {
+    // 16 us to 8 s.
+    Histogram::new(exponential_buckets(16e-6, 2.0, 20))
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        let mut registry = Registry::with_prefix("chinwag");
+        let r = &mut registry;
+        let mut counts = |name, label, help| counts(r, name, label, help);
+        let received = counts("messages_received", "kind", "Messages received and decoded");
+        let received_bytes = counts("bytes_received", "kind", "Total size of received messages");
+        let sent = counts("messages_sent", "kind", "Messages handed to the transport");
+        let sent_bytes = counts("bytes_sent", "kind", "Total size of sent messages");
+        let dropped = counts("dropped", "reason", "Dropped messages, datagrams and connections");
+        let disk = disk(r);
+        let gauges = gauges(r);
+        let (updates, queries, blocked_queries) = requests(r);
+        let (batch_records, batch_bytes) = batches(r);
+        let blocked_for = seconds();
+        let help = "Time for which answered queries were blocked";
+        r.register_with_unit("query_held_back", help, Unit::Seconds, blocked_for.clone());
+        let oldest = Real::default();
+        let help = "Age of the oldest blocked query";
+        r.register_with_unit("query_held_back_oldest", help, Unit::Seconds, oldest.clone());
+        let checkpoint_bytes = Gauge::default();
+        let help = "Size of the last checkpoint without the rows of its tables";
+        r.register_with_unit("checkpoint", help, Unit::Bytes, checkpoint_bytes.clone());
+        let torn_bytes = Counter::default();
+        let help = "Bytes of an incomplete last batch, discarded at the start";
+        r.register("torn_bytes", help, torn_bytes.clone());
+        let panics = Counter::default();
+        r.register("service_panics", "Panics in methods of the service", panics.clone());
+        let system_drops = SystemDrops::default();
+        r.register_collector(Box::new(system_drops.clone()));
+        let api = ApiMetrics::default();
+        api.register(r);
+        Self {
+            registry: registry.into(),
+            api,
+            received,
+            received_bytes,
+            sent,
+            sent_bytes,
+            dropped,
+            updates,
+            queries,
+            blocked_queries,
+            blocked_for,
+            oldest,
+            batch_records,
+            batch_bytes,
+            checkpoint_bytes,
+            torn_bytes,
+            panics,
+            disk,
+            gauges,
+            system_drops,
+        }
+    }
+}
+
+fn counts(r: &mut Registry, name: &str, label: &'static str, help: &str) -> LabelledCounter {
+    let counts = LabelledCounter { label, ..LabelledCounter::default() };
+    r.register(name, help, counts.family.clone());
+    counts
+}
+
+fn requests(r: &mut Registry) -> (Counter, Counter, Counter) {
+    let mut counter = |name, help| {
+        let counter = Counter::default();
+        r.register(name, help, counter.clone());
+        counter
+    };
+    let updates = counter("updates", "Updates recorded here for clients");
+    let queries = counter("queries", "Queries answered");
+    (updates, queries, counter("queries_held_back", "Queries that had to wait"))
+}
+
+fn batches(r: &mut Registry) -> (Histogram, Histogram) {
+    let records = Histogram::new(exponential_buckets(1.0, 2.0, 13));
+    r.register("batch_records", "Records in a batch of the journal", records.clone());
+    let bytes = Histogram::new(exponential_buckets(64.0, 2.0, 15));
+    r.register_with_unit("batch", "Size of a batch of the journal", Unit::Bytes, bytes.clone());
+    (records, bytes)
+}
+
+fn disk(r: &mut Registry) -> DiskMetrics {
+    let disk = DiskMetrics { sync: seconds(), checkpoint: seconds() };
+    r.register_with_unit("fsync", "How long a sync took", Unit::Seconds, disk.sync.clone());
+    let help = "How long a checkpoint took";
+    r.register_with_unit("checkpoint_time", help, Unit::Seconds, disk.checkpoint.clone());
+    disk
+}
+
+fn gauges(r: &mut Registry) -> Gauges {
+    let all = Gauges::default();
+    r.register("queries_waiting", "Queries blocked on missing dependencies", all.waiting.clone());
+    r.register("log_records", "Records in the log", all.log.clone());
+    r.register("pending_records", "Records blocked on missing dependencies", all.pending.clone());
+    r.register(
+        "failed_records",
+        "Stored updates on which the service panicked",
+        all.failed.clone(),
+    );
+    r.register("dedup_entries", "Entries in the deduplication table", all.executed.clone());
+    r.register("replica_state", "1 for the current state of the replica", all.readiness.clone());
+    let help = "Updates held here that a peer is not known to hold";
+    r.register("replication_lag_updates", help, all.lag.clone());
+    let help = "How long a peer has not answered; 0 while there is contact";
+    r.register_with_unit("peer_silent", help, Unit::Seconds, all.silent.clone());
+    let help = "The smoothed round-trip time to a peer";
+    r.register_with_unit("peer_round_trip", help, Unit::Seconds, all.round_trip.clone());
+    let help = "Gossip that was sent to a peer and has not been acknowledged";
+    r.register_with_unit("peer_in_flight", help, Unit::Bytes, all.in_flight.clone());
+    let help = "The share of lost packets on the connection to a peer";
+    r.register_with_unit("peer_loss", help, Unit::Other("ratio".into()), all.loss.clone());
+    r.register("leader_changes", "Changes of the leader of the vote", all.leader_changes.clone());
+    let help = "1 if a peer had another value at the last audit that compared it";
+    r.register("peer_value_differs", help, all.differs.clone());
+    let help = "Time since the last comparison of values with a peer, or since the start";
+    r.register_with_unit("peer_uncompared", help, Unit::Seconds, all.uncompared.clone());
+    r.register("updates_held", "Updates ever received, by origin", all.held.clone());
+    all
+}
+
+impl Metrics {
+    /// Counts what this transport drops, and what the system drops at its socket.
+    pub fn watch_transport(&self, transport: &mut crate::net::ReplicaTransport) {
+        let mut dropped = self.dropped.clone();
+        transport.on_drop(move |why| dropped.add(why.reason(), 1));
+        self.watch_socket(transport.address());
+    }
+
+    /// Reports the datagrams that the system drops at the socket with this address.
+    pub fn watch_socket(&self, at: std::net::SocketAddr) {
+        // There is one socket; a second one would be reported under the first one's name.
+        let _ = self.system_drops.0.set(at);
+    }
+
+    /// Returns all metrics in the OpenMetrics text format.
+    pub fn text(&self) -> String {
+        let mut text = String::new();
+        text::encode(&mut text, &self.registry).expect("a string takes everything");
+        text
+    }
+
+    /// Sets the measurements of the links to the peers, and the number of changes of the leader.
+    pub(crate) fn links(&self, links: &[PeerLink], leader_changes: u64) {
+        let gauges = &self.gauges;
+        for link in links {
+            let label = [("peer", format!("{:?}", link.peer))];
+            gauges.round_trip.get_or_create_owned(&label).set(link.round_trip().as_secs_f64());
+            gauges.in_flight.get_or_create_owned(&label).set(whole(link.in_flight_bytes));
+            gauges.loss.get_or_create_owned(&label).set(f64::from(link.loss_permille) / 1_000.0);
+        }
+        gauges.leader_changes.inc_by(leader_changes.saturating_sub(gauges.leader_changes.get()));
+    }
+
+    /// Removes the series of a peer that is no member any more, so that they raise no alert.
+    pub(crate) fn forget(&self, peer: ReplicaId) {
+        let Gauges { round_trip, in_flight, loss, silent, lag, differs, uncompared, .. } =
+            &self.gauges;
+        let label = [("peer", format!("{peer:?}"))];
+        for family in [round_trip, loss, uncompared] {
+            family.remove(&label);
+        }
+        for family in [in_flight, silent, lag, differs] {
+            family.remove(&label);
+        }
+    }
+
+    /// Sets how long the peers of this group have been silent.
+    pub(crate) fn silent(&self, (me, membership): (ReplicaId, Membership), lost: &[LostPeer]) {
+        for peer in membership.members().filter(|peer| *peer != me) {
+            let seconds = lost.iter().find(|lost| lost.peer == peer).map_or(0, |lost| lost.seconds);
+            let label = [("peer", format!("{peer:?}"))];
+            self.gauges.silent.get_or_create_owned(&label).set(seconds.into());
+        }
+    }
+
+    /// Sets whether a peer has another value, and the time since that was last examined.
+    pub(crate) fn audit(&self, peer: ReplicaId, differs: bool, age: Duration) {
+        let label = [("peer", format!("{peer:?}"))];
+        self.gauges.differs.get_or_create_owned(&label).set(differs.into());
+        self.gauges.uncompared.get_or_create_owned(&label).set(age.as_secs_f64());
+    }
+
+    /// Updates the metrics that follow from the state.
+    pub(crate) fn sample<S: Service>(
+        &self,
+        (me, membership): (ReplicaId, Membership),
+        state: &ManagerState<S>,
+        readiness: Readiness,
+    ) {
+        let gauges = &self.gauges;
+        let replica = &state.replica;
+        gauges.waiting.set(whole(state.waiting.len() as u64));
+        gauges.log.set(whole(replica.log_len() as u64));
+        gauges.failed.set(whole(replica.failed_records().count() as u64));
+        gauges.pending.set(whole(replica.pending_count() as u64));
+        gauges.executed.set(whole(replica.executed_count() as u64));
+        for each in Readiness::ALL {
+            let gauge = gauges.readiness.get_or_create_owned(&[("state", word(each.word()))]);
+            gauge.set((each == readiness).into());
+        }
+        let label = |name, replica: ReplicaId| [(name, format!("{replica:?}"))];
+        let peers = (0..).map(ReplicaId).zip(lags(me, membership, state));
+        for (peer, lag) in peers.filter(|(peer, _)| *peer != me && membership.is_member(*peer)) {
+            gauges.lag.get_or_create_owned(&label("peer", peer)).set(whole(lag));
+        }
+        for (origin, count) in replica.replica_ts().entries() {
+            gauges.held.get_or_create_owned(&label("origin", origin)).set(whole(count));
+        }
+    }
+}
+
+fn whole(count: u64) -> i64 {
+    i64::try_from(count).unwrap_or(i64::MAX)
+}

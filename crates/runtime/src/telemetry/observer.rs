@@ -1,0 +1,355 @@
+//! Turns the events of a host into log lines and metrics. The log contains no keys and values.
+
+use crate::telemetry::{
+    Metrics, WARN_INTERVAL, Warnings,
+    live::{self, GossipCounts, Live},
+};
+use chinwag_node::{
+    host::{DropReason, Observer, lagging_replicas, lags, recorded_by},
+    storage::Saved,
+    transport::Clock,
+    wire::{Conflict, Divergence, LinkError, LostPeer, PeerLink, Readiness},
+};
+use chinwag_proto::{
+    Change, Destination, Event, ManagerState, Membership, Message, ReplicaId, RequestId, Sender,
+    Service,
+};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tracing::{debug, error, info, warn};
+
+/// How often metrics are sampled from the state.
+pub const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The time without a commit after which a replica counts as hanging. Even an idle replica commits every
+/// [`STOP_POLL`](crate::net::STOP_POLL).
+pub const HEALTHY_WITHIN: Duration = Duration::from_secs(10);
+
+/// How often the log repeats that a peer has no contact.
+pub const REMIND_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The readiness of a replica, for other threads, and a snapshot for the live view.
+#[derive(Debug, Default)]
+pub struct Health {
+    readiness: AtomicUsize,
+    /// The time of the last commit, in milliseconds; zero before the first commit.
+    committed_at: AtomicU64,
+    lost: Mutex<Vec<LostPeer>>,
+    pub(crate) live: Live,
+}
+
+impl Health {
+    /// Returns the readiness of the replica at its last commit.
+    pub fn readiness(&self) -> Readiness {
+        Readiness::ALL[self.readiness.load(Relaxed)]
+    }
+
+    /// The peers without contact. They do not keep the replica from serving.
+    pub fn lost_peers(&self) -> Vec<LostPeer> {
+        self.lost.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set_lost(&self, peers: &[LostPeer]) {
+        peers.clone_into(&mut self.lost.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    /// Returns whether the replica has committed within [`HEALTHY_WITHIN`].
+    pub fn is_alive(&self, now: Duration) -> bool {
+        let at = self.committed_at.load(Relaxed);
+        at > 0 && now.saturating_sub(Duration::from_millis(at)) < HEALTHY_WITHIN
+    }
+
+    fn committed(&self, now: Duration, readiness: Readiness) {
+        let place = Readiness::ALL.iter().position(|each| *each == readiness);
+        self.readiness.store(place.expect("it is one of all"), Relaxed);
+        let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        self.committed_at.store(now_ms.max(1), Relaxed);
+    }
+}
+
+/// An observer that writes the log, and updates the metrics and the [`Health`] of a replica.
+#[derive(Debug)]
+pub struct Telemetry<C> {
+    me: ReplicaId,
+    membership: Membership,
+    clock: C,
+    metrics: Metrics,
+    health: Arc<Health>,
+    warnings: Warnings,
+    /// The peers without contact, and when the log last said so.
+    lost: BTreeMap<ReplicaId, (LinkError, Duration)>,
+    /// For each peer of a member, whether its value differs, and when it was compared or became known.
+    audits: BTreeMap<ReplicaId, (bool, Duration)>,
+    readiness: Option<Readiness>,
+    /// The time at which each query was blocked. The host can drop a query without reporting it here.
+    held: BTreeMap<RequestId, Duration>,
+    sample_at: Duration,
+    gossip: BTreeMap<ReplicaId, GossipCounts>,
+    /// Gets the readiness of the replica in words.
+    on_status: Option<fn(&str)>,
+}
+
+impl<C: Clock> Telemetry<C> {
+    /// Sets a function that gets the readiness of the replica in words whenever it changes.
+    pub fn set_on_status(&mut self, on_status: Option<fn(&str)>) {
+        self.on_status = on_status;
+    }
+
+    /// Watches this replica.
+    pub fn new(me: ReplicaId, clock: C, metrics: Metrics, health: Arc<Health>) -> Self {
+        Self {
+            on_status: None,
+            me,
+            membership: Membership::of(0),
+            lost: BTreeMap::new(),
+            audits: BTreeMap::new(),
+            clock,
+            metrics,
+            health,
+            warnings: Warnings::default(),
+            readiness: None,
+            held: BTreeMap::new(),
+            sample_at: Duration::ZERO,
+            gossip: BTreeMap::new(),
+        }
+    }
+
+    fn changed<S: Service>(&mut self, state: &ManagerState<S>, readiness: Readiness) {
+        let me = self.me;
+        match readiness {
+            Readiness::LogFull => {
+                let lags: Vec<_> = lags(me, self.membership, state).collect();
+                let absent: Vec<_> =
+                    lagging_replicas(&lags).iter().map(|r| format!("{r:?}")).collect();
+                let absent = absent.join(" and ");
+                let records = state.replica.log_len();
+                warn!(
+                    records,
+                    "{me:?}: {readiness}: {records} are kept for {absent}. Start it, or remove it with \
+                     `chinwag remove --lost`"
+                );
+            }
+            Readiness::Diverged | Readiness::Full => warn!("{me:?}: {readiness}"),
+            Readiness::Recovering | Readiness::Ready => info!("{me:?}: {readiness}"),
+        }
+        self.readiness = Some(readiness);
+        if let Some(on_status) = self.on_status {
+            on_status(&format!("{me:?}: {readiness}"));
+        }
+    }
+
+    fn sample<S: Service>(&mut self, now: Duration, state: &ManagerState<S>, readiness: Readiness) {
+        self.sample_at = now + SAMPLE_INTERVAL;
+        self.held.retain(|id, _| state.waiting.contains_key(id));
+        let oldest =
+            self.held.values().min().map_or(Duration::ZERO, |since| now.saturating_sub(*since));
+        self.metrics.oldest.set(oldest.as_secs_f64());
+        self.metrics.sample((self.me, self.membership), state, readiness);
+        for (peer, (differs, at)) in &self.audits {
+            self.metrics.audit(*peer, *differs, now.saturating_sub(*at));
+        }
+        let live = &self.health.live;
+        live.publish(now, || {
+            live::live_view((self.me, self.membership), state, &self.gossip, &self.held, now)
+        });
+    }
+}
+
+impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
+    fn recovered(&mut self, saved: &Saved) {
+        let me = self.me;
+        let torn = saved.torn_bytes;
+        self.metrics.torn_bytes.inc_by(torn);
+        if torn > 0 {
+            warn!("{me:?}: dropped a batch of {torn} bytes that was only partly written");
+        }
+    }
+
+    fn started(&mut self, membership: Membership) {
+        for gone in self.membership.members().filter(|peer| !membership.is_member(*peer)) {
+            self.metrics.forget(gone);
+            self.lost.remove(&gone);
+            self.gossip.remove(&gone);
+            self.audits.remove(&gone);
+        }
+        let me = self.me;
+        for peer in membership.members().filter(|peer| *peer != me && membership.is_member(me)) {
+            self.audits.entry(peer).or_insert((false, self.clock.now()));
+        }
+        self.membership = membership;
+        self.metrics.silent((self.me, membership), &[]);
+    }
+
+    fn audited(&mut self, peers: &[ReplicaId], divergence: Option<&Divergence>) {
+        let me = self.me;
+        match divergence {
+            Some(divergence) => error!("{me:?}: {divergence}"),
+            None if self.audits.values().any(|(differs, _)| *differs) => {
+                info!("{me:?}: the values are equal again");
+            }
+            None => debug!("{me:?}: has the same value as {peers:?}"),
+        }
+        for peer in peers {
+            let differs = divergence.is_some_and(|found| found.peers.contains(peer));
+            self.audits.insert(*peer, (differs, self.clock.now()));
+        }
+        self.sample_at = Duration::ZERO;
+    }
+
+    fn links_measured(&mut self, links: &[PeerLink], leader_changes: u64) {
+        self.metrics.links(links, leader_changes);
+    }
+
+    fn peers_lost(&mut self, peers: &[LostPeer]) {
+        let me = self.me;
+        let now = self.clock.now();
+        self.metrics.silent((me, self.membership), peers);
+        self.health.set_lost(peers);
+        for lost in peers {
+            let said = self.lost.get(&lost.peer);
+            let is_news = |(link_error, at): &(_, Duration)| {
+                *link_error != lost.link_error && now >= *at + WARN_INTERVAL
+                    || now >= *at + REMIND_INTERVAL
+            };
+            if said.is_none_or(is_news) {
+                warn!("{me:?}: {lost}");
+                self.lost.insert(lost.peer, (lost.link_error, now));
+            }
+        }
+        self.lost.retain(|peer, _| {
+            let is_lost = peers.iter().any(|lost| lost.peer == *peer);
+            if !is_lost {
+                info!("{me:?}: {peer:?} answers again");
+            }
+            is_lost
+        });
+    }
+
+    fn received(&mut self, from: Sender, message: &Message<S>) {
+        if let (Sender::Replica(peer), Message::Gossip { .. }) = (from, message) {
+            let exchange = self.gossip.entry(peer).or_default();
+            exchange.received += 1;
+            exchange.heard_at = Some(self.clock.now());
+        }
+    }
+
+    fn packet_received(&mut self, kind: &'static str, bytes: usize) {
+        self.metrics.received.add(kind, 1);
+        self.metrics.received_bytes.add(kind, bytes as u64);
+        debug!(kind, bytes, "arrived");
+    }
+
+    fn packet_sent(&mut self, kind: &'static str, bytes: usize) {
+        self.metrics.sent.add(kind, 1);
+        self.metrics.sent_bytes.add(kind, bytes as u64);
+        debug!(kind, bytes, "left");
+    }
+
+    fn dropped(&mut self, why: DropReason) {
+        let me = self.me;
+        let reason = why.reason();
+        self.metrics.dropped.add(reason, 1);
+        // These are only counted. `conflict` warns with the peer and the remedy, and the socket loop logs
+        // the errors of the system.
+        if let DropReason::Conflict(_) | DropReason::Unconfirmed | DropReason::NotReceived = why {
+            return;
+        }
+        if let Some(count) = self.warnings.count(reason, self.clock.now()) {
+            warn!(count, reason, "{me:?}: dropped {count}: {reason}");
+        }
+    }
+
+    fn conflict(&mut self, peer: ReplicaId, at: SocketAddr, conflict: Conflict) {
+        if let Some(count) = self.warnings.count(conflict.reason(), self.clock.now()) {
+            warn!(count, %at, "{:?}: {}", self.me, conflict.explain(peer));
+        }
+    }
+
+    fn journalled(&mut self, changes: &[Change<S>], bytes: usize) {
+        let records = changes.iter().map(|change| match change {
+            Change::Log { records, .. } => records.len(),
+            Change::Discard { .. }
+            | Change::Trim { .. }
+            | Change::Join { .. }
+            | Change::Accept { .. }
+            | Change::RaiseBarrier { .. }
+            | Change::PassGap { .. }
+            | Change::Enter { .. }
+            | Change::Leave { .. } => 0,
+        });
+        let records: usize = records.sum();
+        self.metrics.updates.inc_by(recorded_by(self.me, changes));
+        self.metrics.batch_records.observe(records as f64);
+        self.metrics.batch_bytes.observe(bytes as f64);
+    }
+
+    fn checkpointed(&mut self, bytes: usize) {
+        self.metrics.checkpoint_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
+        debug!(bytes, "{:?}: checkpoint", self.me);
+    }
+
+    fn query_blocked(&mut self, id: RequestId) {
+        let now = self.clock.now();
+        // A repeated query keeps the arrival time of its first copy.
+        self.held.entry(id).or_insert_with(|| {
+            self.metrics.blocked_queries.inc();
+            now
+        });
+    }
+
+    fn sent(&mut self, to: Destination, message: &Message<S>, _datagrams: usize) {
+        if let (Destination::Replica(peer), Message::Gossip { .. }) = (to, message) {
+            self.gossip.entry(peer).or_default().sent += 1;
+        }
+        if let Message::QueryReply { id, .. } = message {
+            self.metrics.queries.inc();
+            if let Some(since) = self.held.remove(id) {
+                let held = self.clock.now().saturating_sub(since);
+                self.metrics.blocked_for.observe(held.as_secs_f64());
+            }
+        }
+    }
+
+    fn committed(&mut self, state: &ManagerState<S>, readiness: Readiness) {
+        let now = self.clock.now();
+        self.health.committed(now, readiness);
+        let changed = self.readiness != Some(readiness);
+        if changed {
+            self.changed(state, readiness);
+        }
+        if changed || now >= self.sample_at {
+            self.sample(now, state, readiness);
+        }
+    }
+
+    fn event(&mut self, event: &Event<S>) {
+        let me = self.me;
+        match event {
+            Event::StateLost { known, remembered } => {
+                error!(
+                    known,
+                    remembered, "{me:?}: peers report that this replica has lost updates"
+                );
+            }
+            Event::Panicked(panic) => {
+                self.metrics.panics.inc();
+                // The log omits the operation, because it can contain secrets.
+                if let Some(count) = self.warnings.count("panic", self.clock.now()) {
+                    let method = &panic.method;
+                    error!(
+                        count,
+                        "{me:?}: the service panicked in `{method}`. `chinwag doctor` shows the input"
+                    );
+                }
+            }
+            Event::Acknowledged { .. } | Event::Answered { .. } | Event::Told { .. } => {}
+        }
+    }
+}

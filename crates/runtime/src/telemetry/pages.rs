@@ -1,0 +1,76 @@
+//! The content of a replica's pages: metrics, health and the snapshot for the live view. `http/pages.rs`
+//! serves it.
+
+use crate::{
+    net::SystemClock,
+    telemetry::{Health, Metrics, OPENMETRICS},
+};
+use chinwag_node::{transport::Clock, wire::Readiness};
+use std::sync::Arc;
+
+/// The media type of JSON.
+pub const JSON: &str = "application/json";
+
+const PLAIN: &str = "text/plain; charset=utf-8";
+
+/// The sources of a replica's pages.
+#[derive(Clone, Debug)]
+pub struct Pages {
+    /// The metrics of the replica.
+    pub metrics: Metrics,
+    /// The readiness of the replica, and its snapshot for the live view.
+    pub health: Arc<Health>,
+    /// The clock of the replica.
+    pub clock: SystemClock,
+}
+
+/// A response.
+#[derive(Clone, Debug)]
+pub struct Response {
+    /// The status code.
+    pub status: u16,
+    /// The media type of the body.
+    pub kind: &'static str,
+    /// The body.
+    pub body: String,
+}
+
+impl Pages {
+    /// Returns the page with this path. `/state` is meant only for clients on this machine.
+    pub fn get(&self, path: &str) -> Response {
+        match path {
+            "/metrics" => Response::ok(OPENMETRICS, self.metrics.text()),
+            "/healthz" if self.health.is_alive(self.clock.now()) => Response::text(200, "alive"),
+            "/healthz" => Response::text(503, "the replica hangs, or has not started"),
+            "/readyz" => match self.health.readiness() {
+                // A replica without contact to a peer, or with a full log, stays ready: all others are in
+                // this condition at the same time, and without any ready replica nobody could read either.
+                readiness @ (Readiness::Ready | Readiness::LogFull) => {
+                    let lost = self.health.lost_peers();
+                    let lost = lost.iter().map(|lost| format!("\n{lost}"));
+                    Response::text(200, &format!("{readiness}{}", lost.collect::<String>()))
+                }
+                other => Response::text(503, &other.to_string()),
+            },
+            "/state" => Response::ok(JSON, self.health.live.request(self.clock.now()).to_string()),
+            _ => Response::text(404, "there are /metrics, /healthz, /readyz and /state"),
+        }
+    }
+}
+
+impl Response {
+    /// A page of this media type.
+    pub fn ok(kind: &'static str, body: impl Into<String>) -> Self {
+        Self { status: 200, kind, body: body.into() }
+    }
+
+    /// A line of text with this status.
+    pub fn text(status: u16, line: &str) -> Self {
+        Self { status, kind: PLAIN, body: format!("{line}\n") }
+    }
+
+    /// The response for an unknown path.
+    pub fn not_found() -> Self {
+        Self::text(404, "there is no such page")
+    }
+}

@@ -1,0 +1,485 @@
+//! Finds out which kind of mistake a failed search has met, and describes it in terms of the service.
+
+use super::{
+    Failure,
+    history::{History, Record},
+    replay::{Event, Subject, Trouble, first_difference, is_same},
+    surroundings::changed,
+    values::Variant,
+};
+use chinwag_proto::{Completed, Order, reason_to_decline};
+use chinwag_reflect::erased::{ErasedAnswer, ErasedOp, ErasedService};
+use std::{fmt, rc::Rc};
+
+/// How often a run is repeated to find chance in it. Two entries of a `HashMap` keep their order in all of
+/// these repetitions less than once in a billion times.
+const REPETITIONS: usize = 32;
+
+/// Maximum length of an operation, a value or an answer in a counterexample, in characters.
+const TEXT_MAX: usize = 200;
+
+/// The width of the remedy, in characters.
+const COLUMNS: usize = 100;
+
+/// A kind of mistake in a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mistake {
+    /// Two causal orders of the same updates give different answers.
+    Commutativity,
+    /// The same, and one of the updates is forced.
+    ForcedCommutativity,
+    /// The answers depend on which record of a repeated update arrives first.
+    Repetition,
+    /// The same updates in the same order give different values.
+    Determinism,
+    /// Equal values give different answers.
+    AnswerDeterminism,
+    /// A value has the present time.
+    Clock,
+    /// Data change when they are stored and read again.
+    Storage,
+    /// `settled` changes an answer.
+    Settled,
+    /// The answers depend on when a replica is upgraded.
+    Migration,
+    /// A value depends on the number of entries in timestamps.
+    TimestampLength,
+    /// The service panics.
+    Panic,
+    /// `decide` ignores the earlier decisions of its proposal.
+    EarlierDecisions,
+    /// `decide` has a rule for a causal operation.
+    UnusedDecision,
+    /// A client could send a decision.
+    SendableDecision,
+    /// Every ordered update is declined.
+    NothingAccepted,
+    /// A declined update changes an answer.
+    DeclinedEffect,
+    /// Subscribers would miss an update.
+    Subscription,
+    /// A property with `always` is violated.
+    Always,
+    /// A property with `sometimes` is never fulfilled.
+    Sometimes,
+    /// A property with `finally` is violated.
+    Finally,
+}
+
+/// A short run that shows a mistake.
+#[derive(Clone, Debug)]
+pub struct Counterexample {
+    /// The kind of the mistake.
+    pub mistake: Mistake,
+    /// One line for each update.
+    pub updates: Vec<String>,
+    /// The values and answers that show the mistake.
+    pub observations: Vec<String>,
+}
+
+/// The events of one replica, and its answers afterwards.
+pub(super) type Run = (Vec<Event>, Vec<ErasedAnswer>);
+
+impl Mistake {
+    /// Returns the mistake in a few words.
+    pub fn title(self) -> &'static str {
+        self.texts().0
+    }
+
+    /// Returns the usual remedy.
+    pub fn remedy(self) -> &'static str {
+        self.texts().1
+    }
+
+    fn texts(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Commutativity => (
+                "concurrent updates do not commute",
+                "Replicas apply concurrent updates in any order. Keep an assigned value in a \
+                 `chinwag::data::Register`, and add integers instead of `f64`. If `apply` tests a \
+                 condition on the value, remove that, or make the operation an ordered one with \
+                 `Service::order`.",
+            ),
+            Self::ForcedCommutativity => (
+                "a forced update does not commute with a concurrent causal one",
+                "Forced updates have an order only among themselves. Return `Order::Immediate` for this \
+                 operation, or let `decide` compute a change that commutes, such as a difference.",
+            ),
+            Self::Repetition => (
+                "an update that two replicas have recorded has different effects",
+                "A repeated update has several timestamps, and the value must store all of them. If it has \
+                 types of `chinwag::data`, add `chinwag::data_fields!(…);` with these fields to `impl \
+                 Service`. If you store `update.ts`, implement `Service::merge_duplicate`.",
+            ),
+            Self::Determinism => (
+                "`apply` is not deterministic",
+                "It must not use a clock, random numbers, global variables, or the order in a `HashMap` or \
+                 `HashSet`. Use `update.time_ms`, `update.id` and a `BTreeMap`, or put the number into the \
+                 operation.",
+            ),
+            Self::AnswerDeterminism => (
+                "`answer` is not deterministic",
+                "Sort the elements that come from a `HashMap` or `HashSet`. If the answer needs the time, \
+                 put it into the query.",
+            ),
+            Self::Clock => (
+                "the value depends on the clock of the replica",
+                "Replicas apply an update at different times. Use `update.time_ms`, which is the same \
+                 everywhere.",
+            ),
+            Self::Storage => (
+                "data change when they are stored and read again",
+                "Replicas store the value, and send operations and answers. Remove `#[serde(skip)]`, give \
+                 untagged variants different forms, and check your own `Serialize` and `Deserialize`.",
+            ),
+            Self::Settled => (
+                "`settled` changes an answer",
+                "Replicas call it at different times, and a client that has not seen a settled update can \
+                 still send a concurrent one. Keep the data that such an update needs.",
+            ),
+            Self::Migration => (
+                "the migration does not commute with the updates",
+                "Replicas are upgraded at different times. An old update must have the same effect before \
+                 `migrate_value` and after `migrate_op`. Compare the units and defaults of both.",
+            ),
+            Self::TimestampLength => (
+                "the value depends on the number of entries in timestamps",
+                "A new member adds an entry. Store each `Timestamp` whole, and compare it with `covers`.",
+            ),
+            Self::Panic => (
+                "the service panics",
+                "Any sampled operation can meet any value, because a concurrent update can come first. \
+                 Handle missing entries, and use wrapping arithmetic or a wider type.",
+            ),
+            Self::EarlierDecisions => (
+                "`decide` ignores the earlier decisions in `so_far`",
+                "The leader decides several updates before it applies them. Count the operations in `so_far` \
+                 as if the value had them.",
+            ),
+            Self::UnusedDecision => (
+                "`decide` is never called for a causal operation",
+                "Return `Order::Forced` for this operation from `Service::order`. If it needs no decision, \
+                 return it unchanged from `decide`.",
+            ),
+            Self::SendableDecision => (
+                "a client can send a decision as an operation",
+                "That would bypass the test in `decide`. Return `true` for it from `Service::is_decision`. \
+                 If clients may send it, add it to the samples.",
+            ),
+            Self::NothingAccepted => (
+                "`decide` declines every update",
+                "Correct its condition, or add the operations that make the condition true to the samples.",
+            ),
+            Self::DeclinedEffect => (
+                "a declined update has an effect",
+                "Its client is told that it has none, so `apply` must ignore a refusal and the fence.",
+            ),
+            Self::Subscription => (
+                "subscribers would miss an update",
+                "Return more keys from `Service::keys_of_query` or `Service::keys_of_update`, \
+                 or `None` from `Service::concerns`.",
+            ),
+            Self::Always => (
+                "a property is violated",
+                "Concurrent causal updates do not see each other. If the property needs that, make the \
+                 operations ordered ones, and test the condition in `Service::decide`.",
+            ),
+            Self::Sometimes => (
+                "no value has a property with `sometimes`",
+                "Correct the service, or add the operations that lead there. A model can have more updates \
+                 than the generated scripts.",
+            ),
+            Self::Finally => (
+                "a property of the end of a run is violated",
+                "Look at the outcomes above. Concurrent causal updates do not see each other, and `decide` \
+                 must count the operations in `so_far`.",
+            ),
+        }
+    }
+}
+
+impl Counterexample {
+    /// Describes a mistake that these events show.
+    pub(super) fn new(mistake: Mistake, events: &[Event], observations: Vec<String>) -> Self {
+        let observations: Vec<_> =
+            observations.iter().map(|line| cut(line, 2 * TEXT_MAX)).collect();
+        Self { mistake, updates: Names::of(events).lines(&observations), observations }
+    }
+
+    pub(super) fn of_trouble(subject: &Subject, events: &[Event], trouble: Trouble) -> Failure {
+        let mut seen = vec![format!("A replica {}.", Names::of(events).story(events))];
+        // If the last event has failed, the value before it is of interest.
+        let before = events.split_last().and_then(|(_, before)| subject.replay(before).ok());
+        match (subject.replay(events), before) {
+            (Ok(value), _) => seen.push(format!("Its value is {}.", short(&value))),
+            (Err(_), Some(value)) => {
+                seen.push(format!("Before the last step, its value is {}.", short(&value)))
+            }
+            (Err(_), None) => {}
+        }
+        let (mistake, last) = match trouble {
+            Trouble::Panic(panic) => (
+                Mistake::Panic,
+                format!("`{}` panics for {}: {}", panic.method, panic.input, panic.message),
+            ),
+            Trouble::Unstorable(error) => (Mistake::Storage, error.to_string()),
+        };
+        seen.push(last);
+        Self::new(mistake, events, seen).into()
+    }
+
+    pub(super) fn of_property(
+        mistake: Mistake,
+        name: &str,
+        subject: &Subject,
+        variant: &Variant,
+    ) -> Failure {
+        let events = variant.path.events();
+        let mut seen = vec![format!("A replica {}.", Names::of(&events).story(&events))];
+        let answers = subject.answers(&variant.value).unwrap_or_default();
+        for (query, answer) in subject.queries.iter().zip(&answers).take(3) {
+            seen.push(format!("  {} answers {}", short(query), short(answer)));
+        }
+        seen.push(format!("  its value is {}", short(&variant.value)));
+        seen.push(format!("This violates {name:?}."));
+        Self::new(mistake, &events, seen).into()
+    }
+
+    /// Describes two runs with the same records and different answers.
+    pub(super) fn of_difference(subject: &Subject, one: Run, other: Run) -> Failure {
+        if let Some(chance) =
+            Self::of_chance(subject, &one).or_else(|| Self::of_chance(subject, &other))
+        {
+            return chance;
+        }
+        let runs = [without_needless_events(subject, one), without_needless_events(subject, other)];
+        let has = |test: fn(&Event) -> bool| runs.iter().flat_map(|run| &run.0).any(test);
+        let mistake = if has(|event| matches!(event, Event::Restart)) {
+            Mistake::Storage
+        } else if has(|event| matches!(event, Event::Settle(_))) {
+            Mistake::Settled
+        } else if has(|event| matches!(event, Event::Migrate)) {
+            Mistake::Migration
+        } else if has(|event| matches!(event, Event::Repeat(_))) && has_one_order(&runs) {
+            Mistake::Repetition
+        } else if has_swapped_forced_update(&runs) {
+            Mistake::ForcedCommutativity
+        } else {
+            Mistake::Commutativity
+        };
+        Self::of_runs(mistake, subject, &runs)
+    }
+
+    /// Repeats a run, and describes the mistake if it then has other answers.
+    pub(super) fn of_chance(subject: &Subject, run: &Run) -> Option<Failure> {
+        let again = |_| {
+            let value = subject.replay(&run.0).ok()?;
+            Some((subject.answers(&value).ok()?, value))
+        };
+        let replays: Vec<_> = (0..REPETITIONS).filter_map(again).collect();
+        let differs_from = |known| {
+            replays.iter().find(move |(answers, _)| first_difference(known, answers).is_some())
+        };
+        let (answers, value) = differs_from(&run.1)?;
+        let is_of_answer = differs_from(answers).is_some()
+            && replays.iter().all(|(_, other)| is_same(value, other));
+        let mistake = if is_of_answer { Mistake::AnswerDeterminism } else { Mistake::Determinism };
+        Some(Self::of_runs(mistake, subject, &[run.clone(), (run.0.clone(), answers.clone())]))
+    }
+
+    fn of_runs(mistake: Mistake, subject: &Subject, runs: &[Run; 2]) -> Failure {
+        let names = Names::of(&runs[0].0);
+        let place = first_difference(&runs[0].1, &runs[1].1).expect("the runs differ");
+        let query = short(&subject.queries[place]);
+        let mut seen = Vec::new();
+        for (who, (events, answers)) in ["One replica", "Another one"].into_iter().zip(runs) {
+            seen.push(format!("{who} {}.", names.story(events)));
+            seen.push(format!("  {query} answers {}", short(&answers[place])));
+        }
+        if matches!(mistake, Mistake::Commutativity | Mistake::ForcedCommutativity) {
+            seen.extend(decisive_pause(subject, runs, &names));
+        }
+        Self::new(mistake, &runs[0].0, seen).into()
+    }
+}
+
+impl fmt::Display for Counterexample {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", self.mistake.title())?;
+        for lines in
+            [&self.updates, &self.observations].into_iter().filter(|lines| !lines.is_empty())
+        {
+            writeln!(f, "\n  {}", lines.join("\n  "))?;
+        }
+        let mut line = "Remedy:".to_owned();
+        for word in self.mistake.remedy().split(' ') {
+            if line.len() + word.len() >= COLUMNS {
+                write!(f, "\n{}", std::mem::take(&mut line))?;
+            }
+            line = format!("{line} {word}").trim_start().to_owned();
+        }
+        write!(f, "\n{line}")
+    }
+}
+
+/// Returns the updates of a history with their outcomes.
+pub(super) fn completed(history: &History) -> Vec<Completed<ErasedOp>> {
+    let with_outcome = |record: &Rc<Record>| {
+        let decided = record.decided.op.clone();
+        let reason = reason_to_decline::<ErasedService>(&decided).filter(|_| record.is_ordered());
+        Completed {
+            id: record.id,
+            op: record.sent.op.clone(),
+            outcome: reason.map_or(Ok(decided), Err),
+        }
+    };
+    history.updates().map(with_outcome).collect()
+}
+
+/// Removes the restarts, the calls of `settled` and the upgrade, as far as the answers stay the same.
+fn without_needless_events(subject: &Subject, (mut events, answers): Run) -> Run {
+    for index in (0..events.len()).rev() {
+        if events[index].record().is_some() {
+            continue;
+        }
+        let fewer = [&events[..index], &events[index + 1..]].concat();
+        let other = subject.replay(&fewer).and_then(|value| subject.answers(&value));
+        if other.is_ok_and(|other| first_difference(&answers, &other).is_none()) {
+            events = fewer;
+        }
+    }
+    (events, answers)
+}
+
+/// Describes the days between the updates of two runs, if the runs have equal answers without these days.
+fn decisive_pause(subject: &Subject, runs: &[Run; 2], names: &Names) -> Option<String> {
+    const DAY_MS: u64 = 86_400_000;
+    let timed = || names.0.iter().filter(|record| record.time_ms > 0);
+    let first = timed().min_by_key(|record| record.time_ms)?;
+    let last = timed().max_by_key(|record| record.time_ms)?;
+    let days_of = |record: &Record| record.time_ms.saturating_sub(first.time_ms) / DAY_MS;
+    let [one, other] = runs.each_ref().map(|(events, _)| {
+        let events = changed(events, 0, |record| record.time_ms -= days_of(record) * DAY_MS);
+        subject.replay(&events).and_then(|value| subject.answers(&value)).ok()
+    });
+    first_difference(&one?, &other?).is_none().then(|| {
+        format!("{} is made {} days after {}.", names.name(last), days_of(last), names.name(first))
+    })
+}
+
+fn applied(run: &Run) -> Vec<&Rc<Record>> {
+    let first_records = run.0.iter().filter(|event| matches!(event, Event::Apply(_)));
+    first_records.filter_map(Event::record).collect()
+}
+
+/// Returns whether the order of the updates is no explanation for the difference. In a short history it is
+/// none, because the same history without the repetition has passed before.
+fn has_one_order([one, other]: &[Run; 2]) -> bool {
+    let ids = |run| applied(run).iter().map(|record| record.id).collect::<Vec<_>>();
+    ids(one).len() <= 3 || ids(one) == ids(other)
+}
+
+fn has_swapped_forced_update([one, other]: &[Run; 2]) -> bool {
+    let other = applied(other);
+    let mut pairs = applied(one).into_iter().zip(other);
+    pairs.any(|(one, other)| one.id != other.id && (one.is_ordered() || other.is_ordered()))
+}
+
+/// The records of a run, causes first. An update is named by a letter, and its repetition also by a prime.
+struct Names(Vec<Rc<Record>>);
+
+impl Names {
+    fn of(events: &[Event]) -> Self {
+        let mut records: Vec<_> = events.iter().filter_map(Event::record).cloned().collect();
+        records.sort_by_key(|record| (record.prev.weight(), record.id, record.origin));
+        Self(records)
+    }
+
+    fn name(&self, record: &Record) -> String {
+        let mut ids: Vec<_> = self.0.iter().map(|other| other.id).collect();
+        ids.dedup();
+        let place = ids.iter().position(|id| *id == record.id).unwrap_or_default();
+        let earlier =
+            self.0.iter().filter(|r| r.id == record.id && r.origin < record.origin).count();
+        let letter = ('a'..='z').chain('A'..='Z').nth(place).unwrap_or('?');
+        format!("{letter}{}", "'".repeat(earlier))
+    }
+
+    /// Returns a line for each record. Identifiers and times appear only if the data have them.
+    fn lines(&self, observations: &[String]) -> Vec<String> {
+        let ops = self.0.iter().map(|record| format!("{:?}", record.decided.op));
+        let texts: Vec<_> = ops.chain(observations.iter().cloned()).collect();
+        let is_mentioned = |word: String| texts.iter().any(|text| text.contains(&word));
+        let line = |record: &Rc<Record>| {
+            let mut remarks = Vec::new();
+            if self.name(record).len() > 1 {
+                return format!(
+                    "{:<3}the same update, recorded by a second replica",
+                    self.name(record)
+                );
+            }
+            remarks.extend(record.sent.old.as_ref().map(|_| "of the earlier version".to_owned()));
+            match record.sent.order {
+                Order::Causal => {}
+                Order::Forced => remarks.push("forced".to_owned()),
+                Order::Immediate => remarks.push("immediate".to_owned()),
+            }
+            if record.sent.bytes != record.decided.bytes {
+                remarks.push(format!("decided as {}", short(&record.decided.op)));
+            }
+            remarks.extend(self.direct_causes(record).map(|causes| format!("after {causes}")));
+            remarks.extend(
+                is_mentioned(format!("{:?}", record.id)).then(|| format!("is {:?}", record.id)),
+            );
+            remarks.extend(
+                is_mentioned(record.time_ms.to_string()).then(|| format!("at {}", record.time_ms)),
+            );
+            let op = short(record.sent.old.as_ref().unwrap_or(&record.sent.op));
+            format!("{:<3}{op}   {}", self.name(record), remarks.join(", ")).trim_end().to_owned()
+        };
+        self.0.iter().map(line).collect()
+    }
+
+    fn direct_causes(&self, record: &Record) -> Option<String> {
+        let causes: Vec<_> = self.0.iter().filter(|other| record.prev.covers(&other.ts)).collect();
+        let is_direct =
+            |cause: &&&Rc<Record>| !causes.iter().any(|later| later.prev.covers(&cause.ts));
+        let names: Vec<_> = causes.iter().filter(is_direct).map(|cause| self.name(cause)).collect();
+        (!names.is_empty()).then(|| names.join(" and "))
+    }
+
+    /// `applies a, b, restarts, applies c`.
+    fn story(&self, events: &[Event]) -> String {
+        let mut steps = Vec::new();
+        let mut is_applying = false;
+        for event in events {
+            steps.push(match event {
+                Event::Apply(record) if is_applying => self.name(record),
+                Event::Apply(record) => format!("applies {}", self.name(record)),
+                Event::Repeat(record) => format!("gets {} as a duplicate", self.name(record)),
+                Event::Settle(ts) => {
+                    let settled = self.0.iter().filter(|record| ts.covers(&record.ts));
+                    format!(
+                        "settles {}",
+                        settled.map(|r| self.name(r)).collect::<Vec<_>>().join(" and ")
+                    )
+                }
+                Event::Restart => "restarts".to_owned(),
+                Event::Migrate => "is upgraded".to_owned(),
+            });
+            is_applying = matches!(event, Event::Apply(_));
+        }
+        if steps.is_empty() { "has its initial value".to_owned() } else { steps.join(", ") }
+    }
+}
+
+pub(super) fn short(data: &impl fmt::Debug) -> String {
+    cut(&format!("{data:?}"), TEXT_MAX)
+}
+
+fn cut(text: &str, characters_max: usize) -> String {
+    match text.char_indices().nth(characters_max) {
+        Some((end, _)) => format!("{}...", &text[..end]),
+        None => text.to_owned(),
+    }
+}

@@ -1,0 +1,47 @@
+//! A number that clients add to.
+
+use chinwag_proto::{AppliedUpdate, Encoding, Service};
+use serde::{Deserialize, Serialize};
+
+/// The sum of all amounts added, positive and negative.
+///
+/// Updates commute, because addition modulo 2^128 is commutative. (Saturating addition is not: at the
+/// maximum, +1 and -1 leave another sum than -1 and +1.) No sum of fewer than 2^64 updates wraps.
+///
+/// ```
+/// # mod chinwag {
+/// #     pub use chinwag_proto::*;
+/// #     pub use chinwag_services::{self as services, *};
+/// # }
+/// # use chinwag::{*, services::Counter};
+/// # let id = |number| RequestId::in_model(0, number);
+/// # let (prev, ts) = (Timestamp::zero(1), Timestamp::zero(1));
+/// let mut visits = Counter::default();
+/// visits.apply(AppliedUpdate { op: &5, id: id(1), prev: &prev, ts: &ts, time_ms: 0 });
+/// visits.apply(AppliedUpdate { op: &-2, id: id(2), prev: &prev, ts: &ts, time_ms: 0 });
+/// assert_eq!(visits.answer(&()), 3);
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Counter(i128);
+
+impl Service for Counter {
+    const NAME: &str = "counter";
+    /// The amount to add.
+    const ENCODING: Encoding = Encoding::Compact;
+    type Op = i64;
+    type Query = ();
+    /// The total.
+    type Answer = i128;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, i64>) {
+        self.0 = self.0.wrapping_add(i128::from(*update.op));
+    }
+
+    fn concerns(_: &i64, (): &()) -> Option<bool> {
+        Some(true)
+    }
+
+    fn answer(&self, (): &()) -> i128 {
+        self.0
+    }
+}

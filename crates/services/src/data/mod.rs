@@ -1,0 +1,508 @@
+//! Data types to build services from. They can be nested, and merge concurrent changes by themselves.
+//!
+//! A service calls them from [`Service::apply`](chinwag_proto::Service::apply), and names their
+//! fields with [`data_fields!`](crate::data_fields):
+//!
+//! ```
+//! # mod chinwag {
+//! #     pub use chinwag_proto::*;
+//! #     pub use chinwag_services::{self as services, *};
+//! # }
+//! use chinwag::{AppliedUpdate, Service, data::{Map, Register}};
+//! use serde::{Deserialize, Serialize};
+//!
+//! /// The people in a lobby, each with their latest words.
+//! #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+//! struct Lobby(Map<String, Register<String>>);
+//!
+//! #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+//! enum Op {
+//!     Say { who: String, words: String },
+//!     Leave(String),
+//! }
+//!
+//! impl Service for Lobby {
+//!     type Op = Op;
+//!     type Query = ();
+//!     type Answer = Vec<(String, Option<String>)>;
+//!
+//!     fn apply(&mut self, update: AppliedUpdate<'_, Op>) {
+//!         match update.op {
+//!             Op::Say { who, words } => self.0.entry(update, who.clone()).set(update, words.clone()),
+//!             Op::Leave(who) => self.0.remove(update, who),
+//!         }
+//!     }
+//!
+//!     chinwag::data_fields!(0);
+//!
+//!     fn answer(&self, (): &()) -> Self::Answer {
+//!         self.0.iter().map(|(who, words)| (who.clone(), words.latest().cloned())).collect()
+//!     }
+//! }
+//! ```
+//!
+//! There are no tombstones: a removal deletes exactly the changes that its client had seen, and every replica
+//! applies it after that. So removed data takes no memory.
+//!
+//! One update can make any number of changes. They take effect in program order, as in a `Vec` or a
+//! `BTreeMap`, and reads show them at once. But a change must not depend on such a read, because the read
+//! also shows the concurrent updates that this replica happens to have.
+//!
+//! # Data larger than memory
+//!
+//! A [`Map`] is always in memory. For more data, keep these types in the rows of a [`Table`](chinwag_proto::Table),
+//! and remove a row when it is empty:
+//!
+//! ```
+//! # mod chinwag {
+//! #     pub use chinwag_proto::*;
+//! #     pub use chinwag_services::{self as services, *};
+//! # }
+//! use chinwag::{AppliedUpdate, Service, Table, Tables, data::{Data, Register}};
+//! use serde::{Deserialize, Serialize};
+//!
+//! #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+//! struct Titles(Table<String, Register<String>>);
+//!
+//! impl Service for Titles {
+//!     /// A page with its new title, or with `None` to remove it.
+//!     type Op = (String, Option<String>);
+//!     type Query = String;
+//!     type Answer = Option<String>;
+//!
+//!     fn validate((page, _): &Self::Op) -> Result<(), String> {
+//!         if page.len() > 1_000 { Err("the name of a page exceeds 1,000 bytes".into()) } else { Ok(()) }
+//!     }
+//!
+//!     fn apply(&mut self, update: AppliedUpdate<'_, Self::Op>) {
+//!         let (page, title) = update.op;
+//!         let row = self.0.or_default(page.clone());
+//!         match title {
+//!             Some(title) => row.set(update, title.clone()),
+//!             None => row.clear(update),
+//!         }
+//!         if row.is_empty() {
+//!             self.0.remove(page);
+//!         }
+//!     }
+//!
+//!     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Self::Op>) {
+//!         if let Some(row) = self.0.get_mut(&update.op.0) {
+//!             row.merge_duplicate(update.id, update.ts);
+//!         }
+//!     }
+//!
+//!     fn answer(&self, page: &String) -> Option<String> {
+//!         self.0.get(page)?.latest().cloned()
+//!     }
+//!
+//!     fn tables(&mut self, tables: &mut Tables<'_>) {
+//!         tables.add("titles", &mut self.0);
+//!     }
+//! }
+//! ```
+
+mod expiring;
+mod list;
+pub(super) mod rows;
+mod sum;
+
+pub(super) use expiring::{Deadlines, Lifetimes, Timed};
+pub use expiring::{Expiring, Tick};
+pub use list::{List, NoPlace, Place};
+pub use sum::Sum;
+
+use super::Stamps;
+use chinwag_proto::{AppliedUpdate, Datum, RequestId, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, ops::RangeBounds};
+
+/// A part of a service's value that merges concurrent changes.
+pub trait Data: Datum + Default {
+    /// Deletes all changes that the client of this update had seen, and the earlier changes of the update.
+    fn clear<Op>(&mut self, update: AppliedUpdate<'_, Op>) {
+        // With `prev` as a further timestamp, the changes of this update count as seen.
+        self.merge_duplicate(update.id, update.prev);
+        self.forget(update.prev);
+    }
+
+    /// Deletes all changes with a timestamp that `seen` covers.
+    ///
+    /// Services call [`Data::clear`] instead, because `update.prev` does not cover the update's own changes.
+    fn forget(&mut self, seen: &Timestamp);
+
+    /// Whether nothing is left of any change.
+    fn is_empty(&self) -> bool;
+
+    /// Passes on a further timestamp of an update; see
+    /// [`Service::merge_duplicate`](chinwag_proto::Service::merge_duplicate).
+    fn merge_duplicate(&mut self, id: RequestId, ts: &Timestamp);
+}
+
+/// One change, which later changes may replace.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+struct Change<T> {
+    /// The time of the update, which ranks concurrent changes.
+    time_ms: u64,
+    /// The weight of the dependencies, which ranks the changes of one millisecond.
+    #[serde(with = "weight")]
+    weight: u128,
+    id: RequestId,
+    stamps: Stamps,
+    value: T,
+}
+
+impl<T> Change<T> {
+    /// Returns whether the client of the update had seen this change, or the update has made it.
+    fn is_seen_by<Op>(&self, update: AppliedUpdate<'_, Op>) -> bool {
+        self.id == update.id || self.stamps.seen_by(update.prev)
+    }
+}
+
+/// Stores a weight as text in self-describing formats, because serde cannot read a `u128` inside `flatten` or
+/// a tagged or untagged enum.
+mod weight {
+    use serde::{Deserialize, Deserializer, Serializer, de};
+
+    pub fn serialize<S: Serializer>(weight: &u128, serializer: S) -> Result<S::Ok, S::Error> {
+        if serializer.is_human_readable() {
+            return serializer.collect_str(weight);
+        }
+        serializer.serialize_u128(*weight)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u128, D::Error> {
+        if deserializer.is_human_readable() {
+            return String::deserialize(deserializer)?.parse().map_err(de::Error::custom);
+        }
+        u128::deserialize(deserializer)
+    }
+}
+
+/// The surviving changes, in the same order at every replica.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+struct Changes<T>(Vec<Change<T>>);
+
+impl<T> Default for Changes<T> {
+    fn default() -> Self {
+        Self(Vec::new())
+    }
+}
+
+impl<T> Changes<T> {
+    fn add<Op>(&mut self, update: AppliedUpdate<'_, Op>, value: T) {
+        let weight = update.prev.weight();
+        let stamps = Stamps::of(update.ts);
+        let change = Change { time_ms: update.time_ms, weight, id: update.id, stamps, value };
+        let rank = |change: &Change<T>| (change.time_ms, change.weight, change.id);
+        let place = self.0.partition_point(|other| rank(other) <= rank(&change));
+        // Most values have one change, and `insert` alone would reserve room for four.
+        self.0.reserve_exact(1);
+        self.0.insert(place, change);
+    }
+
+    fn clear<Op>(&mut self, update: AppliedUpdate<'_, Op>) {
+        self.0.retain(|change| !change.is_seen_by(update));
+    }
+
+    fn has_change_of(&self, id: RequestId) -> bool {
+        self.0.iter().any(|change| change.id == id)
+    }
+
+    fn forget(&mut self, seen: &Timestamp) {
+        self.0.retain(|change| !change.stamps.seen_by(seen));
+    }
+
+    fn merge_duplicate(&mut self, id: RequestId, ts: &Timestamp) {
+        for change in self.0.iter_mut().filter(|change| change.id == id) {
+            change.stamps.add(ts);
+        }
+    }
+}
+
+/// A value that is replaced as a whole.
+///
+/// A write replaces the values that its client had seen, and an earlier write of the same update. Values of
+/// concurrent writes are kept beside each other. [`Register::latest`] chooses one of them, the same at every
+/// replica (last writer wins), and [`Register::values`] returns all, so that a person or a program can merge
+/// them.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(bound = "T: Datum")]
+pub struct Register<T>(Changes<T>);
+
+impl<T> Default for Register<T> {
+    fn default() -> Self {
+        Self(Changes::default())
+    }
+}
+
+impl<T: Datum> Register<T> {
+    /// Writes a value.
+    pub fn set<Op>(&mut self, update: AppliedUpdate<'_, Op>, value: T) {
+        self.0.clear(update);
+        self.0.add(update, value);
+    }
+
+    /// Returns the value of the last write. `None` if there was no write.
+    ///
+    /// A write wins over those that its client had seen, whatever the clocks say. Of concurrent writes, the
+    /// one with the latest [time](AppliedUpdate::time_ms) wins.
+    pub fn latest(&self) -> Option<&T> {
+        self.0.0.last().map(|change| &change.value)
+    }
+
+    /// Returns the values of all writes that no later write has replaced.
+    pub fn values(&self) -> impl Iterator<Item = &T> {
+        self.0.0.iter().map(|change| &change.value)
+    }
+
+    /// Converts all values and keeps their timestamps, for a [migration](chinwag_proto::MigrateFrom).
+    pub fn map<U>(self, convert: impl Fn(T) -> U) -> Register<U> {
+        let changes = self.0.0.into_iter().map(|change| {
+            let Change { time_ms, weight, id, stamps, value } = change;
+            Change { time_ms, weight, id, stamps, value: convert(value) }
+        });
+        Register(Changes(changes.collect()))
+    }
+
+    /// Returns the updates that have written the values.
+    pub(super) fn ids(&self) -> impl Iterator<Item = RequestId> {
+        self.0.0.iter().map(|change| change.id)
+    }
+
+    pub(super) fn has_change_of(&self, id: RequestId) -> bool {
+        self.0.has_change_of(id)
+    }
+
+    /// Returns whether [`Data::clear`] would delete a value.
+    pub(super) fn has_change_seen_by<Op>(&self, update: AppliedUpdate<'_, Op>) -> bool {
+        self.0.0.iter().any(|change| change.is_seen_by(update))
+    }
+}
+
+impl<T: Datum> Data for Register<T> {
+    fn forget(&mut self, seen: &Timestamp) {
+        self.0.forget(seen);
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.0.is_empty()
+    }
+
+    fn merge_duplicate(&mut self, id: RequestId, ts: &Timestamp) {
+        self.0.merge_duplicate(id, ts);
+    }
+}
+
+/// A map in which additions win over concurrent removals.
+///
+/// A removal deletes the changes of the entry that its client had seen. If another client changes the entry
+/// at the same time, the entry stays, with that change only.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(bound = "K: Datum + Ord, V: Data")]
+pub struct Map<K: Ord, V>(BTreeMap<K, Entry<V>>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+struct Entry<V> {
+    /// The updates that have used the entry, and are not removed.
+    used: Changes<()>,
+    value: V,
+}
+
+impl<K: Ord, V> Default for Map<K, V> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl<K: Datum + Ord, V: Data> Map<K, V> {
+    /// Returns an entry to change it. The entry is made if it is missing.
+    pub fn entry<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: K) -> &mut V {
+        let entry = self.0.entry(key).or_default();
+        entry.used.clear(update);
+        entry.used.add(update, ());
+        &mut entry.value
+    }
+
+    /// Removes an entry, as far as the client had seen it or this update has written it.
+    pub fn remove<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: &K) {
+        let Some(entry) = self.0.get_mut(key) else { return };
+        entry.used.clear(update);
+        entry.value.clear(update);
+        if entry.used.0.is_empty() {
+            self.0.remove(key);
+        }
+    }
+
+    /// Passes on a further timestamp of an update to one entry, with everything nested in it. Call it for
+    /// each key that the update has passed to [`Map::entry`].
+    ///
+    /// In contrast, [`Data::merge_duplicate`] visits all entries. In a [`List`], the only push of an update
+    /// has the key [`Place::end`].
+    pub fn merge_duplicate_at<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: &K) {
+        let Some(entry) = self.0.get_mut(key) else { return };
+        entry.used.merge_duplicate(update.id, update.ts);
+        entry.value.merge_duplicate(update.id, update.ts);
+    }
+
+    /// Returns the number of entries, in constant time.
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns whether the map has no entries.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the entries in a range of keys, in ascending order. For a page, begin behind the last key of
+    /// the page before: `map.range((Excluded(last), Unbounded)).take(100)`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the range ends before its start, as [`BTreeMap::range`] does.
+    pub fn range(&self, keys: impl RangeBounds<K>) -> impl DoubleEndedIterator<Item = (&K, &V)> {
+        self.0.range(keys).map(|(key, entry)| (key, &entry.value))
+    }
+
+    /// Returns an entry.
+    pub fn get(&self, key: &K) -> Option<&V> {
+        self.0.get(key).map(|entry| &entry.value)
+    }
+
+    /// Returns all entries, by key.
+    pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+        self.0.iter().map(|(key, entry)| (key, &entry.value))
+    }
+
+    /// Converts all entries and keeps their timestamps, for a [migration](chinwag_proto::MigrateFrom).
+    pub fn map_values<W>(self, convert: impl Fn(V) -> W) -> Map<K, W> {
+        let entries = self.0.into_iter();
+        let converted = entries
+            .map(|(key, Entry { used, value })| (key, Entry { used, value: convert(value) }));
+        Map(converted.collect())
+    }
+}
+
+impl<K: Datum + Ord, V: Data> Data for Map<K, V> {
+    fn forget(&mut self, seen: &Timestamp) {
+        self.0.retain(|_, entry| {
+            entry.used.forget(seen);
+            entry.value.forget(seen);
+            !entry.used.0.is_empty()
+        });
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn merge_duplicate(&mut self, id: RequestId, ts: &Timestamp) {
+        for entry in self.0.values_mut() {
+            entry.used.merge_duplicate(id, ts);
+            entry.value.merge_duplicate(id, ts);
+        }
+    }
+}
+
+/// The empty value, which turns a [`Map`] into a set.
+impl Data for () {
+    fn forget(&mut self, _: &Timestamp) {}
+
+    fn is_empty(&self) -> bool {
+        true
+    }
+
+    fn merge_duplicate(&mut self, _: RequestId, _: &Timestamp) {}
+}
+
+/// A set in which additions win over concurrent removals. It has all methods of [`Map`].
+pub type Set<T> = Map<T, ()>;
+
+impl<T: Datum + Ord> Set<T> {
+    /// Adds an element.
+    pub fn insert<Op>(&mut self, update: AppliedUpdate<'_, Op>, element: T) {
+        self.entry(update, element);
+    }
+
+    /// Returns whether the set has an element.
+    pub fn contains(&self, element: &T) -> bool {
+        self.0.contains_key(element)
+    }
+}
+
+/// Implements [`Data`] for a structure whose fields implement it.
+///
+/// ```
+/// # mod chinwag {
+/// #     pub use chinwag_proto::*;
+/// #     pub use chinwag_services::{self as services, *};
+/// # }
+/// use chinwag::services::data::{Register, Sum};
+/// use serde::{Deserialize, Serialize};
+///
+/// #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// struct Product {
+///     name: Register<String>,
+///     stock: Sum,
+/// }
+///
+/// chinwag::impl_data!(Product { name, stock });
+/// ```
+#[macro_export]
+macro_rules! impl_data {
+    ($type:ty { $($field:ident),+ $(,)? }) => {
+        impl $crate::data::Data for $type {
+            fn forget(&mut self, seen: &$crate::proto::Timestamp) {
+                $($crate::data::Data::forget(&mut self.$field, seen);)+
+            }
+
+            fn is_empty(&self) -> bool {
+                $($crate::data::Data::is_empty(&self.$field))&&+
+            }
+
+            fn merge_duplicate(&mut self, id: $crate::proto::RequestId, ts: &$crate::proto::Timestamp) {
+                $($crate::data::Data::merge_duplicate(&mut self.$field, id, ts);)+
+            }
+        }
+    };
+}
+
+/// Writes the methods of [`Service`](chinwag_proto::Service) that the types of this module need. List the fields of
+/// the value that have such a type, inside `impl Service`: `chinwag::data_fields!(items, owner);`.
+///
+/// After a repeated update, the replica visits all entries of these fields. For a large [`Map`], implement
+/// [`Service::merge_duplicate`](chinwag_proto::Service::merge_duplicate) with [`Map::merge_duplicate_at`] instead.
+#[macro_export]
+macro_rules! data_fields {
+    ($($field:tt),+ $(,)?) => {
+        fn merge_duplicate(&mut self, update: $crate::proto::AppliedUpdate<'_, Self::Op>) {
+            $($crate::data::Data::merge_duplicate(&mut self.$field, update.id, update.ts);)+
+        }
+    };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn duplicate_by_key_equals_duplicate_for_all_entries() {
+        let [nothing, ts, duplicate] = [[0, 0], [1, 0], [0, 1]].map(Timestamp::from_iter);
+        let id = |key| RequestId::in_model(0, key);
+        let update =
+            |key, ts| AppliedUpdate { op: &(), id: id(key), prev: &nothing, ts, time_ms: 0 };
+        let mut by_key = Map::<u64, Register<()>>::default();
+        for key in 1..=3 {
+            by_key.entry(update(key, &ts), key).set(update(key, &ts), ());
+        }
+        let mut for_all = by_key.clone();
+
+        by_key.merge_duplicate_at(update(2, &duplicate), &2);
+        for_all.merge_duplicate(id(2), &duplicate);
+
+        assert_eq!(by_key, for_all);
+        assert_eq!(by_key.len(), 3);
+        assert_eq!(by_key.range(2..).map(|(key, _)| *key).collect::<Vec<_>>(), [2, 3]);
+    }
+}

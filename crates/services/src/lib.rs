@@ -1,0 +1,37 @@
+//! Replicated data types that come with chinwag.
+//!
+//! | service | value | concurrent updates |
+//! |---|---|---|
+//! | [`Counter`] | a number | add up |
+//! | [`OrSet`] | a set of strings | an addition survives a removal that did not see it |
+//! | [`Store`] | texts, counters, sets, maps and lists by key | merge; concurrent texts are all kept |
+//! | [`BulletinBoard`] | posts and replies | are all shown, replies after their posts |
+//! | [`Transcript`] | the operations in order | **show their order**: for checking only |
+//! | [`BankAccount`] | a balance | deposits commute; withdrawals have one order |
+//! | [`NaiveAccount`] | a balance | **diverge**: a counterexample |
+
+mod bank;
+mod bulletin_board;
+mod counter;
+pub mod data;
+mod or_set;
+mod stamps;
+mod store;
+mod transcript;
+
+pub use bank::{BankAccount, BankOp, NaiveAccount, NaiveOp};
+pub use bulletin_board::{BulletinBoard, Post, Shown};
+pub use counter::Counter;
+pub use or_set::{OrSet, OrSetOp};
+pub use stamps::Stamps;
+pub use store::{
+    BATCH_LEN_MAX, Blob, Condition, Cursor, ElementPage, Elements, Item, NoCursor, NoVersion,
+    PAGE_BYTES, Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue, TTL_MS_MAX, Version,
+};
+#[doc(hidden)]
+pub use store::{binary, checked_ttl_ms};
+pub use transcript::Transcript;
+
+/// The exported macros name the types of the protocol by this path.
+#[doc(hidden)]
+pub use chinwag_proto as proto;

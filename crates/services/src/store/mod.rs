@@ -1,0 +1,704 @@
+//! A store of texts, counters, sets, maps and lists by key. This file has the row of each key, and
+//! `collection.rs` has the rows of additions and elements.
+
+mod batch;
+mod collection;
+mod conditions;
+mod elements;
+mod requests;
+#[cfg(test)]
+mod tests;
+
+pub use conditions::{Condition, NoVersion, Version};
+pub use elements::{Cursor, ElementPage, Elements, NoCursor};
+pub use requests::binary;
+pub use requests::{
+    BATCH_LEN_MAX, Blob, Item, PAGE_BYTES, Page, StoreAnswer, StoreOp, StoreQuery, StoreValue,
+    TTL_MS_MAX,
+};
+
+use super::data::{Data, Deadlines, Lifetimes, Place, Register, Tick, Timed};
+use batch::Kind;
+use chinwag_proto::{
+    AppliedUpdate, Encoding, KEY_BYTES_MAX, Keys, Order, RequestId, Service, Table, Tables,
+    Timestamp,
+};
+use collection::{Collection, Tally};
+use elements::Position;
+use requests::entry_bytes;
+use serde::{Deserialize, Serialize};
+use std::{borrow::Cow, collections::BTreeSet, ops::Bound};
+
+/// Maximum size of a key, an element of a set or the name of a field, in bytes.
+const NAME_BYTES_MAX: usize = 16 << 10;
+
+/// Maximum number of deletions by prefix in a batch, because each can read all keys.
+const BATCH_PREFIXES_MAX: usize = 16;
+
+/// Maximum number of steps in a place of a list.
+const PLACE_DEPTH_MAX: usize = 1_024;
+
+const _: () = assert!(2 * (NAME_BYTES_MAX + 1) <= KEY_BYTES_MAX);
+const _: () = assert!(NAME_BYTES_MAX + 1 + Place::key_bytes(PLACE_DEPTH_MAX) <= KEY_BYTES_MAX);
+
+/// Maximum number of elements of a collection that a query reads whole.
+const WHOLE_ELEMENTS_MAX: u64 = 1 << 16;
+
+/// Maximum size of a collection that a query reads whole, in bytes. No setting allows a larger answer.
+const WHOLE_BYTES_MAX: i128 = (32 << 20) + (16 << 10);
+
+/// A map from keys to values of six kinds: text, bytes, counter, set, map and list.
+///
+/// An operation needs no preparation: `Add` makes a counter, `Insert` makes a set. An operation of another
+/// kind replaces the value that its client had seen. Clients that write at the same time lose nothing: texts
+/// are kept beside each other until a client that has seen them writes again, and all other changes merge. A
+/// key whose last element or text is deleted takes no memory.
+///
+/// Each addition and each element has its own row in a [`Table`], so an operation does not read the other
+/// elements of its key, unless it deletes or replaces them. Keys, elements of sets and names of fields can
+/// have 16 KiB.
+///
+/// ```
+/// # mod chinwag {
+/// #     pub use chinwag_proto::*;
+/// #     pub use chinwag_services::{self as services, *};
+/// # }
+/// # use chinwag::{*, services::{Store, StoreOp, StoreQuery, StoreAnswer, StoreValue}};
+/// # let id = |number| RequestId::in_model(0, number);
+/// # let put = |value: &str| StoreOp::Put { key: "door".into(), value: value.into() };
+/// # let get = StoreQuery::Get("door".into());
+/// # let values = |v: &[&str]| StoreAnswer::Values(v.iter().map(|v| StoreValue::from(*v)).collect());
+/// let [nothing, ts1, ts2, both, ts3] =
+///     [[0, 0], [1, 0], [0, 1], [1, 1], [2, 1]].map(Timestamp::from_iter);
+///
+/// let mut store = Store::default();
+/// store.apply(AppliedUpdate { op: &put("open"), id: id(1), prev: &nothing, ts: &ts1, time_ms: 0 });
+/// store.apply(AppliedUpdate { op: &put("shut"), id: id(2), prev: &nothing, ts: &ts2, time_ms: 0 });
+/// assert_eq!(store.answer(&get), values(&["open", "shut"]));
+/// store.apply(AppliedUpdate { op: &put("ajar"), id: id(3), prev: &both, ts: &ts3, time_ms: 0 });
+/// assert_eq!(store.answer(&get), values(&["ajar"]));
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Store {
+    /// Invariant: no content is empty.
+    keys: Table<String, Content>,
+    collections: Collections,
+    deadlines: Deadlines<String>,
+}
+
+/// The row of a key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+struct Content {
+    /// The texts and bytes.
+    text: Register<Timed<Blob>>,
+    /// `None` if the key has no rows in collections. Boxed, because most keys have only a text.
+    tallies: Option<Box<Tallies>>,
+}
+
+/// The rows of one key in each collection. It has several kinds only after concurrent operations.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+struct Tallies {
+    counter: Tally,
+    set: Tally,
+    map: Tally,
+    list: Tally,
+}
+
+/// The values of all keys other than texts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+struct Collections {
+    counters: Collection<RequestId, i128>,
+    sets: Collection<String, ()>,
+    maps: Collection<String, String>,
+    lists: Collection<Place, String>,
+}
+
+impl Service for Store {
+    const NAME: &str = "kv";
+    const VERSION: u32 = 4;
+    const ENCODING: Encoding = Encoding::Compact;
+    type Op = StoreOp;
+    type Query = StoreQuery;
+    type Answer = StoreAnswer;
+
+    fn validate(op: &StoreOp) -> Result<(), String> {
+        let StoreOp::Batch { conditions, changes } = op else { return check_change(op) };
+        let prefixes = changes.iter().filter(|change| matches!(change, StoreOp::DeletePrefix(_)));
+        for (part, len, len_max) in [
+            ("conditions", conditions.len(), BATCH_LEN_MAX),
+            ("changes", changes.len(), BATCH_LEN_MAX),
+            ("deletions by prefix", prefixes.count(), BATCH_PREFIXES_MAX),
+        ] {
+            if len > len_max {
+                return Err(format!(
+                    "the batch has {len} {part}, and the store allows {len_max}: divide it"
+                ));
+            }
+        }
+        for (number, change) in (1..).zip(changes) {
+            if matches!(change, StoreOp::Batch { .. }) || Self::order(change) != Order::Causal {
+                return Err(format!(
+                    "change {number} of the batch is a batch or an ordered update: list its \
+                     conditions and changes in the outer batch"
+                ));
+            }
+            check_change(change).map_err(|why| format!("change {number} of the batch: {why}"))?;
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, update: AppliedUpdate<'_, StoreOp>) {
+        if let StoreOp::Tick(tick) = update.op {
+            for key in &tick.expired {
+                self.change(key, |content, _| tick.expire(&mut content.text));
+            }
+            for key in &tick.started {
+                self.change(key, |content, _| tick.start(update, &mut content.text));
+            }
+            self.deadlines.advance(tick);
+        }
+        for (change, kind) in batch::reduce(update.op.changes()) {
+            self.apply_change(update.with_op(&change), kind);
+        }
+    }
+
+    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, StoreOp>) {
+        // The first push between two neighbours passes the timestamp to all others.
+        let mut runs = BTreeSet::new();
+        for change in update.op.changes() {
+            let update = update.with_op(change);
+            let is_push = matches!(change, StoreOp::Push { .. } | StoreOp::PushBetween { .. });
+            if !is_push || runs.insert((change.key(), first_place(update))) {
+                self.merge_duplicate_of_change(update);
+            }
+        }
+    }
+
+    fn tables(&mut self, tables: &mut Tables<'_>) {
+        let Collections { counters, sets, maps, lists } = &mut self.collections;
+        tables.add("keys", &mut self.keys);
+        counters.add_to(tables, "counters");
+        sets.add_to(tables, "sets");
+        maps.add_to(tables, "maps");
+        lists.add_to(tables, "lists");
+        self.deadlines.add_to(tables, "deadlines");
+    }
+
+    /// A name that is too long cannot be stored, so its removal would only fill the log.
+    fn frees_space(op: &StoreOp) -> bool {
+        let frees_space = |change: &StoreOp| {
+            let name = match change {
+                StoreOp::Remove { element: name, .. }
+                | StoreOp::DeleteField { field: name, .. } => name,
+                _ => change.key(),
+            };
+            change.is_removal() && change.key().len().max(name.len()) <= NAME_BYTES_MAX
+        };
+        let changes = op.changes();
+        Self::order(op) == Order::Causal && !changes.is_empty() && changes.iter().all(frees_space)
+    }
+
+    /// The store has no tombstones for `settled`, so it needs no copy.
+    fn comparable(&self, _: &Timestamp) -> Option<impl Serialize> {
+        Some(self)
+    }
+
+    /// Comparing answers would miss the keys after the first page.
+    fn concerns(op: &StoreOp, query: &StoreQuery) -> Option<bool> {
+        let is_read = |keys| !query.part_of(keys).is_empty();
+        let is_refusal = matches!(op, StoreOp::Unexpected(_));
+        Some(!is_refusal && Self::keys_of_update(op).into_iter().any(is_read))
+    }
+
+    fn narrow(op: &StoreOp, query: &StoreQuery) -> Option<StoreOp> {
+        let parts = |change: &StoreOp| {
+            let is_prefix = matches!(change, StoreOp::DeletePrefix(_));
+            let part = |keys| match keys {
+                Keys::Prefix(prefix) => StoreOp::DeletePrefix(prefix.into()),
+                Keys::One(key) if is_prefix => StoreOp::Delete(key.into()),
+                Keys::One(_) => change.clone(),
+            };
+            query.part_of(change.changed_keys()).into_iter().map(part).collect::<Vec<_>>()
+        };
+        let batch = |changes| StoreOp::Batch { conditions: Vec::new(), changes };
+        match op {
+            StoreOp::Tick(tick) => {
+                let is_read = |key: &&String| !query.part_of(Keys::One(key)).is_empty();
+                let expired = tick.expired.iter().filter(is_read).cloned().collect();
+                Some(StoreOp::Tick(Tick { started: Vec::new(), expired, ..*tick }))
+            }
+            StoreOp::Batch { changes, .. } => Some(batch(changes.iter().flat_map(parts).collect())),
+            StoreOp::DeletePrefix(_) => {
+                Some(<[_; 1]>::try_from(parts(op)).map_or_else(batch, |[only]| only))
+            }
+            _ => None,
+        }
+    }
+
+    fn keys_of_update(op: &StoreOp) -> Vec<Keys<'_>> {
+        match op {
+            StoreOp::Tick(tick) => tick.expired.iter().map(|key| Keys::One(key)).collect(),
+            StoreOp::Batch { changes, .. } => changes.iter().map(StoreOp::changed_keys).collect(),
+            _ => vec![op.changed_keys()],
+        }
+    }
+
+    fn keys_of_condition(op: &StoreOp) -> Vec<Keys<'_>> {
+        match op {
+            StoreOp::Batch { conditions, .. } => {
+                conditions.iter().map(|condition| Keys::One(condition.key())).collect()
+            }
+            StoreOp::CompareAndSet { key, .. } | StoreOp::Unexpected(key) => vec![Keys::One(key)],
+            _ => Vec::new(),
+        }
+    }
+
+    fn keys_of_query(query: &StoreQuery) -> Vec<Keys<'_>> {
+        match query {
+            StoreQuery::Get(key)
+            | StoreQuery::Elements(ElementPage { key, .. })
+            | StoreQuery::Element { key, .. } => vec![Keys::One(key)],
+            StoreQuery::Read(keys) => keys.iter().map(|key| Keys::One(key)).collect(),
+            StoreQuery::Keys(Page { prefix, .. })
+            | StoreQuery::Entries(Page { prefix, .. })
+            | StoreQuery::Scan(Page { prefix, .. })
+            | StoreQuery::Changes(prefix) => vec![Keys::Prefix(prefix)],
+        }
+    }
+
+    fn is_store() -> bool {
+        true
+    }
+
+    fn shortened(answer: &StoreAnswer) -> Option<StoreAnswer> {
+        match answer {
+            StoreAnswer::Values(values) => {
+                let shortened = |value: &StoreValue| match value.elements() {
+                    Some(_) => StoreValue::TooLarge(value.bytes() as u64),
+                    None => value.clone(),
+                };
+                let has_elements = values.iter().any(|value| value.elements().is_some());
+                has_elements.then(|| StoreAnswer::Values(values.iter().map(shortened).collect()))
+            }
+            StoreAnswer::Entries(entries) => {
+                // A large entry always ends its page.
+                let (last, others) = entries.split_last()?;
+                let bytes = entry_bytes(last) - last.0.len();
+                let mark = (last.0.clone(), vec![StoreValue::TooLarge(bytes as u64)]);
+                Some(StoreAnswer::Entries([others, &[mark]].concat()))
+            }
+            StoreAnswer::Items(items) => {
+                let shortened = |item: &Item| {
+                    if item.bytes() < PAGE_BYTES { item.clone() } else { item.marked() }
+                };
+                Some(StoreAnswer::Items(items.iter().map(shortened).collect()))
+            }
+            StoreAnswer::Keys(_) | StoreAnswer::Elements(_) => None,
+        }
+    }
+
+    fn order(op: &StoreOp) -> Order {
+        match op {
+            StoreOp::Batch { conditions, .. } if !conditions.is_empty() => Order::Forced,
+            StoreOp::CompareAndSet { .. } | StoreOp::Unexpected(_) | StoreOp::Tick(_) => {
+                Order::Forced
+            }
+            _ => Order::Causal,
+        }
+    }
+
+    fn decide(&self, so_far: &[StoreOp], op: &StoreOp) -> StoreOp {
+        let conditions = match op {
+            StoreOp::Batch { conditions, .. } => &conditions[..],
+            StoreOp::CompareAndSet { key, expected: None, .. } => &[Condition::Absent(key.clone())],
+            StoreOp::CompareAndSet { key, expected: Some(value), .. } => {
+                &[Condition::Equals { key: key.clone(), value: value.clone() }]
+            }
+            _ => &[],
+        };
+        let failed = conditions.iter().find(|condition| !self.holds(so_far, condition));
+        failed.map_or_else(|| op.clone(), |failed| StoreOp::Unexpected(failed.key().into()))
+    }
+
+    fn is_decision(op: &StoreOp) -> bool {
+        matches!(op, StoreOp::Unexpected(_) | StoreOp::Tick(_))
+    }
+
+    fn tick(&self, elapsed_ms: u64) -> Option<StoreOp> {
+        self.deadlines.tick(elapsed_ms).map(StoreOp::Tick)
+    }
+
+    fn is_tick_urgent(&self) -> bool {
+        self.deadlines.is_urgent()
+    }
+
+    fn refusal(decided: &StoreOp) -> Option<String> {
+        let StoreOp::Unexpected(key) = decided else { return None };
+        Some(format!("key {key:?} does not match the condition: query it for its current state"))
+    }
+
+    fn fence() -> Option<StoreOp> {
+        Some(StoreOp::Unexpected(String::new()))
+    }
+
+    fn answer(&self, query: &StoreQuery) -> StoreAnswer {
+        match query {
+            StoreQuery::Get(key) => {
+                let values = self.keys.get(key).map(|content| self.values(key, &content));
+                StoreAnswer::Values(values.unwrap_or_default())
+            }
+            StoreQuery::Keys(page) => {
+                let keys = self.keys.range_keys(page.keys()).map(Cow::into_owned);
+                let keys = keys.take_while(|key| key.starts_with(&page.prefix));
+                StoreAnswer::Keys(page.take(keys, String::len))
+            }
+            StoreQuery::Entries(page) => {
+                let rows = self.keys.range(page.keys());
+                let rows = rows.take_while(|(key, _)| key.starts_with(&page.prefix));
+                let entries = rows.map(|(key, row)| (key.to_string(), self.values(&key, &row)));
+                StoreAnswer::Entries(page.take(entries, entry_bytes))
+            }
+            StoreQuery::Scan(page) => {
+                let rows = self.keys.range(page.keys());
+                let rows = rows.take_while(|(key, _)| key.starts_with(&page.prefix));
+                StoreAnswer::Items(
+                    page.take(rows.map(|(key, row)| self.item(&key, &row)), Item::bytes),
+                )
+            }
+            StoreQuery::Read(keys) => StoreAnswer::Items(self.read(keys)),
+            StoreQuery::Changes(_) => StoreAnswer::Keys(Vec::new()),
+            StoreQuery::Elements(page) => StoreAnswer::Elements(self.elements(page)),
+            StoreQuery::Element { key, name } => {
+                let Collections { sets, maps, .. } = &self.collections;
+                let element = sets.get(key, name).map(|()| StoreValue::Set(vec![name.clone()]));
+                let field = maps.get(key, name).map(|text| [(name.clone(), text)].into());
+                StoreAnswer::Values(element.into_iter().chain(field.map(StoreValue::Map)).collect())
+            }
+        }
+    }
+}
+
+impl Page {
+    /// Returns the range in which the page begins. It ignores `after` if that is before the prefix.
+    fn keys(&self) -> (Bound<String>, Bound<String>) {
+        let start = match &self.after {
+            Some(after) if *after >= self.prefix => Bound::Excluded(after.clone()),
+            _ => Bound::Included(self.prefix.clone()),
+        };
+        (start, Bound::Unbounded)
+    }
+
+    /// Returns the first entries, up to the limit or to the one that fills the page.
+    fn take<T>(&self, entries: impl Iterator<Item = T>, size: impl Fn(&T) -> usize) -> Vec<T> {
+        let mut bytes = 0;
+        let mut page = Vec::new();
+        for entry in entries.take(self.limit.map_or(usize::MAX, |limit| limit as usize)) {
+            bytes += size(&entry);
+            page.push(entry);
+            if bytes >= PAGE_BYTES {
+                break;
+            }
+        }
+        page
+    }
+}
+
+impl StoreOp {
+    fn is_removal(&self) -> bool {
+        matches!(
+            self,
+            Self::Delete(_)
+                | Self::DeletePrefix(_)
+                | Self::Remove { .. }
+                | Self::DeleteField { .. }
+                | Self::Pull { .. }
+        )
+    }
+}
+
+impl StoreQuery {
+    /// Returns those of the changed keys that the query reads, also on later pages.
+    fn part_of<'a>(&'a self, changed: Keys<'a>) -> Vec<Keys<'a>> {
+        if let (Self::Keys(page) | Self::Entries(page) | Self::Scan(page), Keys::One(key)) =
+            (self, changed)
+            && page.after.as_deref().is_some_and(|after| key <= after)
+        {
+            return Vec::new();
+        }
+        let read = Store::keys_of_query(self).into_iter();
+        let parts = read.filter_map(|read| read.intersection(changed));
+        // A query can name a key twice.
+        parts.take(if let Keys::One(_) = changed { 1 } else { usize::MAX }).collect()
+    }
+}
+
+impl Store {
+    /// With a `kind`, the change first clears the collections of all other kinds.
+    fn apply_change(&mut self, update: AppliedUpdate<'_, StoreOp>, kind: Option<Kind>) {
+        let key = update.op.key();
+        if let StoreOp::DeletePrefix(prefix) = update.op {
+            let keys = self.keys.range_keys(prefix.clone()..).map(Cow::into_owned);
+            let keys: Vec<_> = keys.take_while(|key| key.starts_with(prefix)).collect();
+            for key in keys {
+                self.apply_change(update.with_op(&StoreOp::Delete(key)), Some(Kind::Whole));
+            }
+            return;
+        }
+        if !update.op.is_removal() {
+            self.keys.or_default(key.to_owned());
+        }
+        self.change(key, |content, collections| {
+            if let Some(kind) = kind {
+                content.clear_collections(update, kind, collections);
+            }
+            content.apply(update, collections);
+        });
+    }
+
+    /// Changes the row of a key, if there is one, and keeps the invariants.
+    fn change(&mut self, key: &str, change: impl FnOnce(&mut Content, &mut Collections)) {
+        let Some(content) = self.keys.get_mut(key) else { return };
+        let before = Lifetimes::of(&content.text);
+        change(content, &mut self.collections);
+        self.deadlines.replace(key, &before, &Lifetimes::of(&content.text));
+        if content.text.is_empty() && content.tallies.is_none() {
+            self.keys.remove(key);
+        }
+    }
+
+    fn merge_duplicate_of_change(&mut self, update: AppliedUpdate<'_, StoreOp>) {
+        let Collections { counters, sets, maps, lists } = &mut self.collections;
+        match update.op {
+            StoreOp::Put { key, .. }
+            | StoreOp::Write { key, .. }
+            | StoreOp::CompareAndSet { key, .. } => {
+                // The key is missing if an update that covers the first timestamp has deleted it.
+                if let Some(content) = self.keys.get_mut(key) {
+                    content.text.merge_duplicate(update.id, update.ts);
+                }
+            }
+            StoreOp::Add { key, .. } => counters.merge_duplicate(update, key, &update.id),
+            StoreOp::Insert { key, element } => sets.merge_duplicate(update, key, element),
+            StoreOp::SetField { key, field, .. } => maps.merge_duplicate(update, key, field),
+            StoreOp::Push { key, .. } | StoreOp::PushBetween { key, .. } => {
+                let (first, next) = first_place(update);
+                let places: Vec<_> = lists.run(key, &first, next, update.id).collect();
+                for place in places {
+                    lists.merge_duplicate(update, key, &place);
+                }
+            }
+            StoreOp::Delete(_)
+            | StoreOp::DeletePrefix(_)
+            | StoreOp::Remove { .. }
+            | StoreOp::DeleteField { .. }
+            | StoreOp::Pull { .. }
+            | StoreOp::Batch { .. }
+            | StoreOp::Tick(_)
+            | StoreOp::Unexpected(_) => {}
+        }
+    }
+
+    /// Reads several keys. Marks replace the values that no answer has room for.
+    fn read(&self, keys: &[String]) -> Vec<Item> {
+        let mut items = Vec::new();
+        let mut bytes = 0;
+        for key in BTreeSet::from_iter(keys) {
+            let Some(content) = self.keys.get(key) else { continue };
+            let item = self.item(key, &content);
+            let is_full = bytes > WHOLE_BYTES_MAX;
+            bytes += item.bytes() as i128;
+            items.push(if is_full { item.marked() } else { item });
+        }
+        items
+    }
+
+    fn item(&self, key: &str, content: &Content) -> Item {
+        let ttl_ms = content.text.latest().and_then(Timed::ttl_ms);
+        Item {
+            key: key.into(),
+            version: content.version(),
+            values: self.values(key, content),
+            ttl_ms,
+        }
+    }
+
+    fn values(&self, key: &str, content: &Content) -> Vec<StoreValue> {
+        let texts = content.text.values().map(|timed| timed.value.clone().into());
+        let Some(tallies) = &content.tallies else { return texts.collect() };
+        let Tallies { counter, set, map, list } = &**tallies;
+        let Collections { sets, maps, lists, .. } = &self.collections;
+        let elements = || sets.after(key, set, None).map(|(element, ())| element);
+        let kinds = [
+            (counter.rows > 0).then_some(StoreValue::Counter(counter.total)),
+            whole(set, || StoreValue::Set(elements().collect())),
+            whole(map, || StoreValue::Map(maps.after(key, map, None).collect())),
+            whole(list, || StoreValue::List(lists.after(key, list, None).collect())),
+        ];
+        kinds.into_iter().flatten().chain(texts).collect()
+    }
+
+    fn elements(&self, ElementPage { key, after, limit }: &ElementPage) -> Elements {
+        let tallies = self.keys.get(key).and_then(|content| content.tallies.clone());
+        let Tallies { set, map, list, .. } = &*tallies.unwrap_or_default();
+        let Collections { sets, maps, lists, .. } = &self.collections;
+        // `None` skips a kind, and `Some(None)` reads it from its beginning.
+        let (in_set, in_map, in_list) = match after.as_ref().map(|cursor| &cursor.0) {
+            None => (Some(None), Some(None), None),
+            Some(Position::Set(element)) => (Some(Some(element)), Some(None), None),
+            Some(Position::Map(field)) => (None, Some(Some(field)), None),
+            Some(Position::List(place)) => (None, None, Some(place)),
+        };
+        let elements = in_set.into_iter().flat_map(|after| sets.after(key, set, after));
+        let fields = in_map.into_iter().flat_map(|after| maps.after(key, map, after));
+        let items = lists.after(key, list, in_list);
+        let all = elements
+            .map(|(element, ())| (Position::Set(element), String::new()))
+            .chain(fields.map(|(field, text)| (Position::Map(field), text)))
+            .chain(items.map(|(place, text)| (Position::List(place), text)));
+        Elements::take(all, *limit, set.rows + map.rows + list.rows)
+    }
+}
+
+impl Content {
+    fn apply(&mut self, update: AppliedUpdate<'_, StoreOp>, collections: &mut Collections) {
+        match update.op {
+            StoreOp::Put { value, .. } | StoreOp::CompareAndSet { value: Some(value), .. } => {
+                self.text.set(update, Timed::new(Blob::Text(value.clone()), None));
+            }
+            StoreOp::Write { value, ttl_ms, .. } => {
+                self.text.set(update, Timed::new(value.clone(), *ttl_ms));
+            }
+            StoreOp::Delete(_) | StoreOp::CompareAndSet { value: None, .. } => {
+                self.text.clear(update);
+            }
+            StoreOp::DeletePrefix(_)
+            | StoreOp::Batch { .. }
+            | StoreOp::Tick(_)
+            | StoreOp::Unexpected(_) => {}
+            StoreOp::Add { key, amount } => {
+                let tally = &mut self.without_text(update).counter;
+                let sum = |earlier: Option<&i128>| earlier.unwrap_or(&0) + i128::from(*amount);
+                collections.counters.write(update, key, tally, &update.id, sum);
+            }
+            StoreOp::Insert { key, element } => {
+                let tally = &mut self.without_text(update).set;
+                collections.sets.write(update, key, tally, element, |_| ());
+            }
+            StoreOp::SetField { key, field, value } => {
+                let tally = &mut self.without_text(update).map;
+                collections.maps.write(update, key, tally, field, |_| value.clone());
+            }
+            StoreOp::Push { key, value } | StoreOp::PushBetween { key, value, .. } => {
+                let tally = &mut self.without_text(update).list;
+                let (first, next) = first_place(update);
+                let last = collections.lists.run(key, &first, next, update.id).next_back();
+                let place = last.map_or(first, |last| Place::between(Some(&last), next, update.id));
+                collections.lists.write(update, key, tally, &place, |_| value.clone());
+            }
+            StoreOp::Remove { key, element } => {
+                let Some(tallies) = &mut self.tallies else { return };
+                collections.sets.remove(update, key, &mut tallies.set, element);
+            }
+            StoreOp::DeleteField { key, field } => {
+                let Some(tallies) = &mut self.tallies else { return };
+                collections.maps.remove(update, key, &mut tallies.map, field);
+            }
+            StoreOp::Pull { key, place } => {
+                let Some(tallies) = &mut self.tallies else { return };
+                collections.lists.remove(update, key, &mut tallies.list, place);
+            }
+        }
+        self.tallies.take_if(|tallies| **tallies == Tallies::default());
+    }
+
+    /// Removes the rows of other kinds that the client had seen. It reads no collection whose tally is zero.
+    fn clear_collections(
+        &mut self,
+        update: AppliedUpdate<'_, StoreOp>,
+        kept: Kind,
+        collections: &mut Collections,
+    ) {
+        let Some(tallies) = &mut self.tallies else { return };
+        let key = update.op.key();
+        if kept != Kind::Counter {
+            collections.counters.clear(update, key, &mut tallies.counter);
+        }
+        if kept != Kind::Set {
+            collections.sets.clear(update, key, &mut tallies.set);
+        }
+        if kept != Kind::Map {
+            collections.maps.clear(update, key, &mut tallies.map);
+        }
+        if kept != Kind::List {
+            collections.lists.clear(update, key, &mut tallies.list);
+        }
+    }
+
+    /// Removes the texts and bytes that the client had seen, and returns the tallies for writing.
+    fn without_text(&mut self, update: AppliedUpdate<'_, StoreOp>) -> &mut Tallies {
+        self.text.clear(update);
+        self.tallies.get_or_insert_default()
+    }
+}
+
+/// Returns the place for the first element that an update pushes, and the place of the element behind it.
+fn first_place(update: AppliedUpdate<'_, StoreOp>) -> (Place, Option<&Place>) {
+    let StoreOp::PushBetween { after, before, .. } = update.op else {
+        return (Place::end(update), None);
+    };
+    (Place::between(after.as_deref(), before.as_deref(), update.id), before.as_deref())
+}
+
+/// Reads a collection, unless it is empty or too large for one answer.
+fn whole(tally: &Tally, read: impl FnOnce() -> StoreValue) -> Option<StoreValue> {
+    if tally.rows > WHOLE_ELEMENTS_MAX || tally.total > WHOLE_BYTES_MAX {
+        return Some(StoreValue::TooLarge(tally.total as u64));
+    }
+    (tally.rows > 0).then(read)
+}
+
+/// Accepts every removal, because removing a name that is too long changes nothing.
+fn check_change(op: &StoreOp) -> Result<(), String> {
+    if op.is_removal() {
+        return Ok(());
+    }
+    check_name("key", op.key())?;
+    match op {
+        StoreOp::Insert { element, .. } => check_name("element", element),
+        StoreOp::SetField { field, .. } => check_name("name of the field", field),
+        StoreOp::PushBetween { after, before, .. } => {
+            after.iter().chain(before).try_for_each(|place| check_neighbour(place))
+        }
+        StoreOp::Write { ttl_ms: Some(ttl_ms), .. } => checked_ttl_ms((*ttl_ms).into()).map(drop),
+        _ => Ok(()),
+    }
+}
+
+/// Returns a time to live in milliseconds, or the reason why the store refuses it.
+pub fn checked_ttl_ms(ms: i128) -> Result<u64, String> {
+    let allowed = u64::try_from(ms).ok().filter(|ms| (1..=TTL_MS_MAX).contains(ms));
+    allowed.ok_or_else(|| {
+        format!("the time to live is {ms} ms, and the store allows 1 ms to ten years")
+    })
+}
+
+fn check_name(role: &str, name: &str) -> Result<(), String> {
+    let bytes = name.len();
+    if bytes <= NAME_BYTES_MAX {
+        return Ok(());
+    }
+    Err(format!(
+        "the {role} has {bytes} bytes, and the store allows {NAME_BYTES_MAX}: use a shorter one"
+    ))
+}
+
+fn check_neighbour(place: &Place) -> Result<(), String> {
+    let depth = place.depth();
+    if depth < PLACE_DEPTH_MAX {
+        return Ok(());
+    }
+    Err(format!(
+        "the place of a neighbour has {depth} steps, and the store allows fewer than {PLACE_DEPTH_MAX}: \
+         insert elsewhere, or write the list again"
+    ))
+}

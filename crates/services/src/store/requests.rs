@@ -1,0 +1,429 @@
+//! The operations, queries and answers of the store.
+
+use super::{Condition, ElementPage, Elements, Version};
+use crate::data::{Place, Tick};
+use serde::{Deserialize, Deserializer, Serialize, de};
+use std::collections::BTreeMap;
+
+/// An update of a [`Store`](super::Store).
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum StoreOp {
+    /// Writes a text.
+    Put {
+        /// The key.
+        key: String,
+        /// The new text.
+        value: String,
+    },
+    /// Deletes everything under this key that the client had seen.
+    Delete(String),
+    /// Adds to a counter.
+    Add {
+        /// The key of the counter.
+        key: String,
+        /// The number to add, which may be negative.
+        amount: i64,
+    },
+    /// Adds an element to a set.
+    Insert {
+        /// The key of the set.
+        key: String,
+        /// The new element.
+        element: String,
+    },
+    /// Removes an element from a set.
+    Remove {
+        /// The key of the set.
+        key: String,
+        /// The element.
+        element: String,
+    },
+    /// Writes a field of a map. Of concurrent writes, the answer shows the same one everywhere.
+    SetField {
+        /// The key of the map.
+        key: String,
+        /// The name of the field.
+        field: String,
+        /// The new text.
+        value: String,
+    },
+    /// Deletes a field of a map.
+    DeleteField {
+        /// The key of the map.
+        key: String,
+        /// The name of the field.
+        field: String,
+    },
+    /// Adds an element at the end of a list.
+    Push {
+        /// The key of the list.
+        key: String,
+        /// The new element.
+        value: String,
+    },
+    /// Adds an element between two others of a list.
+    PushBetween {
+        /// The key of the list.
+        key: String,
+        /// The new element.
+        value: String,
+        /// The place of the element before it, or none for the beginning.
+        after: Option<Box<Place>>,
+        /// The place of the element behind it, or none for the end.
+        before: Option<Box<Place>>,
+    },
+    /// Removes an element from a list.
+    Pull {
+        /// The key of the list.
+        key: String,
+        /// The place of the element, as the answer shows it.
+        place: Box<Place>,
+    },
+    /// Changes a text only if the key has the expected value.
+    ///
+    /// Of several clients that do this at the same time, one succeeds. The operation needs a majority of the
+    /// replicas: see [`Order::Forced`](chinwag_proto::Order::Forced).
+    CompareAndSet {
+        /// The key.
+        key: String,
+        /// The only text that the key may have now. `None`: it must have no value.
+        #[serde(default)]
+        expected: Option<String>,
+        /// The new text. `None` deletes the key.
+        #[serde(default)]
+        value: Option<String>,
+    },
+    /// The refusal of a condition on this key. It changes nothing.
+    Unexpected(String),
+    /// Writes a text or bytes, which can expire.
+    Write {
+        /// The key.
+        key: String,
+        /// The new value.
+        value: Blob,
+        /// The time to live in milliseconds, from 1 to [`TTL_MS_MAX`]. The value never expires earlier, and
+        /// normally up to two seconds later. `None`: it never expires.
+        #[serde(default)]
+        ttl_ms: Option<u64>,
+    },
+    /// Deletes everything that the client had seen under the keys that begin with this text.
+    DeletePrefix(String),
+    /// Makes several changes at once: no query shows only some of them.
+    ///
+    /// With conditions, the batch needs a majority of the replicas, and is declined unless all of them hold.
+    Batch {
+        /// At most [`BATCH_LEN_MAX`] conditions.
+        #[serde(default)]
+        conditions: Vec<Condition>,
+        /// At most [`BATCH_LEN_MAX`] causal operations other than batches. They take effect in this order.
+        #[serde(default)]
+        changes: Vec<StoreOp>,
+    },
+    /// Lets time pass, and removes expired values. Only the leader of the ordered updates makes it.
+    Tick(Tick),
+}
+
+/// Maximum number of changes in a [`StoreOp::Batch`], of its conditions, and of the keys in a
+/// [`StoreQuery::Read`].
+pub const BATCH_LEN_MAX: usize = 1_000;
+
+/// Maximum time to live, in milliseconds: ten years.
+pub const TTL_MS_MAX: u64 = 3_653 * 86_400_000;
+
+/// A value that is written as a whole.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Blob {
+    /// A text.
+    Text(String),
+    /// Any bytes. In JSON, they are Base64 with padding.
+    Bytes(#[serde(with = "binary")] Vec<u8>),
+}
+
+impl From<Blob> for StoreValue {
+    fn from(blob: Blob) -> Self {
+        match blob {
+            Blob::Text(text) => Self::Text(text),
+            Blob::Bytes(bytes) => Self::Bytes(bytes),
+        }
+    }
+}
+
+/// Writes bytes as Base64 in JSON.
+pub mod binary {
+    use base64::{Engine, engine::general_purpose::STANDARD};
+    use serde::{Deserialize, Deserializer, Serializer, de};
+
+    pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        if serializer.is_human_readable() {
+            return serializer.serialize_str(&STANDARD.encode(bytes));
+        }
+        serializer.serialize_bytes(bytes)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+        if deserializer.is_human_readable() {
+            let wrong = |error| de::Error::custom(format!("bytes must be Base64: {error}"));
+            return STANDARD.decode(String::deserialize(deserializer)?).map_err(wrong);
+        }
+        serde_bytes::deserialize(deserializer)
+    }
+}
+
+impl StoreOp {
+    /// Returns the changes of a batch, nothing for a tick or a refusal, and otherwise the operation itself.
+    pub fn changes(&self) -> &[Self] {
+        match self {
+            Self::Batch { changes, .. } => changes,
+            Self::Tick(_) | Self::Unexpected(_) => &[],
+            _ => std::slice::from_ref(self),
+        }
+    }
+
+    /// Returns the key or the prefix that the operation changes. It is empty for a batch and a tick: see
+    /// [`Service::keys_of_update`](chinwag_proto::Service::keys_of_update).
+    pub fn key(&self) -> &str {
+        match self {
+            Self::Batch { .. } | Self::Tick(_) => "",
+            Self::DeletePrefix(key)
+            | Self::Write { key, .. }
+            | Self::Delete(key)
+            | Self::Unexpected(key)
+            | Self::CompareAndSet { key, .. }
+            | Self::Put { key, .. }
+            | Self::Add { key, .. }
+            | Self::Insert { key, .. }
+            | Self::Remove { key, .. }
+            | Self::SetField { key, .. }
+            | Self::DeleteField { key, .. }
+            | Self::Push { key, .. }
+            | Self::PushBetween { key, .. }
+            | Self::Pull { key, .. } => key,
+        }
+    }
+}
+
+/// A query of a [`Store`](super::Store).
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StoreQuery {
+    /// The values of this key. [`StoreValue::TooLarge`] replaces a set, map or list that has more than 65,536
+    /// elements or does not fit into an answer.
+    Get(String),
+    /// The keys of a page.
+    Keys(Page),
+    /// The keys of a page, with their values.
+    Entries(Page),
+    /// A page of the set, map or list of one key, and the number of all its elements.
+    Elements(ElementPage),
+    /// One element of a set or one field of a map. The answer has the values of the key without all other
+    /// elements, and so is empty if there is no such element.
+    Element {
+        /// The key of the set or map.
+        key: String,
+        /// The element, or the name of the field.
+        name: String,
+    },
+    /// Several keys in one state, with their versions. The answer leaves out keys without a value. A query
+    /// with more than [`BATCH_LEN_MAX`] keys is not sent, because no replica decodes it.
+    Read(#[serde(deserialize_with = "few_keys")] Vec<String>),
+    /// The keys of a page, with their values, versions and times to live.
+    Scan(Page),
+    /// Nothing: the answer is always an empty list of keys. A subscription to this query gets only the
+    /// updates of the keys that begin with this text.
+    Changes(String),
+}
+
+/// Limits the keys of a query, because a replica compares each update with all keys of its subscribers.
+fn few_keys<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    let keys = Vec::deserialize(deserializer)?;
+    StoreQuery::check_keys(&keys).map_err(de::Error::custom)?;
+    Ok(keys)
+}
+
+impl StoreQuery {
+    /// Checks that a [`StoreQuery::Read`] can have these keys. The error is a message for the user.
+    pub fn check_keys(keys: &[String]) -> Result<(), String> {
+        let len = keys.len();
+        if len <= BATCH_LEN_MAX {
+            return Ok(());
+        }
+        Err(format!(
+            "the query has {len} keys, and the store allows {BATCH_LEN_MAX}: divide it, or use a prefix"
+        ))
+    }
+
+    /// Returns the query for the rest of a page that was too long for one answer.
+    pub fn next_page(&self, answer: &StoreAnswer) -> Option<Self> {
+        let (count, last, bytes) = match answer {
+            StoreAnswer::Values(_) => return None,
+            StoreAnswer::Elements(elements) => return self.next_elements(elements),
+            StoreAnswer::Keys(keys) => {
+                (keys.len(), keys.last()?, keys.iter().map(String::len).sum::<usize>())
+            }
+            StoreAnswer::Items(all) => {
+                (all.len(), &all.last()?.key, all.iter().map(Item::bytes).sum())
+            }
+            StoreAnswer::Entries(all) => {
+                (all.len(), &all.last()?.0, all.iter().map(entry_bytes).sum())
+            }
+        };
+        let next = |page: &Page| {
+            let limit = page.limit.map(|limit| limit.saturating_sub(count as u32));
+            let is_cut_off = bytes >= PAGE_BYTES && limit != Some(0);
+            is_cut_off.then(|| Page {
+                prefix: page.prefix.clone(),
+                after: Some(last.clone()),
+                limit,
+            })
+        };
+        match self {
+            Self::Get(_)
+            | Self::Elements(_)
+            | Self::Element { .. }
+            | Self::Read(_)
+            | Self::Changes(_) => None,
+            Self::Scan(page) => next(page).map(Self::Scan),
+            Self::Keys(page) => next(page).map(Self::Keys),
+            Self::Entries(page) => next(page).map(Self::Entries),
+        }
+    }
+
+    fn next_elements(&self, elements: &Elements) -> Option<Self> {
+        let Self::Elements(ElementPage { key, limit, .. }) = self else { return None };
+        let after = Some(elements.next.clone()?);
+        let limit = limit.map(|limit| limit.saturating_sub(elements.count() as u32));
+        (limit != Some(0)).then(|| Self::Elements(ElementPage { key: key.clone(), after, limit }))
+    }
+}
+
+/// Selects keys in ascending order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Page {
+    /// Only keys that begin with this.
+    pub prefix: String,
+    /// Only keys behind this one: the last key of the page before, if there was one.
+    pub after: Option<String>,
+    /// At most this number of keys. An answer also ends with the key that reaches [`PAGE_BYTES`].
+    pub limit: Option<u32>,
+}
+
+/// A page ends with the entry that reaches this size, so that it fits into an answer.
+pub const PAGE_BYTES: usize = 32 << 10;
+
+/// The result of a [`StoreQuery`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StoreAnswer {
+    /// Nothing if the key has no value, and several values after concurrent writes. The last one had seen the
+    /// most updates.
+    Values(Vec<StoreValue>),
+    /// The keys, in ascending order.
+    Keys(Vec<String>),
+    /// The keys with their values, in ascending order.
+    Entries(Vec<(String, Vec<StoreValue>)>),
+    /// A page of the elements of one key.
+    Elements(Elements),
+    /// Keys with their versions, in ascending order.
+    Items(Vec<Item>),
+}
+
+/// A key with its values and its version.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Item {
+    /// The key.
+    pub key: String,
+    /// The version, for a [`Condition`].
+    pub version: Version,
+    /// At least one value, as in [`StoreAnswer::Values`].
+    pub values: Vec<StoreValue>,
+    /// The time to live with which the last value was written, in milliseconds. It does not count down.
+    pub ttl_ms: Option<u64>,
+}
+
+impl Item {
+    pub(super) fn bytes(&self) -> usize {
+        self.key.len() + self.values.iter().map(StoreValue::bytes).sum::<usize>()
+    }
+
+    /// Returns the item with a mark in the place of its values.
+    pub(super) fn marked(&self) -> Self {
+        let values = vec![StoreValue::TooLarge((self.bytes() - self.key.len()) as u64)];
+        Self { key: self.key.clone(), values, ..*self }
+    }
+}
+
+impl StoreAnswer {
+    /// Returns the texts among the values of a key.
+    pub fn texts(&self) -> Vec<&str> {
+        let Self::Values(values) = self else { return Vec::new() };
+        let texts = values.iter().filter_map(|value| match value {
+            StoreValue::Text(text) => Some(text.as_str()),
+            _ => None,
+        });
+        texts.collect()
+    }
+}
+
+/// A value of a [`Store`](super::Store).
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StoreValue {
+    /// One text.
+    Text(String),
+    /// The sum of all additions.
+    Counter(i128),
+    /// The elements, ascending.
+    Set(Vec<String>),
+    /// The fields by name.
+    Map(BTreeMap<String, String>),
+    /// The elements in their order, each with its place.
+    List(Vec<(Place, String)>),
+    /// Stands for values that are too large for one answer: their size in bytes. [`StoreQuery::Elements`]
+    /// reads a set, map or list in pages.
+    TooLarge(u64),
+    /// Any bytes. In JSON, they are Base64 with padding.
+    Bytes(#[serde(with = "binary")] Vec<u8>),
+}
+
+impl<T: Into<String>> From<T> for StoreValue {
+    fn from(text: T) -> Self {
+        Self::Text(text.into())
+    }
+}
+
+impl StoreValue {
+    /// Returns the number of elements of a set, map or list.
+    pub(super) fn elements(&self) -> Option<usize> {
+        match self {
+            Self::Text(_) | Self::Bytes(_) | Self::Counter(_) | Self::TooLarge(_) => None,
+            Self::Set(elements) => Some(elements.len()),
+            Self::Map(fields) => Some(fields.len()),
+            Self::List(items) => Some(items.len()),
+        }
+    }
+
+    /// About how many bytes the complete value takes in an answer.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Text(text) => text.len(),
+            Self::Bytes(bytes) => bytes.len(),
+            Self::Counter(_) => 8,
+            Self::TooLarge(bytes) => usize::try_from(*bytes).unwrap_or(PAGE_BYTES),
+            Self::Set(elements) => elements.iter().map(String::len).sum(),
+            Self::Map(fields) => {
+                fields.iter().map(|(field, value)| field.len() + value.len()).sum()
+            }
+            Self::List(items) => items.iter().map(|(_, text)| PLACE_BYTES + text.len()).sum(),
+        }
+    }
+}
+
+pub(super) fn entry_bytes((key, values): &(String, Vec<StoreValue>)) -> usize {
+    key.len() + values.iter().map(StoreValue::bytes).sum::<usize>()
+}
+
+/// A place in a list takes about this much.
+pub(super) const PLACE_BYTES: usize = 20;

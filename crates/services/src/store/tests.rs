@@ -1,0 +1,367 @@
+//! Tests of the store's rows, pages and limits. `crates/services/tests/laws.rs` checks that its updates commute.
+
+use super::*;
+use chinwag_proto::{ClientId, EncodedRows, Rows, Serial};
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+#[test]
+fn long_list_of_keys_comes_in_pages() {
+    let mut store = Store::default();
+    let nothing = Timestamp::zero(1);
+    let key = |number| format!("{}{number:05}", if number < 9_000 { "a" } else { "b" });
+    for number in 0..10_000 {
+        let serial = Serial { incarnation: 0, number };
+        let id = RequestId { front_end: ClientId(0), serial };
+        let op = StoreOp::Put { key: key(number), value: String::new() };
+        let ts = Timestamp::from_iter([number + 1]);
+        store.apply(AppliedUpdate { op: &op, id, prev: &nothing, ts: &ts, time_ms: 0 });
+    }
+
+    let pages = |query: fn(Page) -> StoreQuery, limit| {
+        let mut next = Some(query(Page { prefix: "a".into(), after: None, limit }));
+        std::iter::from_fn(|| {
+            let query = next.take()?;
+            let answer = store.answer(&query);
+            next = query.next_page(&answer);
+            Some(match answer {
+                StoreAnswer::Keys(keys) => keys,
+                StoreAnswer::Entries(entries) => entries.into_iter().map(|(key, _)| key).collect(),
+                StoreAnswer::Values(_) | StoreAnswer::Elements(_) | StoreAnswer::Items(_) => {
+                    panic!("{answer:?}")
+                }
+            })
+        })
+        .collect::<Vec<_>>()
+    };
+    for query in [StoreQuery::Keys, StoreQuery::Entries] {
+        for (limit, pages_needed, count) in
+            [(None, 2, 9_000), (Some(7_000), 2, 7_000), (Some(3), 1, 3)]
+        {
+            let found = pages(query, limit);
+            assert_eq!(found.len(), pages_needed);
+            assert_eq!(found.concat(), (0..count).map(key).collect::<Vec<_>>());
+        }
+    }
+}
+
+#[test]
+fn operations_read_few_rows_of_a_large_collection() {
+    let place = Box::new(with_update(5, 4, &push(0), Place::end));
+    let between =
+        StoreOp::PushBetween { key: key(), value: key(), after: Some(place.clone()), before: None };
+    type Fill = fn(u64) -> StoreOp;
+    let cases: [(Fill, _); 5] = [
+        (add, add(0)),
+        (insert, StoreOp::Remove { key: key(), element: name(5) }),
+        (set_field, StoreOp::DeleteField { key: key(), field: name(5) }),
+        (push, StoreOp::Pull { key: key(), place }),
+        (push, between),
+    ];
+    for (fill, other) in cases {
+        let mut in_memory = filled(200, fill);
+        let (mut on_disk, disk) = on_disk(&in_memory);
+        let swap = StoreOp::CompareAndSet { key: key(), expected: None, value: None };
+        let page = ElementPage { key: key(), after: None, limit: Some(1) };
+
+        for store in [&mut in_memory, &mut on_disk] {
+            with_update(201, 200, &fill(201), |update| store.apply(update));
+            with_update(202, 201, &other, |update| store.apply(update));
+            with_update(9, 8, &fill(9), |update| {
+                store
+                    .merge_duplicate(AppliedUpdate { ts: &Timestamp::from_iter([8, 1]), ..update });
+            });
+            assert_eq!(store.decide(&[], &swap), StoreOp::Unexpected(key()));
+            store.answer(&StoreQuery::Elements(page.clone()));
+        }
+
+        let reads = disk.reads.load(Relaxed);
+        assert!((1..=12).contains(&reads), "{reads} reads with {other:?}");
+        assert_eq!(on_disk, in_memory);
+    }
+}
+
+#[test]
+fn batch_reads_an_unseen_collection_once() {
+    for changes in [[StoreOp::Delete(key()), add(1)], [add(1), push(1)], [add(1), add(2)]] {
+        let (mut store, disk) = on_disk(&filled(200, insert));
+        let changes = changes.iter().cycle().take(100).cloned().collect();
+
+        with_update(201, 0, &StoreOp::Batch { conditions: Vec::new(), changes }, |update| {
+            store.apply(update)
+        });
+
+        assert!((200..400).contains(&disk.reads.load(Relaxed)));
+    }
+}
+
+#[test]
+fn tick_does_not_pass_the_rows_of_started_keys() {
+    let write = |store: &mut Store, number, ttl_ms| {
+        let op =
+            StoreOp::Write { key: name(number), value: Blob::Text(key()), ttl_ms: Some(ttl_ms) };
+        with_update(number, 0, &op, |update| {
+            store.apply(AppliedUpdate { time_ms: number, ..update })
+        });
+    };
+    let mut store = Store::default();
+    for number in 1..=2_600 {
+        write(&mut store, number, 60_000);
+    }
+    let (mut store, disk) = on_disk(&store);
+    for number in 2_601..=2_604 {
+        let tick = store.tick(1).unwrap();
+        with_update(number, number - 1, &tick, |update| store.apply(update));
+    }
+    write(&mut store, 2_605, 1_000);
+    disk.reads.store(0, Relaxed);
+
+    let Some(StoreOp::Tick(tick)) = store.tick(1) else { panic!() };
+
+    assert_eq!(tick.started[..2], [name(2_605), name(801)]);
+    assert!((199..300).contains(&disk.reads.load(Relaxed)));
+}
+
+#[test]
+fn removal_sees_an_element_through_its_duplicate() {
+    for fill in KINDS {
+        let mut store = filled(1, fill);
+        let duplicate = Timestamp::from_iter([0, 1]);
+
+        with_update(1, 0, &fill(1), |update| {
+            store.merge_duplicate(AppliedUpdate { ts: &duplicate, ..update })
+        });
+        with_update(2, 0, &StoreOp::Delete(key()), |update| {
+            store.apply(AppliedUpdate { prev: &duplicate, ..update })
+        });
+
+        assert_eq!(store, Store::default());
+    }
+}
+
+#[test]
+fn pages_have_each_element_of_concurrent_kinds_once() {
+    let mut store = Store::default();
+    for number in 1..=4_000 {
+        let op = KINDS[number as usize % 4](number);
+        with_update(number, 0, &op, |update| store.apply(update));
+    }
+    let StoreAnswer::Values(whole) = store.answer(&StoreQuery::Get(key())) else { panic!() };
+    let all = singles(&whole);
+
+    for (limit, count) in [(None, 3_000), (Some(2_500), 2_500), (Some(0), 0)] {
+        let mut found = Vec::new();
+        let mut next = Some(StoreQuery::Elements(ElementPage { key: key(), after: None, limit }));
+        while let Some(query) = next {
+            let answer = store.answer(&query);
+            let StoreAnswer::Elements(page) = &answer else { panic!("{answer:?}") };
+            assert!(page.total == 3_000 && page.count() < 1_000);
+            found.extend(singles(&page.values));
+            next = serde_json::from_value(serde_json::json!(query.next_page(&answer))).unwrap();
+        }
+
+        assert_eq!(found, all[..count]);
+    }
+}
+
+#[test]
+fn large_collection_is_not_read_whole() {
+    let (store, disk) = on_disk(&filled(WHOLE_ELEMENTS_MAX + 1, insert));
+
+    let get = store.answer(&StoreQuery::Get(key()));
+    let [present, absent] =
+        [name(7), key()].map(|name| store.answer(&StoreQuery::Element { key: key(), name }));
+
+    assert_eq!(get, StoreAnswer::Values(vec![StoreValue::TooLarge(65_537 * 40)]));
+    assert_eq!(present, StoreAnswer::Values(vec![StoreValue::Set(vec![name(7)])]));
+    assert_eq!(absent, StoreAnswer::Values(Vec::new()));
+    assert_eq!(disk.reads.load(Relaxed), 3);
+}
+
+#[test]
+fn long_names_and_deep_places_are_refused() {
+    let ops = |excess: usize| {
+        let long = || "n".repeat(NAME_BYTES_MAX + excess);
+        let place = format!("0{}", "/4294967295.1.0.1".repeat(PLACE_DEPTH_MAX - 1 + excess));
+        let after = Some(Box::new(place.parse().unwrap()));
+        [
+            StoreOp::Put { key: long(), value: key() },
+            StoreOp::Insert { key: key(), element: long() },
+            StoreOp::SetField { key: key(), field: long(), value: key() },
+            StoreOp::PushBetween {
+                key: "n".repeat(NAME_BYTES_MAX),
+                value: key(),
+                after,
+                before: None,
+            },
+        ]
+    };
+
+    for op in ops(0) {
+        assert_eq!(Store::validate(&op), Ok(()));
+        with_update(1, 0, &op, |update| Store::default().apply(update));
+    }
+    assert!(ops(1).iter().all(|op| Store::validate(op).is_err()));
+}
+
+#[test]
+fn removal_of_an_overlong_name_changes_nothing() {
+    let before = filled(1, insert);
+    let (mut store, _) = on_disk(&before);
+    let long = || "n".repeat(2 * KEY_BYTES_MAX);
+
+    for op in [
+        StoreOp::Delete(long()),
+        StoreOp::Remove { key: key(), element: long() },
+        StoreOp::DeleteField { key: long(), field: long() },
+    ] {
+        assert_eq!(Store::validate(&op), Ok(()));
+        with_update(2, 1, &op, |update| store.apply(update));
+    }
+
+    assert_eq!(store, before);
+}
+
+#[test]
+fn store_with_collections_can_be_json() {
+    for store in KINDS.map(|fill| filled(2, fill)) {
+        let json = serde_json::to_string(&store).unwrap();
+
+        assert_eq!(serde_json::from_str::<Store>(&json).unwrap(), store);
+    }
+}
+
+const KINDS: [fn(u64) -> StoreOp; 4] = [add, insert, set_field, push];
+
+fn key() -> String {
+    "key".into()
+}
+
+fn name(number: u64) -> String {
+    format!("{number:040}")
+}
+
+fn add(_: u64) -> StoreOp {
+    StoreOp::Add { key: key(), amount: 1 }
+}
+
+fn insert(number: u64) -> StoreOp {
+    StoreOp::Insert { key: key(), element: name(number) }
+}
+
+fn set_field(number: u64) -> StoreOp {
+    StoreOp::SetField { key: key(), field: name(number), value: key() }
+}
+
+fn push(number: u64) -> StoreOp {
+    StoreOp::Push { key: key(), value: name(number) }
+}
+
+/// Calls `run` with an update of rm0 whose client had seen the first `seen` updates.
+fn with_update<T>(
+    number: u64,
+    seen: u64,
+    op: &StoreOp,
+    run: impl FnOnce(AppliedUpdate<'_, StoreOp>) -> T,
+) -> T {
+    let [prev, ts] = [[seen, 0], [number, 0]].map(Timestamp::from_iter);
+    run(AppliedUpdate { op, id: RequestId::in_model(0, number), prev: &prev, ts: &ts, time_ms: 0 })
+}
+
+fn filled(count: u64, fill: fn(u64) -> StoreOp) -> Store {
+    let mut store = Store::default();
+    for number in 1..=count {
+        with_update(number, number - 1, &fill(number), |update| store.apply(update));
+    }
+    store
+}
+
+/// Returns each element of these values as a text.
+fn singles(values: &[StoreValue]) -> Vec<String> {
+    let of_value = |value: &StoreValue| match value {
+        StoreValue::Set(elements) => elements.clone(),
+        StoreValue::Map(fields) => fields.iter().map(|field| format!("{field:?}")).collect(),
+        StoreValue::List(items) => items.iter().map(|item| format!("{item:?}")).collect(),
+        StoreValue::Text(_)
+        | StoreValue::Bytes(_)
+        | StoreValue::Counter(_)
+        | StoreValue::TooLarge(_) => Vec::new(),
+    };
+    values.iter().flat_map(of_value).collect()
+}
+
+/// Stored rows that count each lookup, and each row of a range.
+#[derive(Default)]
+struct Disk {
+    rows: BTreeMap<Vec<u8>, Vec<u8>>,
+    reads: AtomicUsize,
+}
+
+impl Rows for Disk {
+    fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.reads.fetch_add(1, Relaxed);
+        self.rows.get(key).cloned()
+    }
+
+    fn bytes(&self) -> u64 {
+        0
+    }
+
+    fn range(&self, keys: Range<Vec<u8>>) -> EncodedRows<'_> {
+        Box::new(self.rows.range(keys).map(|(key, row)| {
+            self.reads.fetch_add(1, Relaxed);
+            (key.clone(), row.clone())
+        }))
+    }
+}
+
+/// Returns a copy of the store that has no rows in memory.
+fn on_disk(store: &Store) -> (Store, Arc<Disk>) {
+    let prefix = |name: &str| [name.as_bytes(), &[0]].concat();
+    let encoding = Store::ENCODING;
+    let mut store = store.clone();
+    let mut disk = Disk::default();
+    let mut lengths = BTreeMap::new();
+    store.tables(&mut Tables {
+        scope: None,
+        encoding,
+        visit: &mut |name, table| {
+            let table = table.detach();
+            lengths.insert(name.to_owned(), table.len());
+            disk.rows.extend(
+                table.changes(&prefix(name)).map(|(key, row)| (key, row.unwrap().unwrap())),
+            );
+        },
+    });
+    assert_eq!(store, Store::default(), "`tables` names every table");
+    let disk = Arc::new(disk);
+    let rows: Arc<dyn Rows> = disk.clone();
+    store.tables(&mut Tables {
+        scope: None,
+        encoding,
+        visit: &mut |name, table| table.attach(&rows, &prefix(name), lengths[name]),
+    });
+    (store, disk)
+}
+
+#[test]
+fn only_removals_of_storable_names_free_space() {
+    let removals = |name: String| {
+        let key = || "k".to_owned();
+        [
+            StoreOp::Delete(name.clone()),
+            StoreOp::Remove { key: key(), element: name.clone() },
+            StoreOp::DeleteField { key: key(), field: name },
+        ]
+    };
+
+    assert!(removals("n".repeat(NAME_BYTES_MAX)).iter().all(Store::frees_space));
+    assert!(!removals("n".repeat(NAME_BYTES_MAX + 1)).iter().any(Store::frees_space));
+    assert!(!Store::frees_space(&StoreOp::Put { key: "k".into(), value: "v".into() }));
+}

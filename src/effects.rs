@@ -1,0 +1,145 @@
+//! Effects of a handler: changes to store, messages to send, timers and events.
+
+use super::{
+    Change, ClientId, Message, ProcessedRecord, Refusal, ReplicaId, RequestId, Service,
+    ServicePanic, Timestamp,
+};
+use crate::Hashable;
+use derive_where::derive_where;
+use serde::{Deserialize, Serialize};
+
+/// The receiver of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Destination {
+    /// One replica.
+    Replica(ReplicaId),
+    /// Any replica. The model checker tries all of them, and a deployed client selects the fastest one.
+    AnyReplica,
+    /// Any member, because readers accept no updates.
+    AnyMember,
+    /// One client.
+    FrontEnd(ClientId),
+}
+
+/// The sender of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Sender {
+    /// A replica.
+    Replica(ReplicaId),
+    /// A client.
+    FrontEnd(ClientId),
+}
+
+/// A timer of a node. The protocol knows no durations, so the runtime sets them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Timer {
+    /// Time to send gossip to a peer, if there is a reason.
+    Gossip {
+        /// The peer.
+        to: ReplicaId,
+    },
+    /// Time to repeat messages about ordered updates, or to replace a silent leader. The runtime uses
+    /// different durations on different replicas, so that they do not all try to lead at once.
+    Order,
+    /// The reply to a request is overdue.
+    Retry {
+        /// The request's number.
+        number: u64,
+    },
+}
+
+/// Information for the program that uses a client, or for the operator of a replica.
+#[derive(Clone, Debug, PartialEq)]
+#[derive_where(Eq, Hash; S: Hashable)]
+pub enum Event<S: Service> {
+    /// At least one replica has recorded an update.
+    Acknowledged {
+        /// The update.
+        id: RequestId,
+        /// The timestamp that the replica gave the update.
+        ts: Timestamp,
+        /// The decided operation, if the update is an ordered one.
+        decided: Option<S::Op>,
+    },
+    /// A query is answered.
+    Answered {
+        /// The query.
+        id: RequestId,
+        /// The answer.
+        answer: S::Answer,
+        /// The timestamp of the answer.
+        ts: Timestamp,
+    },
+    /// A message from another client has arrived.
+    Told {
+        /// The content of the message.
+        body: Vec<u8>,
+    },
+    /// A peer or a client knows updates of this replica that the replica does not have itself. It has lost
+    /// data, and must not continue under its old identity.
+    StateLost {
+        /// The number of updates that others know.
+        known: u64,
+        /// The number of updates that this replica has.
+        remembered: u64,
+    },
+    /// A method of the service has panicked, and the replica continues.
+    Panicked(ServicePanic),
+}
+
+/// The effects of a handler.
+///
+/// The runtime must follow one law: **everything in `journal` is durable before any message in `sends`
+/// leaves.** A replica can then never forget anything that it has told others.
+#[derive(Debug, PartialEq)]
+pub struct Effects<S: Service> {
+    /// Changes of the durable replica, in order.
+    pub journal: Vec<Change<S>>,
+    /// The records that these changes processed, in the order in which the value reflects them.
+    pub processed: Vec<ProcessedRecord<S>>,
+    /// Messages to send once the journal is durable.
+    pub sends: Vec<(Destination, Message<S>)>,
+    /// Timers to start. A running timer is restarted.
+    pub start_timers: Vec<Timer>,
+    /// Timers to stop.
+    pub cancel_timers: Vec<Timer>,
+    /// Information for the program or the operator.
+    pub events: Vec<Event<S>>,
+}
+
+impl<S: Service> Default for Effects<S> {
+    fn default() -> Self {
+        Self {
+            journal: Vec::new(),
+            processed: Vec::new(),
+            sends: Vec::new(),
+            start_timers: Vec::new(),
+            cancel_timers: Vec::new(),
+            events: Vec::new(),
+        }
+    }
+}
+
+impl<S: Service> Effects<S> {
+    /// Checks that the service has not panicked. A model checker calls this after each step, because a
+    /// handler only refuses the request.
+    ///
+    /// # Panics
+    ///
+    /// If the events contain [`Event::Panicked`].
+    pub fn assert_no_panic(&self) {
+        for event in &self.events {
+            if let Event::Panicked(panic) = event {
+                panic!("{panic}");
+            }
+        }
+    }
+
+    pub(super) fn send_to_front_end(&mut self, id: RequestId, message: Message<S>) {
+        self.sends.push((Destination::FrontEnd(id.front_end), message));
+    }
+
+    pub(super) fn refuse(&mut self, id: RequestId, reason: Refusal) {
+        self.send_to_front_end(id, Message::Refused { id, reason });
+    }
+}

@@ -1,0 +1,137 @@
+//! Updates and their log records. `message.rs` has the messages that carry them.
+
+use super::{Period, RecordKey, ReplicaId, RequestId, Serial, Service, Timestamp};
+use crate::Hashable;
+use derive_where::derive_where;
+use serde::{Deserialize, Serialize};
+use std::{cmp::Ordering, fmt, sync::Arc};
+
+/// A request to change the data.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive_where(Eq, Hash; S: Hashable)]
+#[serde(bound = "")]
+pub struct Update<S: Service> {
+    /// The identifier of the request.
+    pub id: RequestId,
+    /// The period in which the client made the request. Replicas remember the identifier for a few periods,
+    /// and refuse the request afterwards. All copies of a request have the same period.
+    #[serde(default)]
+    pub period: Period,
+    /// When the client made the update, in milliseconds since 1970. All copies of a request have the same
+    /// time. Only the service uses it.
+    #[serde(default)]
+    pub time_ms: u64,
+    /// The client will never again send a request before this one. At most `id.serial`.
+    pub acknowledged: Serial,
+    /// The dependencies: everything that the client had seen.
+    pub prev: Timestamp,
+    /// The operation.
+    pub op: S::Op,
+}
+
+/// An update in the log of a replica.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive_where(Eq, Hash; S: Hashable)]
+#[serde(bound = "")]
+pub struct LogRecord<S: Service> {
+    /// The replica that accepted the update.
+    pub origin: ReplicaId,
+    /// `prev` with the entry of `origin` replaced by that replica's own count.
+    ///
+    /// If the origin had raised its barrier, the timestamp also covers the ordered update at that position:
+    /// see [`Votes::barrier`](super::Votes::barrier).
+    pub ts: Timestamp,
+    /// The request itself.
+    pub update: Update<S>,
+    /// Whether the record only fills the position of an ordered update, because [`Service::decide`] panicked.
+    /// Its operation is never applied.
+    pub is_void: bool,
+}
+
+impl<S: Service> LogRecord<S> {
+    /// Creates a record whose operation is applied.
+    pub fn new(origin: ReplicaId, ts: Timestamp, update: Update<S>) -> Self {
+        Self { origin, ts, update, is_void: false }
+    }
+
+    /// Returns the identity of the record.
+    pub fn key(&self) -> RecordKey {
+        RecordKey { origin: self.origin, seq: self.ts.get(self.origin) }
+    }
+
+    /// Returns the ordered update that must be applied before this causal one, because its origin had raised
+    /// the barrier.
+    pub fn awaited_barrier(&self, value_ts: &Timestamp) -> Option<RecordKey> {
+        let origin = ReplicaId::SEQUENCER;
+        let is_behind = self.origin != origin && self.ts.ordered() > value_ts.ordered();
+        is_behind.then(|| RecordKey { origin, seq: self.ts.ordered() })
+    }
+
+    /// Returns the size of the encoded operation in bytes, or zero if it cannot be encoded.
+    pub(super) fn op_bytes(&self) -> usize {
+        crate::encoding::size::<S, _>(&self.update.op).unwrap_or(0)
+    }
+
+    /// Subtracts the size of the operation from `room`. Returns whether any room was left before, so that a
+    /// record of any size can be the first one.
+    pub(super) fn takes_room(&self, room: &mut usize) -> bool {
+        let has_room = *room > 0;
+        *room = room.saturating_sub(self.op_bytes());
+        has_room
+    }
+
+    /// Returns whether the timestamp follows from the dependencies.
+    pub fn is_stamped(&self) -> bool {
+        let prev = &self.update.prev;
+        let ordered = self.ts.ordered();
+        prev.ordered() <= ordered
+            && self.ts == prev.with(self.origin, self.key().seq).with(ReplicaId::SEQUENCER, ordered)
+    }
+}
+
+/// A record that a step has processed, for subscriptions: see [`Feed`](super::Feed).
+#[derive(Clone, Debug, PartialEq)]
+#[derive_where(Eq, Hash; S: Hashable)]
+pub struct ProcessedRecord<S: Service> {
+    /// The record.
+    pub record: Arc<LogRecord<S>>,
+    /// Whether the operation was applied. Otherwise this is a further record of an update that was applied
+    /// before.
+    pub is_first: bool,
+}
+
+pub(super) fn update_cmp<S: Hashable>(a: &Update<S>, b: &Update<S>) -> Ordering {
+    (a.id, a.period, a.time_ms, a.acknowledged, &a.op)
+        .cmp(&(b.id, b.period, b.time_ms, b.acknowledged, &b.op))
+        .then_with(|| a.prev.total_cmp(&b.prev))
+}
+
+pub(super) fn records_cmp<S: Hashable>(
+    a: &[Arc<LogRecord<S>>],
+    b: &[Arc<LogRecord<S>>],
+) -> Ordering {
+    let pairs = a.iter().zip(b).map(|(x, y)| {
+        let origins = (x.origin, x.is_void).cmp(&(y.origin, y.is_void));
+        origins.then_with(|| x.ts.total_cmp(&y.ts)).then_with(|| update_cmp(&x.update, &y.update))
+    });
+    pairs.fold(a.len().cmp(&b.len()), Ordering::then)
+}
+
+/// `fe0#3 Add(1) after [0,0]`.
+impl<S: Service> fmt::Debug for Update<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} {:?} after {:?}", self.id, self.op, self.prev)?;
+        if self.period > 0 {
+            write!(f, " in period {}", self.period)?;
+        }
+        Ok(())
+    }
+}
+
+/// `rm1:2 [0,2] fe0#3 Add(1) after [0,0]`.
+impl<S: Service> fmt::Debug for LogRecord<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let void = if self.is_void { " (void)" } else { "" };
+        write!(f, "{:?} {:?} {:?}{void}", self.key(), self.ts, self.update)
+    }
+}

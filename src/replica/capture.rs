@@ -1,0 +1,109 @@
+//! Computes the value that a replica would have at a common timestamp, so that replicas can compare their
+//! values while updates continue. `host/audit` exchanges the timestamps and the digests.
+//!
+//! For example, rm0 captures its value at `[5,2]`, and rm1 at `[4,3]`. The target is `[5,3]`. When rm0 has
+//! reached `[7,4]`, it applies to its captured value only the later records that the target covers.
+//!
+//! At the end of a step, a value timestamp covers exactly the processed records. So all replicas that have
+//! passed the target select the same records. A selected record depends only on selected ones, because its
+//! timestamp covers its dependencies. The order in which a replica has processed them is therefore a causal
+//! one, and the law of the service makes the results equal.
+
+use super::{Replica, retired::RetiredEntries};
+use crate::{AppliedUpdate, LogRecord, ProcessedRecord, Rules, Service, Timestamp};
+use std::collections::BTreeSet;
+
+/// A clone of the value of a replica, and the records that the replica has processed since.
+///
+/// It is valid only while its owner passes each step to [`Capture::note`], so it must be dropped when a copy
+/// or a recovery replaces the replica.
+#[derive(Clone, Debug)]
+pub struct Capture<S: Service> {
+    value: S,
+    value_ts: Timestamp,
+    retired: RetiredEntries,
+    /// In the order in which the replica has processed them.
+    later: Vec<ProcessedRecord<S>>,
+    later_bytes: usize,
+}
+
+/// Whether a [`Capture`] can give the value at a target timestamp.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// The replica has processed all records up to the target.
+    Reached,
+    /// The replica has not applied all updates up to the target yet.
+    NotYet,
+    /// The captured value is beyond the target, or the target counts lost updates.
+    Never,
+}
+
+impl<S: Service> Capture<S> {
+    /// Clones the value of a replica between two steps.
+    pub fn of(replica: &Replica<S>) -> Self {
+        Self {
+            value: replica.value.clone(),
+            value_ts: replica.value_ts.clone(),
+            retired: replica.retired.clone(),
+            later: Vec::new(),
+            later_bytes: 0,
+        }
+    }
+
+    /// Adds the records that a step has processed.
+    pub fn note(&mut self, step: &[ProcessedRecord<S>]) {
+        for processed in step {
+            self.later_bytes += size_of::<LogRecord<S>>() + processed.record.op_bytes();
+            self.later.push(processed.clone());
+        }
+    }
+
+    /// Returns an estimate of the memory for the noted records, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.later_bytes
+    }
+
+    /// Returns whether [`Capture::value_at`] may be called, given the present state of the replica.
+    pub fn reach(&self, rules: &Rules, replica: &Replica<S>, target: &Timestamp) -> Reach {
+        if !rules.may_compare(&self.value_ts, target, replica.has_lost(target)) {
+            Reach::Never
+        } else if rules.has_reached(&replica.value_ts, &replica.replica_ts, target) {
+            Reach::Reached
+        } else {
+            Reach::NotYet
+        }
+    }
+
+    /// Returns the value at a target that is [reached](Reach::Reached), and the target as the service sees
+    /// it.
+    ///
+    /// # Panics
+    ///
+    /// If the service panics.
+    pub fn value_at(self, rules: &Rules, target: &Timestamp) -> (S, Timestamp) {
+        let Self { mut value, retired, later, .. } = self;
+        // The updates whose first record is beyond the target.
+        let mut skipped = BTreeSet::new();
+        for ProcessedRecord { record, is_first } in later {
+            let id = record.update.id;
+            if !rules.is_compared(target, record.key(), &record.ts) {
+                skipped.extend(is_first.then_some(id));
+                continue;
+            }
+            let is_fresh = rules.is_fresh_in_capture(is_first, skipped.remove(&id));
+            if record.is_void {
+                continue;
+            }
+            let prev = retired.translate(&record.update.prev);
+            let ts = retired.translate(&record.ts);
+            let time_ms = record.update.time_ms;
+            let update = AppliedUpdate { op: &record.update.op, id, prev: &prev, ts: &ts, time_ms };
+            if is_fresh {
+                value.apply(update);
+            } else {
+                value.merge_duplicate(update);
+            }
+        }
+        (value, retired.translate(target).into_owned())
+    }
+}

@@ -1,0 +1,68 @@
+//! Turns the copy of a peer into the state of a member that lacks trimmed records, or has a damaged value.
+//! The runtime transfers the copy, and makes the result durable in one step.
+//!
+//! The member's own value is replaced and never merged, so deleted data cannot return. Its own log is added
+//! to the copy as if it were gossip, so each update that it has acknowledged takes effect once.
+
+use super::{Change, Replica};
+use crate::{MemberName, ReplicaId, Rules, Service};
+
+/// The reason why a member cannot continue with a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CopyRefusal {
+    /// The copy belongs to another cluster, or to another restore.
+    #[error("it has another history")]
+    OtherHistory,
+    /// The copy lacks a group record, a gap or a discarded record that the member has.
+    #[error("it is older than the data of this replica")]
+    Older,
+    /// The group of the copy does not have this member.
+    #[error("this replica was removed")]
+    Removed,
+}
+
+impl<S: Service> Replica<S> {
+    /// Turns this copy into the next state of the member `id`, whose present state is `own`. Returns the
+    /// change that has added the records of `own`. After an error, the copy is unchanged.
+    pub(crate) fn continue_as(
+        &mut self,
+        rules: &Rules,
+        id: ReplicaId,
+        own: &Self,
+    ) -> Result<Change<S>, CopyRefusal> {
+        if self.lineage.secret != own.lineage.secret || self.timeline() != own.timeline() {
+            return Err(CopyRefusal::OtherHistory);
+        }
+        let has_gaps = own.gaps().iter().all(|gap| gap.end <= self.replica_ts.get(gap.origin));
+        if self.epoch() < own.epoch()
+            || !has_gaps
+            || !rules.may_install(&self.replica_ts, &own.discarded)
+        {
+            return Err(CopyRefusal::Older);
+        }
+        let name = MemberName { id, generation: own.standing().generation };
+        if self.group().is_some_and(|group| group.name_of(id) != Some(name)) {
+            return Err(CopyRefusal::Removed);
+        }
+
+        self.belonging.take_place_of(&own.belonging);
+        if rules.keeps_own_votes() {
+            self.votes = own.votes.clone();
+        }
+        let mut replica_ts = self.replica_ts.clone();
+        let mut records = Vec::new();
+        if rules.replays_log() {
+            for (origin, _) in own.replica_ts.entries() {
+                records.extend(own.records_after(origin, replica_ts.get(origin)));
+            }
+            records.sort_unstable_by_key(|record| record.key());
+            replica_ts.merge(&own.replica_ts);
+        }
+        let replay = Change::Log { replica_ts, records };
+        self.commit(rules, &replay);
+        if let Some(group) = self.group().filter(|group| group.epoch > own.epoch()).cloned() {
+            self.enter(rules, &group, true);
+        }
+        Ok(replay)
+    }
+}

@@ -1,0 +1,389 @@
+//! Ordered updates: one total order for the operations that need it.
+//!
+//! Ordered updates are log records of an origin that is no replica, [`ReplicaId::SEQUENCER`]. Its record `n`
+//! is the update at position `n` of the total order. It depends on record `n - 1`, so every replica applies
+//! ordered updates in this order. Gossip, log collection and sessions treat these records like all others.
+//!
+//! A majority of the replicas decides which update comes next, as in Paxos. One replica leads: it proposes
+//! updates under a [`Ballot`], and a proposal is *chosen* when a majority has accepted it. Only chosen
+//! updates enter a log. If the leader does not answer, another replica starts a new [`View`], asks a majority
+//! for the last proposals that they accepted, and completes the newest one.
+//!
+//! An *immediate* update also has one place among the causal updates. Before the leader proposes it, every
+//! replica raises its *barrier* to the position of the update: causal updates that it records from then on
+//! run after this position. The proposal depends on all earlier ones.
+//!
+//! Causal updates and queries wait for none of this, except for a raised barrier.
+//! `replica_manager/sequencer.rs` has the handlers.
+
+use super::{
+    ClientId, Group, GroupCommand, LogRecord, ReplicaId, Service, Timestamp, Update,
+    group::groups_cmp,
+    record::{records_cmp, update_cmp},
+};
+use crate::Hashable;
+use derive_where::derive_where;
+use serde::{Deserialize, Serialize};
+use std::{cmp::Ordering, fmt, sync::Arc};
+
+/// Maximum number of ordered updates in one proposal. More requests share the next one.
+pub const ORDERED_BATCH_MAX: usize = 4_096;
+
+/// Maximum size of a proposal with several updates, in bytes.
+pub const ORDERED_BATCH_BYTES_MAX: usize = 256 << 10;
+
+/// How often the leader asks the other replicas to raise their barriers, before it refuses an immediate
+/// update.
+pub const BARRIER_TRIES_MAX: u8 = 20;
+
+/// A period in which one replica leads. Each replica starts views of its own, so no two leaders share one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct View {
+    /// Higher than in all views that the leader knew. The upper half is the epoch. The lower half is zero if
+    /// nobody has led in this epoch yet.
+    pub round: u64,
+    /// The replica that leads.
+    pub leader: ReplicaId,
+}
+
+impl ClientId {
+    /// The sender of the empty updates that a leader makes itself.
+    pub const LEADER: Self = Self(u64::MAX);
+}
+
+impl View {
+    /// The view before the first one. It has no leader.
+    pub const NONE: Self = Self::first_of(0);
+
+    /// Returns the view with which an epoch begins. It has no leader.
+    pub const fn first_of(epoch: u64) -> Self {
+        Self { round: epoch << u32::BITS, leader: ReplicaId(0) }
+    }
+
+    /// Returns the epoch whose members vote in this view.
+    pub const fn epoch(self) -> u64 {
+        self.round >> u32::BITS
+    }
+
+    /// Returns whether a replica has started this view.
+    pub fn has_leader(self) -> bool {
+        self.round != Self::first_of(self.epoch()).round
+    }
+}
+
+/// The number of a proposal. Proposals with higher ballots replace those with lower ones.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Ballot {
+    /// The view in which the proposal was made.
+    pub view: View,
+    /// Counts the proposals of this view, from 1.
+    pub count: u64,
+}
+
+/// Updates for the next positions of the total order, or the next group record.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive_where(Eq, Hash; S: Hashable)]
+#[serde(bound = "")]
+pub struct Proposal<S: Service> {
+    /// The number of the proposal.
+    pub ballot: Ballot,
+    /// Records of [`ReplicaId::SEQUENCER`], whose positions follow one another. Empty only with a `group`.
+    pub records: Vec<Arc<LogRecord<S>>>,
+    /// The group record that ends the epoch, if the proposal has no updates.
+    pub group: Option<Arc<Group>>,
+}
+
+impl<S: Service> Proposal<S> {
+    /// Returns whether the proposal is a tick or a fence, for which no client has asked.
+    pub fn is_made_by_leader(&self) -> bool {
+        self.records.last().is_some_and(|last| last.update.id.front_end == ClientId::LEADER)
+    }
+
+    /// Returns the last position, or zero for a group record.
+    pub fn last(&self) -> u64 {
+        self.records.last().map_or(0, |record| record.key().seq)
+    }
+
+    /// Returns whether this is the group record of a recovery, whose gap in the positions begins at its cut.
+    pub(super) fn is_recovery(&self) -> bool {
+        self.group.as_ref().is_some_and(|group| {
+            group
+                .gaps
+                .iter()
+                .any(|gap| gap.origin == ReplicaId::SEQUENCER && gap.last == group.cut.ordered())
+        })
+    }
+
+    /// Returns the dependencies of the first update. The others depend on the same updates, and on the
+    /// previous ones in this proposal. A group record depends on its cut.
+    pub(super) fn prev(&self) -> Option<&Timestamp> {
+        let cut = self.group.as_ref().map(|group| &group.cut);
+        cut.or(self.records.first().map(|record| &record.update.prev))
+    }
+}
+
+impl<S: Service> LogRecord<S> {
+    /// Returns the record with longer timestamps: see [`Timestamp::widened`].
+    pub fn widened(&self, entries: usize) -> Self {
+        let mut wide = self.clone();
+        wide.ts = wide.ts.widened(entries);
+        wide.update.prev = wide.update.prev.widened(entries);
+        wide
+    }
+
+    /// Returns the record for another service, with this operation.
+    pub fn with_op<T: Service>(&self, op: T::Op) -> LogRecord<T> {
+        let update = self.update.with_op(op);
+        LogRecord { origin: self.origin, ts: self.ts.clone(), update, is_void: self.is_void }
+    }
+}
+
+impl<S: Service> Update<S> {
+    /// Returns the size of the encoded update in bytes, or zero if the operation cannot be encoded.
+    pub fn bytes(&self) -> usize {
+        crate::encoding::size::<S, _>(self).unwrap_or(0)
+    }
+
+    /// Returns the update for another service, with this operation.
+    pub fn with_op<T: Service>(&self, op: T::Op) -> Update<T> {
+        let Self { id, period, time_ms, acknowledged, ref prev, op: _ } = *self;
+        Update { id, period, time_ms, acknowledged, prev: prev.clone(), op }
+    }
+}
+
+impl<S: Service> Proposal<S> {
+    /// Returns the proposal for another service, with other operations.
+    pub fn map<T: Service>(&self, op: impl Fn(&Update<S>) -> T::Op) -> Arc<Proposal<T>> {
+        let record = |record: &Arc<LogRecord<S>>| Arc::new(record.with_op(op(&record.update)));
+        Arc::new(Proposal {
+            ballot: self.ballot,
+            records: self.records.iter().map(record).collect(),
+            group: self.group.clone(),
+        })
+    }
+}
+
+/// The promises of a replica in the vote on ordered updates. They survive a crash.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive_where(Eq, Hash; S: Hashable)]
+#[serde(bound = "")]
+pub struct Votes<S: Service> {
+    /// The latest view that the replica has joined. It ignores proposals of earlier ones.
+    pub view: View,
+    /// The last proposal that it has accepted.
+    pub accepted: Option<Arc<Proposal<S>>>,
+    /// Causal updates that the replica records from now on run after the ordered update at this position.
+    pub barrier: u64,
+}
+
+impl<S: Service> Votes<S> {
+    /// Returns whether causal updates wait for an ordered update that has no position yet.
+    pub fn is_barrier_open(&self, ordered: u64) -> bool {
+        self.barrier > ordered
+    }
+
+    /// Returns whether the accepted proposal or the barrier has a position after `ordered`.
+    ///
+    /// If the leader fails now, another replica must take over even without a request: a client may already
+    /// depend on the proposal, and causal updates wait behind the barrier.
+    pub fn are_unfinished(&self, ordered: u64) -> bool {
+        let is_open = |accepted: &Arc<Proposal<S>>| match &accepted.group {
+            // A later position shows that another proposal has taken the place of the group record.
+            Some(group) => group.cut.ordered() >= ordered,
+            None => accepted.last() > ordered,
+        };
+        self.is_barrier_open(ordered) || self.accepted.as_ref().is_some_and(is_open)
+    }
+}
+
+impl<S: Service> Default for Votes<S> {
+    fn default() -> Self {
+        Self { view: View::NONE, accepted: None, barrier: 0 }
+    }
+}
+
+/// A message between replicas about ordered updates.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive_where(Eq, Hash; S: Hashable)]
+#[serde(bound = "")]
+pub enum Sequencing<S: Service> {
+    /// To the leader: an update of a client that needs a position.
+    Forward(Update<S>),
+    /// A replica leads this view, or wants to. The receiver joins it if it is newer than its own.
+    NewView {
+        /// The view.
+        view: View,
+    },
+    /// To the leader: the sender has joined its view.
+    Joined {
+        /// The view.
+        view: View,
+        /// The last proposal that the sender has accepted.
+        accepted: Option<Arc<Proposal<S>>>,
+    },
+    /// From the leader: asks for a vote.
+    Propose(Arc<Proposal<S>>),
+    /// To the leader: the sender has accepted this proposal.
+    Accepted {
+        /// The number of the proposal.
+        ballot: Ballot,
+    },
+    /// From the leader: a majority has accepted this proposal, so its updates enter the log.
+    Chosen {
+        /// The number of the proposal.
+        ballot: Ballot,
+    },
+    /// From the leader: the receiver raises its barrier, because an immediate update follows.
+    RaiseBarrier {
+        /// The position of the immediate update.
+        position: u64,
+    },
+    /// To the leader: the sender has raised its barrier.
+    BarrierRaised {
+        /// The position of the immediate update.
+        position: u64,
+        /// The records of the sender. It includes all that it has recorded without the barrier.
+        replica_ts: Timestamp,
+        /// The epoch of the sender.
+        epoch: u64,
+    },
+    /// To the leader: a request to change the members. A replica submits one by sending it to itself.
+    Command(GroupCommand),
+}
+
+impl<S: Service> Sequencing<S> {
+    /// Returns the epoch in which the message counts, or `None` if it counts in any.
+    pub fn epoch(&self) -> Option<u64> {
+        match self {
+            Self::NewView { view } | Self::Joined { view, .. } => Some(view.epoch()),
+            Self::Propose(proposal) => Some(proposal.ballot.view.epoch()),
+            Self::Accepted { ballot } | Self::Chosen { ballot } => Some(ballot.view.epoch()),
+            Self::BarrierRaised { epoch, .. } => Some(*epoch),
+            Self::Forward(_) | Self::RaiseBarrier { .. } | Self::Command(_) => None,
+        }
+    }
+
+    /// Returns the message for another service, with other operations.
+    pub fn map<T: Service>(&self, op: impl Fn(&Update<S>) -> T::Op) -> Sequencing<T> {
+        match self {
+            Self::Forward(update) => Sequencing::Forward(update.with_op(op(update))),
+            Self::NewView { view } => Sequencing::NewView { view: *view },
+            Self::Joined { view, accepted } => {
+                let accepted = accepted.as_ref().map(|proposal| proposal.map(op));
+                Sequencing::Joined { view: *view, accepted }
+            }
+            Self::Propose(proposal) => Sequencing::Propose(proposal.map(op)),
+            Self::Accepted { ballot } => Sequencing::Accepted { ballot: *ballot },
+            Self::Chosen { ballot } => Sequencing::Chosen { ballot: *ballot },
+            Self::RaiseBarrier { position } => Sequencing::RaiseBarrier { position: *position },
+            Self::BarrierRaised { position, replica_ts, epoch } => Sequencing::BarrierRaised {
+                position: *position,
+                replica_ts: replica_ts.clone(),
+                epoch: *epoch,
+            },
+            Self::Command(command) => Sequencing::Command(command.clone()),
+        }
+    }
+}
+
+impl<S: Hashable> Sequencing<S> {
+    /// Compares in an arbitrary total order, for sorting only.
+    pub(super) fn total_cmp(&self, other: &Self) -> Ordering {
+        use Sequencing::*;
+        let proposals = |a: &Proposal<S>, b: &Proposal<S>| {
+            let records = || records_cmp(&a.records, &b.records);
+            a.ballot.cmp(&b.ballot).then_with(records).then_with(|| groups_cmp(&a.group, &b.group))
+        };
+        match (self, other) {
+            (Forward(a), Forward(b)) => update_cmp(a, b),
+            (NewView { view: a }, NewView { view: b }) => a.cmp(b),
+            (Joined { view: a, accepted: p }, Joined { view: b, accepted: q }) => {
+                let accepted = || match (p, q) {
+                    (Some(p), Some(q)) => proposals(p, q),
+                    _ => p.is_some().cmp(&q.is_some()),
+                };
+                a.cmp(b).then_with(accepted)
+            }
+            (Propose(a), Propose(b)) => proposals(a, b),
+            (Accepted { ballot: a }, Accepted { ballot: b }) => a.cmp(b),
+            (Chosen { ballot: a }, Chosen { ballot: b }) => a.cmp(b),
+            (RaiseBarrier { position: a }, RaiseBarrier { position: b }) => a.cmp(b),
+            (
+                BarrierRaised { position: a, replica_ts: x, epoch: p },
+                BarrierRaised { position: b, replica_ts: y, epoch: q },
+            ) => (a, p).cmp(&(b, q)).then_with(|| x.total_cmp(y)),
+            (Command(a), Command(b)) => a.total_cmp(b),
+            _ => self.rank().cmp(&other.rank()),
+        }
+    }
+
+    fn rank(&self) -> u8 {
+        match self {
+            Self::Forward(_) => 0,
+            Self::NewView { .. } => 1,
+            Self::Joined { .. } => 2,
+            Self::Propose(_) => 3,
+            Self::Accepted { .. } => 4,
+            Self::Chosen { .. } => 5,
+            Self::RaiseBarrier { .. } => 6,
+            Self::BarrierRaised { .. } => 7,
+            Self::Command(_) => 8,
+        }
+    }
+}
+
+/// `view 1 of rm0`, or `view 2.1 of rm0` in epoch 2.
+impl fmt::Debug for View {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let round = self.round - Self::first_of(self.epoch()).round;
+        match self.epoch() {
+            0 => write!(f, "view {round} of {:?}", self.leader),
+            epoch => write!(f, "view {epoch}.{round} of {:?}", self.leader),
+        }
+    }
+}
+
+/// `proposal 2 in view 1 of rm0`.
+impl fmt::Debug for Ballot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "proposal {} in {:?}", self.count, self.view)
+    }
+}
+
+/// `proposal 2 in view 1 of rm0 [ordered:3 fe1#0 Withdraw(10)]`.
+impl<S: Service> fmt::Debug for Proposal<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} [", self.ballot)?;
+        for (i, record) in self.records.iter().enumerate() {
+            let Update { id, op, .. } = &record.update;
+            write!(f, "{}{:?} {id:?} {op:?}", if i == 0 { "" } else { ", " }, record.key())?;
+        }
+        if let Some(group) = &self.group {
+            write!(f, "{group}")?;
+        }
+        f.write_str("]")
+    }
+}
+
+impl<S: Service> fmt::Debug for Sequencing<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Forward(update) => write!(f, "forward {update:?}"),
+            Self::NewView { view } => write!(f, "{view:?}?"),
+            Self::Joined { view, accepted: None, .. } => write!(f, "joined {view:?}"),
+            Self::Joined { view, accepted: Some(last), .. } => {
+                write!(f, "joined {view:?}, accepted {last:?}")
+            }
+            Self::Propose(proposal) => write!(f, "{proposal:?}?"),
+            Self::Accepted { ballot } => write!(f, "accepted {ballot:?}"),
+            Self::Chosen { ballot } => write!(f, "chosen {ballot:?}"),
+            Self::RaiseBarrier { position } => write!(f, "raise the barrier to {position}"),
+            Self::BarrierRaised { position, replica_ts, .. } => {
+                write!(f, "raised the barrier to {position} with {replica_ts:?}")
+            }
+            Self::Command(GroupCommand { changes, action }) => {
+                write!(f, "{action:?} as change {}", changes.saturating_add(1))
+            }
+        }
+    }
+}

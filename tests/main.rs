@@ -1,0 +1,12 @@
+//! Tests of the protocol, and of the texts of the repository.
+
+mod common;
+
+mod faults;
+mod inductive;
+mod protocol;
+mod scenarios;
+mod schedules;
+mod statements;
+mod tidy;
+mod timestamps;
