@@ -1,5 +1,5 @@
 //! Running digests of each origin's records, which show that one number was given to two updates.
-//! `protocol/handshake.rs` draws the consequences.
+//! `handshake.rs` draws the consequences.
 //!
 //! Counts cannot show this: an old copy of a data directory has the right count again after it has accepted
 //! as many updates as it forgot. The digest up to a record is the sum of the hashes of this record and all
@@ -69,7 +69,10 @@ impl<'a, S: Service> Digests<'a, S> {
     pub fn shared_with(&self, replica_ts: &Timestamp) -> Vec<(RecordKey, u64)> {
         let shared = |(origin, last): (ReplicaId, u64)| {
             let key = RecordKey { origin, seq: last.min(replica_ts.get(origin)) };
-            Some((key, self.get(key).filter(|_| key.seq > 0)?))
+            if key.seq == 0 {
+                return None;
+            }
+            Some((key, self.get(key)?))
         };
         self.0.replica_ts().entries().filter_map(shared).collect()
     }
@@ -83,13 +86,15 @@ impl<'a, S: Service> Digests<'a, S> {
     /// message, in ascending order.
     pub fn differences(
         &self,
-        theirs: impl IntoIterator<Item = (RecordKey, u64)>,
+        peer_digests: impl IntoIterator<Item = (RecordKey, u64)>,
         arriving: &[Arc<LogRecord<S>>],
     ) -> Vec<RecordKey> {
-        let differs = |&(key, theirs): &(RecordKey, u64)| {
-            self.get(key).or_else(|| self.predict(key, arriving)).is_some_and(|ours| ours != theirs)
+        let differs = |&(key, peer_digest): &(RecordKey, u64)| {
+            self.get(key)
+                .or_else(|| self.predict(key, arriving))
+                .is_some_and(|own| own != peer_digest)
         };
-        theirs.into_iter().filter(differs).map(|(key, _)| key).collect()
+        peer_digests.into_iter().filter(differs).map(|(key, _)| key).collect()
     }
 
     /// Returns the digest up to an arriving record, if the replica would take it because there is no gap.

@@ -271,7 +271,8 @@ impl FrontEnd {
         &self,
         state: &mut FrontEndState<S>,
         id: RequestId,
-        (ts, decided): (Timestamp, Option<S::Op>),
+        ts: Timestamp,
+        decided: Option<S::Op>,
         fx: &mut Effects<S>,
     ) {
         if !self.is_mine(id) {

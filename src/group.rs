@@ -349,7 +349,8 @@ impl Group {
         &self,
         rules: &Rules,
         action: &GroupAction,
-        (cut, timeline): (Timestamp, u64),
+        cut: Timestamp,
+        timeline: u64,
         has_confirmed: impl Fn(ReplicaId) -> bool,
     ) -> Self {
         let mut next =
@@ -426,8 +427,8 @@ impl Group {
     }
 
     /// Returns whether a replica with these records has one that this group counts as lost.
-    pub(super) fn excludes(&self, held: &Timestamp) -> bool {
-        self.gaps.iter().any(|gap| gap.has_lost(held))
+    pub(super) fn excludes(&self, replica_ts: &Timestamp) -> bool {
+        self.gaps.iter().any(|gap| gap.has_lost(replica_ts))
     }
 
     /// Returns whether a record from outside breaks no assumption of the handlers.

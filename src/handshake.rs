@@ -182,15 +182,15 @@ fn missing_state<S: Service>(
     expected: &Timestamp,
     promises: Promises,
 ) -> Option<Loss> {
-    let held = replica.replica_ts();
-    if let Some(key) = rules.first_lost(expected, held) {
+    let replica_ts = replica.replica_ts();
+    if let Some(key) = rules.first_lost(expected, replica_ts) {
         return Some(Loss::Record(key));
     }
     let votes = replica.votes();
     let kept = Promises {
         view: Some(votes.view),
         ballot: votes.accepted.as_ref().map(|proposal| proposal.ballot),
-        barrier: votes.barrier.max(held.ordered()),
+        barrier: votes.barrier.max(replica_ts.ordered()),
     };
     rules.has_forgotten(promises, kept).then_some(Loss::Votes)
 }

@@ -140,7 +140,7 @@ impl FrontEnd {
             Input::Cancel(cancel) => self.on_cancel(state, cancel, fx),
             Input::Timer(Timer::Retry { number }) => self.on_retry_timer(state, number, fx),
             Input::Message(Sender::Replica(_), Message::UpdateReply { id, ts, decided }) => {
-                self.on_update_reply(state, id, (ts, decided), fx);
+                self.on_update_reply(state, id, ts, decided, fx);
             }
             Input::Message(Sender::Replica(_), Message::QueryReply { id, ts, answer }) => {
                 self.on_query_reply(state, id, ts, answer, fx);

@@ -128,18 +128,18 @@ impl ReplicaManager {
         reader: &ReaderProgress,
     ) -> ReaderReply<S> {
         let replica = &state.replica;
-        let held = &reader.held;
+        let reader_ts = &reader.held;
         // The reader learns only the gaps that the newest group names.
         let named = replica.group().map(|group| group.all_gaps()).unwrap_or_default();
-        let is_unknown = |gap: &Gap| held.get(gap.origin) < gap.end && !named.contains(gap);
-        let has_lost = replica.has_lost_with_member(held);
+        let is_unknown = |gap: &Gap| reader_ts.get(gap.origin) < gap.end && !named.contains(gap);
+        let has_lost = replica.has_lost_with_member(reader_ts);
         if has_lost && self.rules().reader_drops_lost() || replica.gaps().iter().any(is_unknown) {
             return ReaderReply::TooOld;
         }
         let ts = replica.replica_ts().clone();
         let mut queues = Vec::<Box<dyn Iterator<Item = _>>>::new();
-        for (origin, _) in ts.entries().filter(|(origin, count)| *count > held.get(*origin)) {
-            let known = replica.after_gaps(origin, held.get(origin));
+        for (origin, _) in ts.entries().filter(|(origin, count)| *count > reader_ts.get(*origin)) {
+            let known = replica.after_gaps(origin, reader_ts.get(origin));
             if let Some(records) = recent.after(origin, known) {
                 queues.push(Box::new(records));
             } else if self.rules().is_too_old(known, replica.discarded().get(origin)) {
@@ -148,8 +148,8 @@ impl ReplicaManager {
                 queues.push(Box::new(replica.records_after(origin, known)));
             }
         }
-        let limits = (self.limits.reader_records, self.limits.reader_bytes);
-        let log = take_in_turns(queues, (held.clone(), &ts), limits, false);
+        let (records_max, bytes_max) = (self.limits.reader_records, self.limits.reader_bytes);
+        let log = take_in_turns(queues, reader_ts.clone(), &ts, records_max, bytes_max, false);
         let everywhere = self.rules().everywhere_for_reader(replica.everywhere(), &ts);
         let table = vec![everywhere; self.members(replica).replicas.into()];
         let group = Self::group_report(replica, reader.epoch);

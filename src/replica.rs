@@ -212,7 +212,7 @@ impl<S: Service> Replica<S> {
         self.log_bytes += record.op_bytes();
         self.log.insert(record.key(), Arc::clone(record));
         self.pending.add(record.key());
-        self.forget(rules, (period, id), acknowledged, false);
+        self.forget(rules, period, id, acknowledged, false);
     }
 
     /// Applies all updates whose dependencies are met, in causal order, until none is left.
@@ -319,7 +319,7 @@ impl<S: Service> Replica<S> {
             }
         }
         for ((period, front_end), (serial, acknowledged)) in latest {
-            self.forget(rules, (period, RequestId { front_end, serial }), acknowledged, true);
+            self.forget(rules, period, RequestId { front_end, serial }, acknowledged, true);
         }
         self.discarded.merge(upto);
         self.settle(&rules.settled(&self.discarded, &self.value_ts));
@@ -346,7 +346,8 @@ impl<S: Service> Replica<S> {
     fn forget(
         &mut self,
         rules: &Rules,
-        (period, id): (Period, RequestId),
+        period: Period,
+        id: RequestId,
         acknowledged: Serial,
         everywhere: bool,
     ) {
@@ -377,8 +378,10 @@ impl<S: Service> Replica<S> {
         if expired.is_empty() {
             return;
         }
-        let blocked = self.pending().filter(|_| rules.keeps_blocked_identifiers());
-        let blocked: Vec<_> = blocked.map(|r| (r.update.period, r.update.id)).collect();
+        let mut blocked = Vec::new();
+        if rules.keeps_blocked_identifiers() {
+            blocked.extend(self.pending().map(|r| (r.update.period, r.update.id)));
+        }
         for period in expired {
             let kept = blocked.iter().filter(|(of, _)| *of == period).map(|(_, id)| *id);
             self.deduplication.expire(period, kept);

@@ -99,7 +99,7 @@ rules! {
     // ---- limits ----
 
     /// One more request or record is accepted only below the limit.
-    fn has_room(held: usize, max: usize) -> bool { held < max }
+    fn has_room(count: usize, max: usize) -> bool { count < max }
 
     // ---- an update arrives ----
 
@@ -214,7 +214,7 @@ rules! {
 
     /// The log accepts the next expected record of each origin, as far as the message claims to reach.
     /// See `docs/corner-cases.md#c5-filter-before-merging`.
-    fn takes(key: RecordKey, next: u64, claimed: &Timestamp, ts: &Timestamp, held: &Timestamp) -> bool {
+    fn takes(key: RecordKey, next: u64, claimed: &Timestamp, ts: &Timestamp, replica_ts: &Timestamp) -> bool {
         key.seq == next && next <= claimed.get(key.origin)
     }
 
@@ -241,7 +241,7 @@ rules! {
     fn confirms_epoch(complete: bool, covered: bool) -> bool { complete && covered }
 
     /// A forwarded timestamp table counts only in its own epoch, because entries get other members.
-    fn takes_table(said: u64, mine: u64) -> bool { said == mine }
+    fn takes_table(message_epoch: u64, own_epoch: u64) -> bool { message_epoch == own_epoch }
 
     // ---- collection ----
 
@@ -252,14 +252,14 @@ rules! {
     }
 
     /// At the start, a member is known to have the records that were discarded because every member had them.
-    fn knows_at_start(everywhere: &Timestamp, discarded: &Timestamp, held: &Timestamp) -> Timestamp {
+    fn knows_at_start(everywhere: &Timestamp, discarded: &Timestamp, replica_ts: &Timestamp) -> Timestamp {
         everywhere.clone()
     }
 
     /// Collection passes all records that every member has. It does not stop at a blocked record, because
     /// that record can stay blocked forever.
-    fn discardable(known: &[&Timestamp], held: &Timestamp, blocked: Option<RecordKey>) -> Timestamp {
-        let mut floor = held.clone();
+    fn discardable(known: &[&Timestamp], replica_ts: &Timestamp, blocked: Option<RecordKey>) -> Timestamp {
+        let mut floor = replica_ts.clone();
         for peer in known {
             floor.meet(peer);
         }
@@ -296,14 +296,14 @@ rules! {
 
     /// A replica trims its log only within the cut of its newest group record. Each cut covers the one
     /// before, so of any two members, one holds all that the other has discarded.
-    fn trimmable(cut: &Timestamp, held: &Timestamp) -> Timestamp { cut.clone() }
+    fn trimmable(cut: &Timestamp, replica_ts: &Timestamp) -> Timestamp { cut.clone() }
 
     /// Only a record that every member has lets a replica forget identifiers. A member that lacks a trimmed
     /// record can still record the requests that this record acknowledges.
     fn is_common(key: RecordKey, everywhere: &Timestamp) -> bool { key.seq <= everywhere.get(key.origin) }
 
     /// A member needs a copy if a peer has trimmed records that it lacks.
-    fn needs_copy(trimmed: &Timestamp, held: &Timestamp) -> bool { !held.covers(trimmed) }
+    fn needs_copy(trimmed: &Timestamp, replica_ts: &Timestamp) -> bool { !replica_ts.covers(trimmed) }
 
     /// A member installs a copy only if the copy holds every record that has left its own log.
     fn may_install(copied: &Timestamp, discarded: &Timestamp) -> bool { copied.covers(discarded) }
@@ -375,7 +375,9 @@ rules! {
     fn is_too_old(known: u64, discarded: u64) -> bool { known < discarded }
 
     /// A reader forgets identifiers only with the records that its member knows every member to have.
-    fn everywhere_for_reader(everywhere: &Timestamp, held: &Timestamp) -> Timestamp { everywhere.clone() }
+    fn everywhere_for_reader(everywhere: &Timestamp, replica_ts: &Timestamp) -> Timestamp {
+        everywhere.clone()
+    }
 
     /// A reader that holds a lost record needs a copy. Otherwise it would differ from the members forever.
     fn reader_drops_lost() -> bool { true }
@@ -409,8 +411,8 @@ rules! {
     fn may_start_alone(was_empty: bool) -> bool { !was_empty }
 
     /// A replica has lost state if it lacks any record that a peer expects here, also one of another origin.
-    fn first_lost(expected: &Timestamp, held: &Timestamp) -> Option<RecordKey> {
-        first_beyond(expected, held)
+    fn first_lost(expected: &Timestamp, replica_ts: &Timestamp) -> Option<RecordKey> {
+        first_beyond(expected, replica_ts)
     }
 
     /// A replica has lost state if a peer has heard of a higher view, ballot or barrier than it has kept.
@@ -434,7 +436,7 @@ rules! {
 
     /// The cut of a leave covers all records of the member. It can have the only copy of a record of another
     /// origin.
-    fn handed_over(held: &Timestamp, me: ReplicaId) -> Timestamp { held.clone() }
+    fn handed_over(replica_ts: &Timestamp, me: ReplicaId) -> Timestamp { replica_ts.clone() }
 
     /// A member records updates again when another command has made its request to leave invalid.
     fn resumes_recording(seen: u64, changes: u64) -> bool { changes > seen }
@@ -444,17 +446,19 @@ rules! {
     fn has_handed_over(told: usize, members: usize) -> bool { 2 * told > members }
 
     /// A replica enters an epoch only if it holds the cut, so that it has all records of former members.
-    fn may_enter(cut: &Timestamp, held: &Timestamp) -> bool { held.covers(cut) }
+    fn may_enter(cut: &Timestamp, replica_ts: &Timestamp) -> bool { replica_ts.covers(cut) }
 
     /// Each epoch has a vote of its own, because a majority of the old members is none of the new ones.
     fn votes_anew() -> bool { true }
 
     /// A replica ignores the votes of other epochs.
-    fn counts_in_epoch(said: u64, mine: u64) -> bool { said == mine }
+    fn counts_in_epoch(message_epoch: u64, own_epoch: u64) -> bool { message_epoch == own_epoch }
 
     /// A reader becomes a member only when it holds everything that a member held after the join. Members can
     /// have discarded those records, and forgotten identifiers with them.
-    fn may_become_member(has_all: bool, said: u64, mine: u64) -> bool { has_all && said == mine }
+    fn may_become_member(has_all: bool, message_epoch: u64, own_epoch: u64) -> bool {
+        has_all && message_epoch == own_epoch
+    }
 
     /// The causal updates of a new member run after all earlier immediate updates.
     fn first_barrier(ordered: u64) -> u64 { ordered }

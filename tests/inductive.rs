@@ -7,7 +7,7 @@
 mod invariants;
 mod sample;
 
-use chinwag_proto::{ClientId, Input, Rules, rules::STANDARD};
+use chinwag_proto::{ClientId, Input, LogRecord, Rules, rules::STANDARD};
 use invariants::{INVARIANTS, Invariant, Step};
 use quickcheck::{Arbitrary, Gen, QuickCheck, TestResult, Testable};
 use sample::{Act, Case};
@@ -138,9 +138,8 @@ fn indexes_of_blocked_requests_agree_with_the_log() {
     let mut g = Gen::from_size_and_seed(SIZE, SEED);
     for _ in 0..CASES {
         let replica = Case::arbitrary(&mut g).before.replica;
-        let waits = |r: &std::sync::Arc<chinwag_proto::LogRecord<sample::Ran>>| {
-            !replica.value_ts().covers(&r.update.prev)
-        };
+        let waits =
+            |r: &std::sync::Arc<LogRecord<sample::Ran>>| !replica.value_ts().covers(&r.update.prev);
         let waiting: Vec<_> = replica.log().filter(waits).collect();
         assert_eq!(replica.pending_count(), waiting.len());
         for front_end in (0..3).map(ClientId) {

@@ -5,7 +5,7 @@
 //! timestamps.
 
 use crate::store::{self, FIRST_TICK, StoreBug, StoreUpdate};
-use chinwag_proto::{AppliedUpdate, ClientId, Encoding, Order, Service, Timestamp};
+use chinwag_proto::{AppliedUpdate, ClientId, Encoding, Order, RequestId, Service, Timestamp};
 use chinwag_reflect::ValueDigest;
 use chinwag_services::{
     BankAccount, BankOp, BulletinBoard, Counter, NaiveAccount, NaiveOp, OrSet, OrSetOp, Post,
@@ -188,8 +188,7 @@ pub(crate) fn operation(service: ServiceKind, bug: Option<StoreBug>) -> Operatio
         },
         ServiceKind::Board => |tag| {
             let text = name(tag);
-            let first =
-                chinwag_proto::RequestId { front_end: ClientId(0), serial: Default::default() };
+            let first = RequestId { front_end: ClientId(0), serial: Default::default() };
             let post = if tag == 0 { Post::new(text) } else { Post::reply(first, text) };
             Op { tag, payload: Payload::Post(post) }
         },

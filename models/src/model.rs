@@ -427,12 +427,14 @@ impl Model {
     }
 
     fn manager(&self, id: ReplicaId, disk: DriverMutation) -> ReplicaNode {
-        let role = match () {
-            () if self.absent.contains(&id.0) => Role::Removed,
-            () if self.outage.contains(&id.0) => Role::Failing,
-            () if self.changes.contains(GroupChange::Lose(id.0)) => Role::Failing,
-            () if self.restart == Restart::OldCopy && id == ReplicaId(0) => Role::OldCopy,
-            () => Role::None,
+        let role = if self.absent.contains(&id.0) {
+            Role::Removed
+        } else if self.outage.contains(&id.0) || self.changes.contains(GroupChange::Lose(id.0)) {
+            Role::Failing
+        } else if self.restart == Restart::OldCopy && id == ReplicaId(0) {
+            Role::OldCopy
+        } else {
+            Role::None
         };
         let membership = self.membership();
         // The number of a reader is only its address in the model.

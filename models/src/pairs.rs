@@ -150,8 +150,10 @@ pub fn left_out() -> impl Iterator<Item = (String, &'static str)> {
 pub fn conflict(features: &[&str]) -> Option<&'static str> {
     let count = |names: &[&str]| names.iter().filter(|name| features.contains(name)).count();
     let exclusive = EXCLUSIVE.iter().find(|(names, _)| count(names) > 1).map(|(_, reason)| *reason);
-    let excluded = WITHOUT_GROUPS.iter().find(|(name, _)| features.contains(name));
-    exclusive.or(excluded.filter(|_| count(OF_GROUPS) > 0).map(|(_, reason)| *reason))
+    if exclusive.is_some() || count(OF_GROUPS) == 0 {
+        return exclusive;
+    }
+    WITHOUT_GROUPS.iter().find(|(name, _)| features.contains(name)).map(|(_, reason)| *reason)
 }
 
 fn pairs() -> impl Iterator<Item = (&'static Feature, &'static Feature)> {

@@ -116,8 +116,10 @@ impl StoreUpdate {
     /// Returns the operation that a replica applies.
     pub(crate) fn applied(&self) -> StoreOp {
         let mut op = self.cut_by(StoreBug::AppliesFirstChange);
-        if let StoreOp::Write { ttl_ms, .. } = &mut op {
-            ttl_ms.take_if(|_| self.bug == Some(StoreBug::DropsDuration));
+        if let StoreOp::Write { ttl_ms, .. } = &mut op
+            && self.bug == Some(StoreBug::DropsDuration)
+        {
+            *ttl_ms = None;
         }
         op
     }

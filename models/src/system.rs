@@ -16,7 +16,8 @@ use crate::{
     view::{Constants, View},
 };
 use chinwag_proto::{
-    ClientId, Input, Message, Phase, Refusal, ReplicaId, Rules, Sender, Sequencing, Timer,
+    ClientId, Destination, Input, Message, Phase, Refusal, ReplicaId, Rules, Sender, Sequencing,
+    Timer,
 };
 
 /// A model's system.
@@ -103,22 +104,18 @@ impl System {
     ) -> Transition<Self> {
         for (_, to) in self.model.broken_links.iter().filter(|(from, _)| usize::from(*from) == node)
         {
-            sends.retain(|sent| sent.0 != chinwag_proto::Destination::Replica(ReplicaId(*to)));
+            sends.retain(|sent| sent.0 != Destination::Replica(ReplicaId(*to)));
         }
         // A member has no address for the number of the readers. Only a seeded bug makes it send there.
-        sends.retain(|sent| sent.0 != chinwag_proto::Destination::Replica(ReplicaId::READER));
+        sends.retain(|sent| sent.0 != Destination::Replica(ReplicaId::READER));
         if self.model.loses_forwards {
             sends.retain(|sent| !matches!(sent.1, Message::Sequencing(Sequencing::Forward(_))));
         }
         let to = |destination| match destination {
-            chinwag_proto::Destination::Replica(id) => Receivers::Node(id.index()),
-            chinwag_proto::Destination::FrontEnd(id) => {
-                Receivers::Node(self.replicas() + id.0 as usize)
-            }
-            chinwag_proto::Destination::AnyReplica => {
-                Receivers::Any { first: 0, end: self.replicas() }
-            }
-            chinwag_proto::Destination::AnyMember => {
+            Destination::Replica(id) => Receivers::Node(id.index()),
+            Destination::FrontEnd(id) => Receivers::Node(self.replicas() + id.0 as usize),
+            Destination::AnyReplica => Receivers::Any { first: 0, end: self.replicas() },
+            Destination::AnyMember => {
                 let has_joins = self.model.changes.joins() > 0;
                 let end = if has_joins { self.replicas() } else { self.model.replicas.into() };
                 Receivers::Any { first: 0, end }
@@ -304,8 +301,11 @@ impl engine::System for System {
                     manager,
                     ReplicaNode::fair_membership_events,
                 ));
-                let time = self.replica(node).fair_clock_event(manager).filter(|_| may_go_on);
-                events.extend(time.map(NodeEvent::Membership));
+                if may_go_on {
+                    events.extend(
+                        self.replica(node).fair_clock_event(manager).map(NodeEvent::Membership),
+                    );
+                }
                 events
             }
             NodeState::Client(client) if client.unanswered_retries >= UNANSWERED_RETRIES_MAX => {

@@ -172,7 +172,7 @@ impl UnreducedModel {
         if repeats {
             take(&mut next.network, &direct);
             let sticks = self.net == NetworkModel::DuplicatesToSameReplica;
-            put(&mut next.network, posted.filter(|_| !sticks).unwrap_or(direct));
+            put(&mut next.network, if sticks { direct } else { posted.unwrap_or(direct) });
         }
         Some(next)
     }

@@ -135,9 +135,11 @@ fn add_absences(model: &mut Model, random: &mut Xoshiro256PlusPlus) {
         renewals.push(change.at(random.random_range(0..model.replicas)));
     }
     let mut repairs = Vec::new();
-    for member in (0..nodes).filter(|_| nodes > 1) {
-        let source = (member + random.random_range(1..nodes)) % nodes;
-        repairs.extend(random.random_ratio(1, 3).then_some((member, source)));
+    if nodes > 1 {
+        for member in 0..nodes {
+            let source = (member + random.random_range(1..nodes)) % nodes;
+            repairs.extend(random.random_ratio(1, 3).then_some((member, source)));
+        }
     }
     let changes = model.changes.and(&renewals).with_repairs(repairs.leak());
     model.changes = changes.with_trims(Vec::from_iter(0..nodes).leak());
@@ -165,7 +167,7 @@ fn add_recovery(model: &mut Model, random: &mut Xoshiro256PlusPlus) -> usize {
 
 impl Walk {
     /// Runs the walk of a seed until its end or its first violation.
-    fn run((mix, seed): (Mix, u64), rules: &'static Rules, story: Option<Vec<String>>) -> Self {
+    fn run(mix: Mix, seed: u64, rules: &'static Rules, story: Option<Vec<String>>) -> Self {
         let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
         let mut model = random_model(&mut random);
         if mix == Mix::Absences {
@@ -392,8 +394,8 @@ impl Walk {
 fn assert_properties(mix: Mix) -> BTreeSet<&'static str> {
     let mut seen = BTreeSet::new();
     for seed in 0..WALKS {
-        let walk = Walk::run((mix, seed), &STANDARD, None);
-        assert!(walk.violated().is_empty(), "{}", story_of((mix, seed), &STANDARD));
+        let walk = Walk::run(mix, seed, &STANDARD, None);
+        assert!(walk.violated().is_empty(), "{}", story_of(mix, seed, &STANDARD));
         let found = walk.system.properties().iter().filter(|p| p.is_found_by(walk.verdict));
         seen.extend(found.map(|p| p.name));
     }
@@ -401,8 +403,8 @@ fn assert_properties(mix: Mix) -> BTreeSet<&'static str> {
 }
 
 /// Describes the model, the steps and the last state of the walk of a seed.
-fn story_of(seed: (Mix, u64), rules: &'static Rules) -> String {
-    let walk = Walk::run(seed, rules, Some(Vec::new()));
+fn story_of(mix: Mix, seed: u64, rules: &'static Rules) -> String {
+    let walk = Walk::run(mix, seed, rules, Some(Vec::new()));
     let model = chinwag_models::explain::describe_model(&walk.system.model, None);
     let states = walk.locals.iter().map(|local| describe(local).to_string());
     let lines: Vec<_> = walk.story.iter().flatten().cloned().chain(states).collect();
@@ -469,8 +471,7 @@ fn random_recoveries_find_their_seeded_bugs() {
 /// Asserts that each seeded bug violates its property in some walk.
 fn assert_found(mix: Mix, bugs: &[(&str, &str)]) {
     for (bug, property) in bugs {
-        let finds =
-            |seed| Walk::run((mix, seed), rules_of(bug), None).violated().contains(property);
+        let finds = |seed| Walk::run(mix, seed, rules_of(bug), None).violated().contains(property);
         assert!((0..WALKS).any(finds), "no run finds `{bug}`");
     }
 }

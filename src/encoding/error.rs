@@ -18,16 +18,21 @@ struct Details {
 }
 
 impl DataError {
+    /// Returns an error that describes a problem and names no place yet.
+    #[doc(hidden)]
     pub fn new(problem: impl fmt::Display) -> Self {
         let problem = cut(&problem.to_string(), PROBLEM_BYTES_MAX).into();
         Self(Box::new(Details { place: String::new(), problem }))
     }
 
+    /// Returns the error for data that are nested deeper than `depth_max` levels.
+    #[doc(hidden)]
     pub fn too_deep(depth_max: usize) -> Self {
         Self::new(format_args!("the data are nested deeper than {depth_max} levels"))
     }
 
     /// Adds the field, key or variant that contains the place so far. An empty name adds nothing.
+    #[doc(hidden)]
     pub fn inside(mut self, name: &str) -> Self {
         let dot = if self.0.place.is_empty() || name.is_empty() { "" } else { "." };
         let place = format!("{}{dot}{}", cut(name, PLACE_BYTES_MAX).escape_debug(), self.0.place);

@@ -35,7 +35,9 @@ const BUFFER_BYTES: usize = 256;
 /// must be readable everywhere, also inside a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
+    /// The bytes are a request of a client.
     Client,
+    /// The bytes come from a replica or from its storage.
     Replica,
 }
 
@@ -194,7 +196,6 @@ pub fn take<S: Service, T: Datum>(bytes: &[u8], origin: Origin) -> Result<(T, &[
 
 /// Tells for each integer in a value, in their written order, whether serde asks for an integer when it
 /// reads this place. It does not in a `serde_json::Value`, a tagged or untagged enum, or a flattened field.
-#[doc(hidden)]
 pub fn typed_integers<T: Datum>(value: &T) -> Result<Vec<bool>, DataError> {
     let mut bytes = Vec::new();
     cbor_writer::append(value, &mut bytes)?;

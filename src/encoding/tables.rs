@@ -1,4 +1,4 @@
-//! Encodes the rows of tables, each by itself and in the encoding of its service. `storage/checkpoint.rs`
+//! Encodes the rows of tables, each by itself and in the encoding of its service. `chinwag-node`
 //! decides which rows are written.
 
 use super::{Scope, decode, encode_checked, size};
@@ -95,7 +95,7 @@ impl<K: Key + Datum, V: Datum> DetachedTable for Encoded<Table<K, V>> {
                 Encoding::Compact => encode_checked::<Format<true>, V>(row),
                 Encoding::SelfDescribing => encode_checked::<Format<false>, V>(row),
             });
-            (bytes, row.map(|row| row.map_err(|why| format!("the row {}: {why}", cut(key)))))
+            (bytes, row.map(|row| row.map_err(|reason| format!("the row {}: {reason}", cut(key)))))
         };
         if self.snapshot(prefix).is_some() {
             Box::new(self.table.differences().map(move |(key, row)| encode(key, row)))
@@ -128,9 +128,9 @@ fn stored<V: Datum>(
             Some(scope) => scope.enter(&mut decode_row),
             None => decode_row(),
         }
-        row.expect("a scope calls its function").unwrap_or_else(|why| {
+        row.expect("a scope calls its function").unwrap_or_else(|reason| {
             ReadFailure(format!(
-                "a stored row is intact, but this service cannot decode it: {why}. If a type was changed, \
+                "a stored row is intact, but this service cannot decode it: {reason}. If a type was changed, \
                  undo the change, or increase `Service::VERSION` and write a migration"
             ))
             .unwind()

@@ -1,5 +1,5 @@
 //! The part of the durable state that is about the group: its newest record, the gaps in the numbers, and the
-//! place of this replica. `protocol/group.rs` explains group records.
+//! place of this replica. `group.rs` explains group records.
 
 use super::Replica;
 use crate::{
@@ -45,9 +45,9 @@ impl Belonging {
         self.group.as_ref().map_or(self.first_period, |group| group.period)
     }
 
-    pub fn is_sound(&self, held: &Timestamp) -> bool {
-        let is_passed = |gap: &Gap| gap.is_sound() && gap.end <= held.get(gap.origin);
-        self.group.as_ref().is_none_or(|group| group.is_sound() && held.covers(&group.cut))
+    pub fn is_sound(&self, replica_ts: &Timestamp) -> bool {
+        let is_passed = |gap: &Gap| gap.is_sound() && gap.end <= replica_ts.get(gap.origin);
+        self.group.as_ref().is_none_or(|group| group.is_sound() && replica_ts.covers(&group.cut))
             && self.gaps.iter().all(is_passed)
     }
 }

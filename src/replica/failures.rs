@@ -15,8 +15,8 @@ impl<S: Service> Replica<S> {
     /// This must happen before any further change, because a later record can depend on them.
     pub fn resume(&mut self, rules: &Rules, failures: Vec<Interruption>) {
         self.failures = failures;
-        let held = self.pending.release();
-        self.execute(rules, held, &mut Vec::new());
+        let released = self.pending.release();
+        self.execute(rules, released, &mut Vec::new());
     }
 
     /// Returns the interrupted calls of the service that this replica does not repeat.

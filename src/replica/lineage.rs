@@ -1,7 +1,6 @@
 //! The evidence that tells a replica from one of another cluster, or from one with another history.
 //!
-//! No handler reads or changes this evidence. The runtime does: see `storage/digests.rs` and
-//! `host/lifecycle/secret.rs`.
+//! No handler reads or changes this evidence. The host in `chinwag-node` does.
 
 use crate::{RecordKey, Table};
 use serde::{Deserialize, Serialize};
@@ -17,6 +16,7 @@ use std::{
 pub struct ClusterSecret {
     /// The public part, which tokens and requests contain.
     pub identity: [u8; 8],
+    /// The private part, which authenticates tokens.
     pub key: [u8; 16],
 }
 

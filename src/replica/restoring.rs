@@ -65,7 +65,7 @@ impl<S: Service> Replica<S> {
         mut pause: impl FnMut(&mut Self),
     ) -> Self {
         let (backup, start) = restore;
-        let held = self.replica_ts.clone();
+        let backup_ts = self.replica_ts.clone();
         let mut new = self;
         new.failures.retain(|failure| failure.record.is_none());
         // The dependencies of blocked updates are lost. The blocked updates were acknowledged, so they are
@@ -78,8 +78,8 @@ impl<S: Service> Replica<S> {
             // A false dependency can be higher than any start. If it raised the start, all restores from this
             // backup would use the same numbers.
             let mut record = LogRecord::clone(&new.blocked(key));
-            record.update.prev.meet(&held);
-            record.ts.meet(&held);
+            record.update.prev.meet(&backup_ts);
+            record.ts.meet(&backup_ts);
             new.run(rules, Arc::new(record));
         }
         new.pending = Pending::default();
@@ -87,15 +87,15 @@ impl<S: Service> Replica<S> {
         new.lineage.earlier_digests.clear();
         let Limits { discard_records, discard_bytes, .. } = Limits::STANDARD;
         loop {
-            let upto = new.limit_discard(&held, discard_records, discard_bytes);
-            let is_last = upto == held || new.discarded.covers(&upto);
+            let upto = new.limit_discard(&backup_ts, discard_records, discard_bytes);
+            let is_last = upto == backup_ts || new.discarded.covers(&upto);
             new.discard(rules, &upto);
             if is_last {
                 break;
             }
             pause(&mut new);
         }
-        let kept = held.clone();
+        let kept = backup_ts.clone();
         if entries < kept.len() {
             new.retired.retire(&new.value_ts);
         }
@@ -109,7 +109,7 @@ impl<S: Service> Replica<S> {
         let is_ahead = !new.gaps().is_empty() && highest + GAP_NUMBERS > start;
         let start = if is_ahead { highest + GAP_NUMBERS + start % GAP_NUMBERS } else { start };
         let restore = Restore { backup, kept, start: start.max(highest + 1), agreed: false };
-        let keeps_sessions = same_cluster && entries == held.len();
+        let keeps_sessions = same_cluster && entries == backup_ts.len();
         // The restored cluster has founding members again.
         new.belonging = new.belonging.restored(keeps_sessions);
         new.votes.view = if new.votes.view.epoch() > 0 { View::NONE } else { new.votes.view };

@@ -1,5 +1,5 @@
 //! Changes of the members: commands, the leader's proposal, and the step into a new epoch.
-//! `protocol/group.rs` explains group records, and `sequencer.rs` has the vote on them.
+//! `group.rs` explains group records, and `sequencer.rs` has the vote on them.
 //!
 //! | Change | Steps |
 //! |---|---|
@@ -64,10 +64,12 @@ impl ReplicaManager {
             Some(group) => group.name_of(from) == Some(name),
             None => self.membership.is_member(from) && name.generation == 0,
         };
-        match () {
-            () if is_member => Relation::Member,
-            () if standing.epoch > replica.epoch() => Relation::Newer,
-            () => Relation::Removed,
+        if is_member {
+            Relation::Member
+        } else if standing.epoch > replica.epoch() {
+            Relation::Newer
+        } else {
+            Relation::Removed
         }
     }
 
@@ -218,7 +220,7 @@ impl ReplicaManager {
             has_records && self.group(replica).objection(self.rules, command).is_none()
         };
         // The survivors may choose no other group than that of their recovery.
-        let leave = replica.leave().filter(|_| Self::survivors(state).is_none());
+        let leave = if Self::survivors(state).is_none() { replica.leave() } else { None };
         leave.into_iter().chain(state.sequencer.command.as_deref()).find(is_ready)
     }
 
@@ -272,12 +274,7 @@ impl ReplicaManager {
         let cut = || replica.replica_ts().clone();
         let after = |action| {
             let has_confirmed = |member| self.has_confirmed(state, member);
-            self.group(replica).after(
-                self.rules,
-                action,
-                (cut(), replica.timeline()),
-                has_confirmed,
-            )
+            self.group(replica).after(self.rules, action, cut(), replica.timeline(), has_confirmed)
         };
         let renewal = GroupAction::Renew { epoch: replica.epoch(), ends_period: false };
         let command = self.ready_command(state);
@@ -336,10 +333,13 @@ impl ReplicaManager {
         fx: &mut Effects<S>,
     ) {
         let replica = &state.replica;
-        let held = replica.replica_ts();
+        let replica_ts = replica.replica_ts();
         // A reader can hold a record that is lost. It needs a copy.
-        let is_passed = group.gaps.iter().all(|gap| held.get(gap.origin) >= gap.end);
-        if group.epoch <= replica.epoch() || !is_passed || !self.rules.may_enter(&group.cut, held) {
+        let is_passed = group.gaps.iter().all(|gap| replica_ts.get(gap.origin) >= gap.end);
+        if group.epoch <= replica.epoch()
+            || !is_passed
+            || !self.rules.may_enter(&group.cut, replica_ts)
+        {
             return;
         }
         let before = self.group(replica).into_owned();

@@ -116,13 +116,13 @@ impl ReplicaManager {
         gossip: &Gossip<S>,
         fx: &mut Effects<S>,
     ) {
-        let held = state.replica.replica_ts();
-        let mut replica_ts = held.clone();
+        let before = state.replica.replica_ts();
+        let mut replica_ts = before.clone();
         let mut records = Vec::new();
         for record in &gossip.log {
             let RecordKey { origin, seq } = record.key();
             let next = replica_ts.get(origin) + 1;
-            if !self.rules.takes(record.key(), next, &gossip.ts, &record.ts, held) {
+            if !self.rules.takes(record.key(), next, &gossip.ts, &record.ts, before) {
                 continue;
             }
             replica_ts.set(origin, seq.max(replica_ts.get(origin)));
@@ -133,7 +133,7 @@ impl ReplicaManager {
         for (origin, claimed) in gossip.ts.entries() {
             replica_ts.set(origin, self.rules.new_prefix(replica_ts.get(origin), claimed));
         }
-        if replica_ts != *held || !records.is_empty() {
+        if replica_ts != *before || !records.is_empty() {
             self.commit(state, Change::Log { replica_ts, records }, fx);
         }
     }
@@ -236,14 +236,14 @@ impl ReplicaManager {
 
     fn gossip<S: Service>(&self, state: &mut ManagerState<S>, to: ReplicaId, fx: &mut Effects<S>) {
         let known = state.known_by_peer[to.index()].clone();
-        let mut held = known.clone();
+        let mut peer_ts = known.clone();
         if let Some(claimed) = state.claimed.get(&to) {
-            held.merge(claimed);
+            peer_ts.merge(claimed);
         }
-        self.send_gossip(state, to, &held, self.limits.gossip_records, fx);
+        self.send_gossip(state, to, &peer_ts, self.limits.gossip_records, fx);
         state.pending_acks[to.index()] = false;
-        let held = state.replica.replica_ts();
-        state.known_by_peer[to.index()] = self.rules.known_after_send(&known, held);
+        let replica_ts = state.replica.replica_ts();
+        state.known_by_peer[to.index()] = self.rules.known_after_send(&known, replica_ts);
     }
 
     /// Sends the records that the peer lacks, and the replica timestamp of the same moment.
@@ -278,15 +278,15 @@ impl ReplicaManager {
         known: &Timestamp,
         records_max: usize,
     ) -> Vec<Arc<LogRecord<S>>> {
-        let held = replica.replica_ts();
+        let replica_ts = replica.replica_ts();
         let is_long = self.is_long(replica, records_max);
-        let window = self.window.as_ref().filter(|_| is_long);
+        let window = if is_long { self.window.as_ref() } else { None };
         let is_wanted = |origin| window.is_none_or(|window| window.origins.contains(&origin));
         let mut sent = known.clone();
         if let Some(window) = window {
             sent.merge(&window.sent);
         }
-        let origins = held.entries().map(|(origin, count)| (origin, count, sent.get(origin)));
+        let origins = replica_ts.entries().map(|(origin, count)| (origin, count, sent.get(origin)));
         let origins = origins.filter(|(origin, count, after)| count > after && is_wanted(*origin));
         let queues = origins.map(|(origin, _, after)| {
             let records = replica.records_after(origin, after);
@@ -298,12 +298,12 @@ impl ReplicaManager {
         let queues: Vec<_> = queues.collect();
         sent.merge(replica.discarded());
         // Another peer sends the other origins at the same time, and may be one message behind.
-        for (origin, _) in held.entries().filter(|(origin, _)| !is_wanted(*origin)) {
+        for (origin, _) in replica_ts.entries().filter(|(origin, _)| !is_wanted(*origin)) {
             sent.set(origin, sent.get(origin).saturating_add(records_max as u64));
         }
         let records_max = window.map_or(records_max, |window| window.records.min(records_max));
         let room = window.map_or(usize::MAX, |window| window.bytes).min(self.limits.gossip_bytes);
-        take_in_turns(queues, (sent, held), (records_max, room), window.is_some())
+        take_in_turns(queues, sent, replica_ts, records_max, room, window.is_some())
     }
 
     /// Returns whether the log does not fit into a message with this number of records.
@@ -314,12 +314,14 @@ impl ReplicaManager {
 
 /// Takes records from the queue of each origin in turn, each after its dependencies, and sorts them by key.
 ///
-/// The receiver has the records in `sent`, and the sender those in `held`. With `may_stop`, the result ends
-/// before a record whose dependencies are in no queue.
+/// The receiver has the records in `sent`, and the sender those in `replica_ts`. With `may_stop`, the
+/// result ends before a record whose dependencies are in no queue.
 pub(crate) fn take_in_turns<S: Service>(
     queues: impl IntoIterator<Item = impl Iterator<Item = Arc<LogRecord<S>>>>,
-    (mut sent, held): (Timestamp, &Timestamp),
-    (records_max, mut room): (usize, usize),
+    mut sent: Timestamp,
+    replica_ts: &Timestamp,
+    records_max: usize,
+    mut room: usize,
     may_stop: bool,
 ) -> Vec<Arc<LogRecord<S>>> {
     let mut queues: Vec<_> = queues.into_iter().map(Iterator::peekable).collect();
@@ -327,7 +329,7 @@ pub(crate) fn take_in_turns<S: Service>(
     while log.len() < records_max {
         let is_ready = |record: &Arc<LogRecord<S>>| {
             let mut others = record.ts.entries().filter(|(origin, _)| *origin != record.origin);
-            others.all(|(origin, count)| count.min(held.get(origin)) <= sent.get(origin))
+            others.all(|(origin, count)| count.min(replica_ts.get(origin)) <= sent.get(origin))
         };
         queues.retain_mut(|queue| queue.peek().is_some());
         // False dependencies can form a cycle, in which no record is ready. So each message has at least

@@ -109,7 +109,10 @@ pub struct WaitingQuery<S: Service> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UpdateClass {
     /// The replica can record the update under its entry `origin`.
-    New { origin: ReplicaId },
+    New {
+        /// The entry of this replica in timestamps.
+        origin: ReplicaId,
+    },
     /// The replica knows the update already.
     Duplicate,
     /// The replica records no updates.
@@ -117,7 +120,10 @@ pub enum UpdateClass {
     /// The period of the update is too far from that of the replica.
     OutsideWindow,
     /// The update depends on more records with the replica's entry `origin` than the replica has made.
-    Implausible { origin: ReplicaId },
+    Implausible {
+        /// The entry of this replica in timestamps.
+        origin: ReplicaId,
+    },
 }
 
 impl ReplicaManager {
@@ -245,9 +251,10 @@ impl ReplicaManager {
         let may_record =
             self.rules.may_record(replica.leave().is_some()) && !self.is_removed(replica);
         let entry = self.rules.own_entry(self.id, self.members(replica).replicas);
-        let Some(origin) = entry.filter(|_| may_record) else {
+        let Some(origin) = entry else { return UpdateClass::ReadOnly };
+        if !may_record {
             return UpdateClass::ReadOnly;
-        };
+        }
         if !self.rules.is_plausible(&update.prev, origin, replica.replica_ts()) {
             return UpdateClass::Implausible { origin };
         }
@@ -303,8 +310,8 @@ impl ReplicaManager {
         origin: ReplicaId,
         prev: &Timestamp,
     ) -> Timestamp {
-        let held = replica.replica_ts();
-        let mut ts = self.rules.stamp(prev, origin, held.get(origin) + 1, held);
+        let replica_ts = replica.replica_ts();
+        let mut ts = self.rules.stamp(prev, origin, replica_ts.get(origin) + 1, replica_ts);
         let barrier = self.rules.behind_barrier(ts.ordered(), replica.votes().barrier);
         ts.set(ReplicaId::SEQUENCER, barrier);
         ts

@@ -1,5 +1,5 @@
 //! How the leader of the vote gives positions to ordered updates: forced ones in batches, and immediate ones
-//! after every replica has raised its barrier. `protocol/sequencer.rs` explains the vote.
+//! after every replica has raised its barrier. `sequencer.rs` explains the vote.
 
 use super::{ManagerState, ReplicaManager, sequencer::send};
 use crate::{
@@ -249,14 +249,17 @@ impl ReplicaManager {
         state: &ManagerState<S>,
         barrier: &Barrier,
     ) -> bool {
-        let held = state.replica.replica_ts();
+        let replica_ts = state.replica.replica_ts();
         // Other replicas may have applied a failed record, so it would have no common place in the order.
         state.replica.failed_records().next().is_none()
             && !self.rules.barrier_awaits_lost(self.members(&state.replica))
             && self
                 .rules
                 .is_barrier_complete(barrier.raised_by.len(), self.peers(&state.replica).count())
-            && barrier.raised_by.values().all(|reported| self.rules.has_caught_up(reported, held))
+            && barrier
+                .raised_by
+                .values()
+                .all(|reported| self.rules.has_caught_up(reported, replica_ts))
     }
 
     /// Asks all replicas again, and for updates that have not arrived.
@@ -332,6 +335,6 @@ pub(super) fn assert_storable<S: Service>(op: &S::Op) {
             bytes <= DECIDED_BYTES_MAX,
             "the decided operation has {bytes} bytes, and {DECIDED_BYTES_MAX} are allowed"
         ),
-        Err(why) => panic!("the decided operation cannot be stored and read again: {why}"),
+        Err(reason) => panic!("the decided operation cannot be stored and read again: {reason}"),
     }
 }

@@ -1,4 +1,4 @@
-//! The vote on ordered updates, as handlers of a replica. `protocol/sequencer.rs` explains the vote.
+//! The vote on ordered updates, as handlers of a replica. `sequencer.rs` explains the vote.
 
 use super::{ManagerState, ReplicaManager};
 use crate::{
@@ -280,13 +280,13 @@ impl ReplicaManager {
             let is_newer = self.rules.is_newer(other.1.ballot, one.1.ballot);
             if is_newer { other } else { one }
         });
-        let held = state.replica.replica_ts();
+        let replica_ts = state.replica.replica_ts();
         let open = newest.filter(|(_, last)| {
-            last.group.is_some() || self.rules.is_open(last.last(), held.ordered())
+            last.group.is_some() || self.rules.is_open(last.last(), replica_ts.ordered())
         });
         let mut proposal = None;
         if let Some((peer, open)) = open {
-            let missing = open.prev().is_some_and(|prev| !held.covers(prev));
+            let missing = open.prev().is_some_and(|prev| !replica_ts.covers(prev));
             if missing {
                 return self.pull_from(state, peer, fx);
             }
@@ -353,8 +353,8 @@ impl ReplicaManager {
         }
         // A majority must hold the dependencies, or the update could never be applied after the loss of the
         // leader.
-        let held = state.replica.replica_ts();
-        if !proposal.prev().is_some_and(|prev| self.rules.may_vote(prev, held)) {
+        let replica_ts = state.replica.replica_ts();
+        if !proposal.prev().is_some_and(|prev| self.rules.may_vote(prev, replica_ts)) {
             self.pull_from(state, ballot.view.leader, fx);
             state.sequencer.offered = Some(proposal);
             return;
@@ -448,7 +448,7 @@ impl ReplicaManager {
             }
             let recorded = replica.timestamp_of(*id);
             let is_recorded = recorded.is_some();
-            let ts = recorded.filter(|_| request.replies);
+            let ts = if request.replies { recorded } else { None };
             let is_early =
                 |ts| !self.is_settled(replica, &state.known_by_peer, &request.update, ts);
             let waits = ts.as_ref().is_some_and(is_early);
@@ -539,10 +539,10 @@ impl ReplicaManager {
             return;
         }
         let Phase::Candidate { joined } = &mut state.sequencer.phase else { return };
-        let held = state.replica.replica_ts();
+        let replica_ts = state.replica.replica_ts();
         joined.retain(|voter, accepted| {
             let prev = accepted.as_ref().and_then(|proposal| proposal.prev());
-            *voter == self.id || prev.is_none_or(|prev| held.covers(prev))
+            *voter == self.id || prev.is_none_or(|prev| replica_ts.covers(prev))
         });
     }
 }

@@ -1,4 +1,4 @@
-//! The types that every layer uses: the trait [`Service`], timestamps and identifiers. `protocol` makes the
+//! The types that every layer uses: the trait [`Service`], timestamps and identifiers. The handlers make the
 //! decisions with them.
 
 mod keys;

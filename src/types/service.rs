@@ -441,7 +441,8 @@ pub enum Request<S: Service> {
 
 /// How a service reads data of earlier versions.
 pub struct Migrations<S: Service> {
-    /// The migration from the version before. Its type belongs to `encoding`, a higher layer.
+    /// The migration from the version before. Its type belongs to the crate `chinwag-reflect`.
+    #[doc(hidden)]
     pub last: Option<&'static (dyn Any + Send + Sync)>,
     service: PhantomData<S>,
 }
@@ -452,6 +453,8 @@ impl<S: Service> Migrations<S> {
         Self::new(None)
     }
 
+    /// Returns the migrations that end with `last`, the migration from the version before.
+    #[doc(hidden)]
     pub fn new(last: Option<&'static (dyn Any + Send + Sync)>) -> Self {
         Self { last, service: PhantomData }
     }

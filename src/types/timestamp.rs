@@ -69,6 +69,7 @@ impl Clone for Timestamp {
 impl Timestamp {
     /// The name of the newtype struct around a serialized timestamp. Encodings ignore it, and the value
     /// digest recognizes timestamps by it.
+    #[doc(hidden)]
     pub const SERDE_NAME: &str = "chinwag::Timestamp";
 
     /// Returns the timestamp that counts no updates.

@@ -160,7 +160,8 @@ fn entering(period: Period) -> Change<BankAccount> {
 fn log(
     replica: &mut Replica<BankAccount>,
     rules: &Rules,
-    (origin, ts): (ReplicaId, Timestamp),
+    origin: ReplicaId,
+    ts: Timestamp,
     update: Update<BankAccount>,
 ) {
     let replica_ts = replica.replica_ts().with(origin, ts.get(origin));
@@ -300,9 +301,9 @@ fn lost_member_keeps_its_window_until_closing() {
 fn identifier_survives_an_older_group_record() {
     assert_only_bug_repeats("drops identifiers of later periods", |rules| {
         let mut replica = Replica::empty(3);
-        log(&mut replica, rules, (rm(0), ts([1, 0, 0])), deposit(5));
+        log(&mut replica, rules, rm(0), ts([1, 0, 0]), deposit(5));
         replica.commit(rules, &entering(1));
-        log(&mut replica, rules, (rm(1), ts([0, 1, 0])), deposit(5));
+        log(&mut replica, rules, rm(1), ts([0, 1, 0]), deposit(5));
         replica
     });
 }
@@ -313,11 +314,11 @@ fn blocked_second_record_outlasts_its_period() {
     assert_only_bug_repeats("expires identifiers of blocked records", |rules| {
         let mut replica = Replica::empty(3);
         let position = ts([0, 0, 0]).with(ReplicaId::SEQUENCER, 1);
-        log(&mut replica, rules, (rm(0), ts([1, 0, 0])), deposit(0));
-        log(&mut replica, rules, (rm(1), position.with(rm(1), 1)), deposit(0));
+        log(&mut replica, rules, rm(0), ts([1, 0, 0]), deposit(0));
+        log(&mut replica, rules, rm(1), position.with(rm(1), 1), deposit(0));
         replica.commit(rules, &entering(5));
         let interest = Update { op: BankOp::Interest(0), ..deposit(5) };
-        log(&mut replica, rules, (ReplicaId::SEQUENCER, position), interest);
+        log(&mut replica, rules, ReplicaId::SEQUENCER, position, interest);
         replica
     });
 }

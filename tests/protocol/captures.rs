@@ -191,7 +191,8 @@ fn record() -> LogRecord<Counter> {
 fn value_after(
     mut replica: Replica<Counter>,
     change: &Change<Counter>,
-    (rules, target): (&Rules, Timestamp),
+    rules: &Rules,
+    target: Timestamp,
 ) -> Result<Counter, Reach> {
     let mut capture = Capture::of(&replica);
     let mut processed = Vec::new();
@@ -211,7 +212,7 @@ fn log(record: LogRecord<Counter>) -> Change<Counter> {
 fn void_record_is_not_applied() {
     let change = log(LogRecord { is_void: true, ..record() });
 
-    let value = value_after(Replica::empty(2), &change, (&STANDARD, ts([1, 0])));
+    let value = value_after(Replica::empty(2), &change, &STANDARD, ts([1, 0]));
 
     assert_eq!(value, Ok(Counter::default()));
 }
@@ -224,7 +225,7 @@ fn replica_with_a_failed_record_stays_behind() {
     replica.resume(&STANDARD, vec![Interruption { record: failed, panic }]);
 
     let values = [&STANDARD, rules_of("compares when it has received the target")]
-        .map(|rules| value_after(replica.clone(), &log(record()), (rules, ts([1, 0]))));
+        .map(|rules| value_after(replica.clone(), &log(record()), rules, ts([1, 0])));
 
     assert_eq!(values, [Err(Reach::NotYet), Ok(Counter::default())]);
 }
@@ -235,7 +236,7 @@ fn target_with_a_lost_update_is_refused() {
     let change = Change::PassGap { gap: Gap { origin: rm(0), last: 0, end: 100 } };
 
     let values = [&STANDARD, rules_of("compares at a target with a lost update")]
-        .map(|rules| value_after(Replica::empty(2), &change, (rules, ts([1, 0]))));
+        .map(|rules| value_after(Replica::empty(2), &change, rules, ts([1, 0])));
 
     assert_eq!(values, [Err(Reach::Never), Ok(Counter::default())]);
 }

@@ -2,8 +2,8 @@
 
 use crate::common::*;
 use chinwag_proto::{
-    AppliedUpdate, Change, ClientId, LogRecord, Membership, Replica, RequestId, Serial, Service,
-    Timestamp, Update, rules::STANDARD,
+    AppliedUpdate, Change, ClientId, LogRecord, Membership, Replica, RequestId, Sender, Serial,
+    Service, Timestamp, Update, rules::STANDARD,
 };
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ fn late_copy_of_a_forgotten_request_makes_no_record() {
         let ann = cluster.client(rm(0));
         let id = cluster.update(ann, "a");
         let mut copy = cluster.network[0].clone();
-        copy.to = chinwag_proto::Sender::Replica(rm(late_at));
+        copy.to = Sender::Replica(rm(late_at));
         cluster.settle();
         cluster.post(ann, "b");
         cluster.settle();
@@ -42,7 +42,7 @@ fn identifier_stays_while_a_replica_could_record_it_again() {
     let ann = cluster.client(rm(0));
     let id = cluster.update(ann, "a");
     let mut copy = cluster.network[0].clone();
-    copy.to = chinwag_proto::Sender::Replica(rm(2));
+    copy.to = Sender::Replica(rm(2));
     cluster.deliver_all();
     cluster.isolated.insert(rm(2));
     cluster.post(ann, "b");

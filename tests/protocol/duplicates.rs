@@ -2,8 +2,8 @@
 
 use crate::common::*;
 use chinwag_proto::{
-    ClientId, Effects, Event, Gossip, ManagerState, Membership, Message, Refusal, Replica,
-    ReplicaManager, RequestId, Serial, Timestamp, Update,
+    ClientId, Effects, Event, Gossip, Input, ManagerState, Membership, Message, Refusal, Replica,
+    ReplicaManager, Request, RequestId, Sender, Serial, Timestamp, Update,
     rules::{Known, Repeat},
 };
 
@@ -53,10 +53,7 @@ fn reply_to_a_copy_covers_all_records() {
     let acknowledged = Serial::default();
     let update =
         Update { id, period: 0, acknowledged, prev: ts([0, 0, 0]), op: "a".into(), time_ms: 0 };
-    let input = chinwag_proto::Input::Message(
-        chinwag_proto::Sender::FrontEnd(ClientId(0)),
-        Message::Update(update),
-    );
+    let input = Input::Message(Sender::FrontEnd(ClientId(0)), Message::Update(update));
 
     cluster.step_replica(rm(1), input);
 
@@ -144,7 +141,7 @@ fn an_independent_update_waits_for_nothing() {
     let mut cluster = Cluster::of(2);
     let ann = cluster.client(rm(0));
     cluster.update(ann, "a");
-    let id = cluster.request(ann, chinwag_proto::Request::Independent("b".into()));
+    let id = cluster.request(ann, Request::Independent("b".into()));
 
     assert_eq!(cluster.network.len(), 2);
     cluster.deliver(1);

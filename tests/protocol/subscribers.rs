@@ -1,7 +1,8 @@
 //! The encoded operations of a feed. The models `subscribers` and `subscribers-twice` check its decisions.
 
 use chinwag_proto::{
-    ClientId, Feed, ReplicaId, RequestId, Serial, Timestamp, Unseen, Update, rules::STANDARD,
+    ClientId, Feed, LogRecord, ProcessedRecord, ReplicaId, RequestId, Serial, Timestamp, Unseen,
+    Update, rules::STANDARD,
 };
 use chinwag_services::Counter;
 
@@ -20,8 +21,8 @@ fn feed_returns_operations_of_different_sizes() {
         let (id, op) = request(seq);
         let update =
             Update { id, period: 0, acknowledged: id.serial, prev: zero.clone(), op, time_ms: 0 };
-        let record = chinwag_proto::LogRecord::new(origin, ts(seq), update).into();
-        feed.note(&[chinwag_proto::ProcessedRecord { record, is_first: true }]);
+        let record = LogRecord::new(origin, ts(seq), update).into();
+        feed.note(&[ProcessedRecord { record, is_first: true }]);
         feed.forget_while(&STANDARD, |feed| feed.len() > 7);
 
         let seen = seq.saturating_sub(7);

@@ -1,7 +1,9 @@
 //! Statements 22 to 50, without the costs: the communication between replicas.
 
 use crate::common::*;
-use chinwag_proto::{Event, LogRecord, Membership, Message, RecordKey, RequestId, Sender, Update};
+use chinwag_proto::{
+    Event, LogRecord, Membership, Message, RecordKey, RequestId, Routing, Sender, Timestamp, Update,
+};
 use std::sync::Arc;
 
 /// Statement 22 of `docs/protocol.md`.
@@ -58,7 +60,7 @@ fn update_carries_operation_dependencies_and_identifier() {
 #[test]
 fn an_update_sent_to_two_replicas_is_applied_once() {
     let mut cluster = Cluster::of(2);
-    let ann = cluster.client_with(chinwag_proto::Routing::Home(rm(0)), |party| party.copies = 2);
+    let ann = cluster.client_with(Routing::Home(rm(0)), |party| party.copies = 2);
     let id = cluster.update(ann, "a");
     let identifiers = cluster.network.iter().map(|p| match &p.message {
         Message::Update(update) => update.id,
@@ -140,7 +142,7 @@ fn timestamps_are_unique() {
     let mut stamps: Vec<_> =
         clients.iter().map(|client| cluster.post(*client, format!("by {client}"))).collect();
 
-    stamps.sort_by(chinwag_proto::Timestamp::total_cmp);
+    stamps.sort_by(Timestamp::total_cmp);
     assert_eq!(stamps, [ts([0, 1]), ts([1, 0]), ts([2, 0])]);
 }
 

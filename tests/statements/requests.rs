@@ -1,7 +1,9 @@
 //! Statements 1 to 21: guarantees for clients, requests, responses, coordination.
 
 use crate::common::*;
-use chinwag_proto::{ClientId, Effects, FrontEnd, Membership, Node, NodeState, Request, Routing};
+use chinwag_proto::{
+    ClientId, Effects, FrontEnd, Membership, Message, Node, NodeState, Request, Routing,
+};
 
 /// Statement 1 of `docs/protocol.md`.
 #[test]
@@ -333,6 +335,6 @@ fn session_can_move_to_another_client() {
     let mut fx = Effects::default();
     front_end.on_request(&mut state, Request::Query(()), &mut fx);
 
-    let [(_, chinwag_proto::Message::Query { prev, .. })] = &fx.sends[..] else { panic!("{fx:?}") };
+    let [(_, Message::Query { prev, .. })] = &fx.sends[..] else { panic!("{fx:?}") };
     assert_eq!(*prev, ts([3, 0]));
 }

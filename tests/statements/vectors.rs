@@ -1,6 +1,7 @@
 //! Worked examples that check every timestamp.
 
 use crate::common::*;
+use chinwag_proto::Membership;
 
 /// A published exercise, with its error corrected: RM2 is at 010 after accepting u3, not at 110.
 #[test]
@@ -45,8 +46,7 @@ fn results_match_the_golden_vectors() {
 /// - `docs/corner-cases.md#c2-a-timestamp-cannot-replace-the-deduplication-table`
 /// - `docs/corner-cases.md#c3-applying-one-update-makes-others-ready`
 pub fn master_interleaving() -> (Cluster, usize) {
-    let mut cluster =
-        Cluster::build(chinwag_proto::Membership::of(3), |manager| manager.pulls = false);
+    let mut cluster = Cluster::build(Membership::of(3), |manager| manager.pulls = false);
     let ann = cluster.client(rm(0));
     assert_eq!(cluster.post(ann, "a"), ts([1, 0, 0]));
     cluster.turn_to(ann, rm(1));

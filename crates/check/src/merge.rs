@@ -101,9 +101,11 @@ fn add(all: &mut BTreeMap<String, Work>, report: &Value) -> Result<(), String> {
             work.problems.push(format!("{name}: not every state was visited"));
         }
     }
-    for witness in list("witnesses").iter().filter(|_| report["must_reach"] == json!(true)) {
-        let name = witness["property"].as_str().unwrap_or_default().to_owned();
-        *work.reached.entry(name).or_default() |= !witness["model"].is_null();
+    if report["must_reach"] == json!(true) {
+        for witness in list("witnesses") {
+            let name = witness["property"].as_str().unwrap_or_default().to_owned();
+            *work.reached.entry(name).or_default() |= !witness["model"].is_null();
+        }
     }
     work.runs += report["runs"].as_u64().unwrap_or(0);
     let broken = list("broken");

@@ -8,7 +8,7 @@ use chinwag_models::{
     engine::{End, Expectation, Options, PropertyInfo, Report, Tables, Target, Trace},
     model::Model,
     mutants::Mutant,
-    node::DriverMutation,
+    node::{DriverMutation, is_panic_judged},
     system::{System, search, shortest},
 };
 use chinwag_proto::{Rules, rules::STANDARD};
@@ -243,7 +243,7 @@ static PANIC: Mutex<Option<String>> = Mutex::new(None);
 /// From now on a panic is remembered, not printed.
 pub fn capture_panics() {
     panic::set_hook(Box::new(|info| {
-        if chinwag_models::node::is_panic_judged() {
+        if is_panic_judged() {
             return;
         }
         let mut first = PANIC.lock().unwrap_or_else(|poisoned| poisoned.into_inner());

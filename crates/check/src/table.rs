@@ -59,11 +59,14 @@ pub fn family_line(console: &Console, family: &[ModelResult]) {
     let failed: Vec<_> = family.iter().filter(|one| !one.problems.is_empty()).collect();
     let cut = family.iter().filter(|one| one.is_cut_off()).count();
     let bounded = family.iter().filter(|one| one.is_bounded()).count();
-    let (style, words) = match () {
-        () if !failed.is_empty() => (Style::Bad, format!("NOT AS EXPECTED in {}", failed.len())),
-        () if cut > 0 => (Style::Warn, format!("CUT OFF in {cut}")),
-        () if bounded > 0 => (Style::Good, format!("as expected, {bounded} searched in part")),
-        () => (Style::Good, "as expected, exhaustive".into()),
+    let (style, words) = if !failed.is_empty() {
+        (Style::Bad, format!("NOT AS EXPECTED in {}", failed.len()))
+    } else if cut > 0 {
+        (Style::Warn, format!("CUT OFF in {cut}"))
+    } else if bounded > 0 {
+        (Style::Good, format!("as expected, {bounded} searched in part"))
+    } else {
+        (Style::Good, "as expected, exhaustive".into())
     };
     console.print_line(&family_row([
         family.first().map_or("", |one| one.model.family().name()),

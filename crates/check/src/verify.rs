@@ -51,11 +51,14 @@ impl ModelResult {
     }
 
     pub fn exit(&self) -> Exit {
-        match () {
-            () if self.panicked => Exit::Internal,
-            () if !self.problems.is_empty() => Exit::Violation,
-            () if self.is_cut_off() => Exit::CutOff,
-            () => Exit::AsExpected,
+        if self.panicked {
+            Exit::Internal
+        } else if !self.problems.is_empty() {
+            Exit::Violation
+        } else if self.is_cut_off() {
+            Exit::CutOff
+        } else {
+            Exit::AsExpected
         }
     }
 }

@@ -50,9 +50,8 @@ pub fn walk(name: &str, args: &WalkArgs, common: &Common, console: &Console) -> 
             .find(|p| p.expectation != Expectation::Sometimes && p.is_found_by(walked.verdict));
         if let Some(property) = violated {
             let again = format!("seed {} finds it in its first walk", seed.wrapping_add(number));
-            let found = (&walked.actions[..], Some(property));
             let command = command(name, args, seed.wrapping_add(number));
-            present(&tables, found, mutant, &command, common, console)?;
+            present(&tables, &walked.actions, Some(property), mutant, &command, common, console)?;
             console.print_line(
                 &console.style(Style::Bad, &format!("VIOLATED: {} ({again})", property.name)),
             );
@@ -63,7 +62,7 @@ pub fn walk(name: &str, args: &WalkArgs, common: &Common, console: &Console) -> 
     if args.show {
         let command = command(name, args, seed.wrapping_add(args.walks.saturating_sub(1)))
             + " --walks 1 --show";
-        present(&tables, (&last, None), mutant, &command, common, console)?;
+        present(&tables, &last, None, mutant, &command, common, console)?;
     }
     let witnessed = properties.iter().filter(|p| p.expectation == Expectation::Sometimes);
     let witnessed: Vec<_> = witnessed.filter(|p| p.is_found_by(seen)).map(|p| p.name).collect();
@@ -91,7 +90,8 @@ fn seed_from_clock() -> u64 {
 
 fn present(
     tables: &Tables<System>,
-    (actions, property): (&[Action], Option<&PropertyInfo>),
+    actions: &[Action],
+    property: Option<&PropertyInfo>,
     mutant: Option<&'static Mutant>,
     command: &str,
     common: &Common,

@@ -10,6 +10,7 @@ use chinwag_node::{
     storage::{
         Durability, FaultyDisk, FileStorage, Identity, MemoryStorage, Storage, StorageError,
     },
+    transport::Address,
     wire::{ClusterId, Codec, DurabilityLevel, Packet},
 };
 use chinwag_proto::{Membership, Message, Sender};
@@ -76,9 +77,7 @@ fn tick(host: &mut DiskHost, now: Duration) -> Vec<(SocketAddr, Packet<Counter>)
 }
 
 fn read(output: &Output) -> Vec<(SocketAddr, Packet<Counter>)> {
-    let read = |(to, bytes): &(chinwag_node::transport::Address, Vec<u8>)| {
-        (to.socket, codec().decode(bytes).unwrap().1)
-    };
+    let read = |(to, bytes): &(Address, Vec<u8>)| (to.socket, codec().decode(bytes).unwrap().1);
     output.messages.iter().map(read).collect()
 }
 

@@ -62,11 +62,13 @@ fn keeps_the_contract(mut disk: impl Disk) {
 
         assert_eq!(ingest(&mut *engine, &mut disk, changes.clone(), fails), !fails);
 
-        for (key, row) in changes.into_iter().filter(|_| !fails) {
-            match row {
-                Some(row) => expected.insert(key, row),
-                None => expected.remove(&key),
-            };
+        if !fails {
+            for (key, row) in changes {
+                match row {
+                    Some(row) => expected.insert(key, row),
+                    None => expected.remove(&key),
+                };
+            }
         }
         if round % 4 == 0 {
             snapshots.push((engine.rows(), expected.clone()));

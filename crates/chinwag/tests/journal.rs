@@ -5,13 +5,13 @@ use chinwag::{ReplicaId, RequestId, Timestamp, services::Counter};
 use chinwag_node::{
     host::{Counters, Host, HostError, Input},
     storage::{
-        Checkpoint, Disk, FaultyDisk, FileStorage, Identity, MemoryStorage, Saved, Storage,
-        StorageError,
+        Checkpoint, Disk, FRAME_BYTES_MAX, FaultyDisk, FileStorage, Identity, MemoryStorage, Saved,
+        Storage, StorageError,
     },
     wire::ClusterId,
 };
 use chinwag_proto::{ClientId, Membership, Rows, Serial};
-use chinwag_runtime::files::DirectoryStorage;
+use chinwag_runtime::files::{self, DirectoryStorage};
 use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
 mod copies;
@@ -39,7 +39,7 @@ pub fn identity() -> Identity {
 }
 
 fn open(directory: &Path) -> Result<(DirectoryStorage, Saved), StorageError> {
-    let mut storage = chinwag_runtime::files::open_storage(directory, &identity(), false)?;
+    let mut storage = files::open_storage(directory, &identity(), false)?;
     let saved = storage.load()?;
     Ok((storage, saved))
 }
@@ -47,8 +47,7 @@ fn open(directory: &Path) -> Result<(DirectoryStorage, Saved), StorageError> {
 /// Creates a directory with these batches. Also returns the end of each frame in the journal.
 fn directory_with(batches: &[&[u8]]) -> (tempfile::TempDir, Vec<usize>) {
     let directory = tempfile::tempdir().unwrap();
-    let storage =
-        chinwag_runtime::files::open_storage(directory.path(), &identity(), true).unwrap();
+    let storage = files::open_storage(directory.path(), &identity(), true).unwrap();
     let mut storage = storage.with_extent(4_096);
     storage.load().unwrap();
     let mut end = FIRST;
@@ -156,8 +155,7 @@ fn a_batch_that_is_missing_is_noticed() {
 fn directory_admits_one_process_of_its_owner() {
     let (directory, _) = directory_with(&[b"one"]);
     let path = directory.path();
-    let open =
-        |identity: &Identity, init| chinwag_runtime::files::open_storage(path, identity, init);
+    let open = |identity: &Identity, init| files::open_storage(path, identity, init);
     let other = Identity { replica: ReplicaId(2), ..identity() };
 
     let serving = open(&identity(), false).unwrap();
@@ -174,9 +172,9 @@ fn empty_directory_is_created_only_on_request() {
     let missing = directory.path().join("missing");
 
     for path in [directory.path(), &missing] {
-        let refused = chinwag_runtime::files::open_storage(path, &identity(), false);
+        let refused = files::open_storage(path, &identity(), false);
         assert!(matches!(refused, Err(StorageError::Uninitialised { .. })));
-        assert!(chinwag_runtime::files::open_storage(path, &identity(), true).is_ok());
+        assert!(files::open_storage(path, &identity(), true).is_ok());
     }
 }
 
@@ -185,7 +183,7 @@ fn lost_identity_file_is_no_first_start() {
     let (directory, _) = directory_with(&[b"one"]);
     fs::remove_file(directory.path().join("identity")).unwrap();
     for init in [false, true] {
-        assert!(chinwag_runtime::files::open_storage(directory.path(), &identity(), init).is_err());
+        assert!(files::open_storage(directory.path(), &identity(), init).is_err());
     }
 }
 
@@ -316,7 +314,7 @@ fn frame_of_four_gibibytes_is_refused_without_loss() {
     let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
     storage.load().unwrap();
     storage.append(b"before").unwrap();
-    let huge = vec![0; chinwag_node::storage::FRAME_BYTES_MAX + 1];
+    let huge = vec![0; FRAME_BYTES_MAX + 1];
 
     assert!(matches!(storage.append(&huge), Err(StorageError::TooLarge { .. })));
 

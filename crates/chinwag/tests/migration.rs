@@ -4,7 +4,7 @@
 use chinwag::{AppliedUpdate, ClientError, Config, MigrateFrom, ReplicaId, RequestId, Service};
 use chinwag_node::{
     config::ReplicaConfig,
-    host::{Host, HostConfig, HostError, Input},
+    host::{Host, HostConfig, HostError, Input, replica_manager},
     session::{ClientSetup, Operation, Session},
     storage::{Backup, StorageError, no_progress},
     wire::{DecodeError, LinkError, Packet},
@@ -13,7 +13,7 @@ use chinwag_proto::{
     ClientId, Membership, Message, Migrations, Refusal, Sender, Serial, ServiceTypes, Update,
 };
 use chinwag_runtime::{
-    files::{DirectoryStorage, inspect},
+    files::{DirectoryStorage, inspect, open_storage},
     server::migration,
 };
 use serde::{Deserialize, Serialize};
@@ -114,10 +114,9 @@ fn config(directory: &Path) -> Config {
 fn open<S: Service>(directory: &Path, init: bool) -> Result<Host<S, DirectoryStorage>, HostError> {
     let config = config(directory);
     migration::migrate::<S>(&config)?;
-    let storage =
-        chinwag_runtime::files::open_storage(directory, &config.identity::<S>(ReplicaId(0)), init)?;
+    let storage = open_storage(directory, &config.identity::<S>(ReplicaId(0)), init)?;
     let host = HostConfig::without_handshake(
-        chinwag_node::host::replica_manager(&config, config.replica.as_ref().unwrap()),
+        replica_manager(&config, config.replica.as_ref().unwrap()),
         config.codec(),
     );
     Host::open(host, storage, (), Duration::ZERO)

@@ -222,8 +222,11 @@ impl Service for Inventory {
             let is_given = |op: &Op| matches!(op, Op::Reserved(given, _) if given == seat);
             self.seats.contains_key(seat) || so_far.iter().any(is_given) && !has(Bug::IgnoresSoFar)
         };
-        let free =
-            (0..SEATS).find(|seat| !is_taken(seat)).filter(|_| !has(Bug::DeclinesEverything));
+        let free = if has(Bug::DeclinesEverything) {
+            None
+        } else {
+            (0..SEATS).find(|seat| !is_taken(seat))
+        };
         let counted = || (0..SEATS).filter(is_taken).count() as u8;
         let seat = free.map(|free| if has(Bug::SeatByCount) { counted() } else { free });
         seat.map_or(Op::SoldOut, |seat| Op::Reserved(seat, guest.clone()))

@@ -16,7 +16,7 @@ use chinwag_node::{
 use chinwag_proto::{
     ClientId, Membership, Message, Refusal, Rules, Sender, Timer, Update, rules::STANDARD,
 };
-use chinwag_runtime::client::Connection;
+use chinwag_runtime::{client::Connection, files};
 use proptest::{
     collection::vec,
     prelude::*,
@@ -485,8 +485,7 @@ fn reload_keeps_other_updates_of_the_batch() {
         types: Default::default(),
     };
     let open = |init| {
-        let storage =
-            chinwag_runtime::files::open_storage(directory.path(), &identity, init).unwrap();
+        let storage = files::open_storage(directory.path(), &identity, init).unwrap();
         hosts::open::<Faulty, _>(hosts::config(0, membership), storage, Duration::ZERO)
     };
     let mut host = open(true);

@@ -10,6 +10,7 @@ use chinwag::{
     subscription::Since,
     testing::{Check, Cluster, ClusterClient, Samples},
 };
+use chinwag_proto::validate;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -284,7 +285,7 @@ fn client_cannot_send_a_tick_or_an_invalid_batch() {
     ];
 
     for (op, expected) in cases {
-        let error = chinwag_proto::validate::<Store>(&op).unwrap_err();
+        let error = validate::<Store>(&op).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
 }

@@ -203,9 +203,9 @@ fn read(path: &Path, bar: &Bar) -> Result<Backup, CliError> {
     let backup = if path.is_dir() {
         bar.begin(
             "verifying the files",
-            chinwag_runtime::files::inspect(path).map_or(0, |found| found.table_bytes()),
+            files::inspect(path).map_or(0, |found| found.table_bytes()),
         );
-        chinwag_runtime::files::backup_of_directory::<ErasedService>(path, &bar.progress())
+        files::backup_of_directory::<ErasedService>(path, &bar.progress())
     } else {
         read_file(path, bar)
     };
@@ -214,7 +214,7 @@ fn read(path: &Path, bar: &Bar) -> Result<Backup, CliError> {
 
 fn read_file(path: &Path, bar: &Bar) -> Result<Backup, BackupError> {
     bar.begin("verifying the backup", path.metadata().map_or(0, |file| file.len()));
-    let backup = chinwag_runtime::files::read_backup(path, &bar.progress());
+    let backup = files::read_backup(path, &bar.progress());
     bar.clear();
     backup
 }
@@ -238,5 +238,5 @@ pub fn inspect(path: &Path, json: bool, all: bool) -> Result<(), CliError> {
         )
     });
     let replica = backup.replica::<ErasedService>().map_err(|error| CliError::new(1, error))?;
-    contents::verify_and_print(replica, (&bar, backup.bytes()), json, all)
+    contents::verify_and_print(replica, &bar, backup.bytes(), json, all)
 }

@@ -12,12 +12,15 @@ use crate::{
 };
 use chinwag_node::{
     config::Config,
-    session::{Acknowledged, ClientError, Route},
+    session::{Acknowledged, ClientError, REQUEST_TIMEOUT, Route},
     wire::{MESSAGE_BYTES_MAX, NotificationKind, Position, Schema, SessionToken, Since},
 };
 use chinwag_proto::{Order, Refusal, ReplicaId, Service};
 use chinwag_reflect::erased::{ErasedOp, ErasedQuery, ErasedService};
-use chinwag_runtime::client::{Client, QuicConnection, SessionFile, SessionFileError};
+use chinwag_runtime::{
+    client::{Client, QuicConnection, SessionFile, SessionFileError},
+    net::STOP_POLL,
+};
 use chinwag_services::{Store, StoreAnswer, StoreQuery, StoreValue, Version};
 use clap::Args;
 use serde_json::json;
@@ -162,16 +165,16 @@ const EXAMPLES_MAX: usize = 8;
 
 /// Returns the help on the updates of each service.
 pub fn updates_help() -> String {
-    requests_help("Updates", ("update ", "query "), "operation")
+    requests_help("Updates", "update ", "query ", "operation")
 }
 
 /// Returns the help on the queries of each service.
 pub fn queries_help() -> String {
-    requests_help("Queries", ("query ", "update "), "query")
+    requests_help("Queries", "query ", "update ", "query")
 }
 
 /// Leaves out the lines that concern only the other kind of request. `part` names its type in the schema.
-fn requests_help(heading: &str, (own, other): (&str, &str), part: &str) -> String {
+fn requests_help(heading: &str, own: &str, other: &str, part: &str) -> String {
     let of_service = |service: &ErasedSyntax| {
         let lines = service.usage.lines();
         let lines = lines.filter(|line| !line.starts_with(other) || line.contains(own));
@@ -265,7 +268,9 @@ fn save_session(
     session: Option<SessionFile>,
 ) -> Result<(), CliError> {
     // A false token of `--token` must not enter the file.
-    if let Some(session) = session.filter(|_| client.connection().check_tokens().is_ok()) {
+    if let Some(session) = session
+        && client.connection().check_tokens().is_ok()
+    {
         let saved = session.save(&client.token());
         saved.map_err(|error| {
             CliError::new(
@@ -317,10 +322,14 @@ fn send_update(
         (false, Some(position)) => println!("recorded at {ts:?}, position {position}"),
         (false, None) => println!("recorded at {ts:?}"),
     }
-    if let Some(outcome) = outcome.filter(|_| !as_json) {
+    if let Some(outcome) = outcome
+        && !as_json
+    {
         println!("outcome: {}", render_json(&outcome));
     }
-    if let Some(remark) = remark.filter(|_| !as_json) {
+    if let Some(remark) = remark
+        && !as_json
+    {
         eprintln!("{}: {remark}", program_name());
     }
     Ok(())
@@ -366,9 +375,7 @@ fn print_changes(
     let stop = stop_flag()?;
     client.subscribe(query, since).map_err(CliError::usage)?;
     while !stop.load(Ordering::Relaxed) {
-        let next = client
-            .next_notification(chinwag_runtime::net::STOP_POLL)
-            .map_err(|error| to_cli_error(&error))?;
+        let next = client.next_notification(STOP_POLL).map_err(|error| to_cli_error(&error))?;
         let Some(news) = next else { continue };
         if as_json {
             let line = serde_json::to_string(&news);
@@ -425,7 +432,7 @@ fn session(
     let (seen, file) = match &args.session {
         None => (None, None),
         Some(path) => {
-            let patience = timeout.unwrap_or(chinwag_node::session::REQUEST_TIMEOUT);
+            let patience = timeout.unwrap_or(REQUEST_TIMEOUT);
             let (file, seen) = open_session(path, config, patience)?;
             (Some(seen), Some(file))
         }

@@ -11,7 +11,7 @@ use chinwag_node::{
 use chinwag_proto::{MemberName, ReplicaId};
 use chinwag_runtime::{
     files::{create_private_directory, replace_file},
-    net::{self, SystemClock},
+    net::{self, STOP_POLL, SystemClock},
 };
 use clap::Args;
 use rustix::process::{Pid, Signal, kill_process};
@@ -144,9 +144,8 @@ fn wait_for_apis(
     let clock = SystemClock::default();
     for ((_, path), (_, child)) in configs.iter().zip(children) {
         let api = read_config(path)?.replica.as_ref().and_then(ReplicaConfig::api_address);
-        while api.is_some_and(|api| {
-            TcpStream::connect_timeout(&api, chinwag_runtime::net::STOP_POLL).is_err()
-        }) && matches!(child.try_wait(), Ok(None))
+        while api.is_some_and(|api| TcpStream::connect_timeout(&api, STOP_POLL).is_err())
+            && matches!(child.try_wait(), Ok(None))
             && clock.now() < START_TIMEOUT
             && !stop.load(Ordering::Relaxed)
         {
@@ -262,7 +261,7 @@ fn supervise(
                 let _ = kill_process(Pid::from_child(child), Signal::HUP);
             }
         }
-        std::thread::sleep(chinwag_runtime::net::STOP_POLL);
+        std::thread::sleep(STOP_POLL);
     }
     // Close the pipes instead of sending signals, because the system can give the process ID of a replica
     // that ended to another process.

@@ -2,7 +2,7 @@
 
 use crate::{CliError, progress::Bar};
 use chinwag_node::storage::{catch_read_failure, verify_tables};
-use chinwag_proto::Replica;
+use chinwag_proto::{Datum, Replica};
 use chinwag_reflect::erased::ErasedService;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -14,7 +14,8 @@ use std::{
 /// Decodes all rows of a replica, which take about this number of bytes, and prints its content.
 pub fn verify_and_print(
     mut replica: Replica<ErasedService>,
-    (bar, bytes): (&Bar, u64),
+    bar: &Bar,
+    bytes: u64,
     json: bool,
     all: bool,
 ) -> Result<(), CliError> {
@@ -94,7 +95,7 @@ fn write_json_or_text(out: &mut impl Write, data: &(impl Serialize + Debug)) -> 
 }
 
 /// Returns small data as [`write_json_or_text`] writes them.
-pub fn json_or_text(data: &impl chinwag_proto::Datum) -> Value {
+pub fn json_or_text(data: &impl Datum) -> Value {
     serde_json::to_value(data).unwrap_or_else(|_| format!("{data:?}").into())
 }
 

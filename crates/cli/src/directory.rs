@@ -59,7 +59,7 @@ fn check_path(args: &DirectoryArgs, all: bool) -> Result<(), CliError> {
     let replica = found.verify_files(&bar.progress());
     let replica = replica.and_then(|()| found.replica::<ErasedService>(&bar.progress()));
     let replica = replica.map_err(|error| CliError::new(1, error))?;
-    verify_and_print(replica, (&bar, found.table_bytes()), json, all)
+    verify_and_print(replica, &bar, found.table_bytes(), json, all)
 }
 
 fn dump_all(found: &Inspection, json: bool) -> Result<(), CliError> {

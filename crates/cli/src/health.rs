@@ -8,6 +8,7 @@ use crate::{
     status::{self, StatusArgs, StatusClient},
 };
 use chinwag_node::{
+    config::Config,
     host::{Verdict, lagging_replicas},
     session::KnownReplica,
     transport::CongestionControl,
@@ -157,7 +158,7 @@ impl Probe<'_> {
     }
 
     /// Suggests another congestion control if a distant link loses many packets.
-    fn lossy_link(&self, config: &chinwag_node::config::Config) -> Option<String> {
+    fn lossy_link(&self, config: &Config) -> Option<String> {
         let links = self.status.as_ref()?.links.iter();
         let distant = links.filter(|link| link.round_trip() >= LOSSY_ROUND_TRIP_MIN);
         let worst = distant.max_by_key(|link| link.loss_permille)?;

@@ -111,10 +111,12 @@ pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
         println!("{object}");
         return Ok(());
     }
-    let outcome = match () {
-        () if is_gone => "is no member any more",
-        () if args.lost => "is removed",
-        () => "has left",
+    let outcome = if is_gone {
+        "is no member any more"
+    } else if args.lost {
+        "is removed"
+    } else {
+        "has left"
     };
     println!("{name} {outcome}. The members are {}", texts(&names(group)).join(", "));
     let unconfirmed = survey.unconfirmed();

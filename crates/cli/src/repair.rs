@@ -101,7 +101,7 @@ pub fn repair(args: &RepairArgs) -> Result<(), CliError> {
     let is_equal =
         |values: &[Vec<ReplicaId>]| values.iter().any(|group| contains_all(group, &pair));
     if is_equal(&values) {
-        report(args, (name, source), None);
+        report(args, name, source, None);
         return Ok(());
     }
 
@@ -122,14 +122,14 @@ pub fn repair(args: &RepairArgs) -> Result<(), CliError> {
 
     let ticket = now.as_secs() << 32 | u64::from(now.subsec_nanos());
     let request = RepairRequest { member: name.id, source: source.id, ticket };
-    copy(&mut link, request, (address, source_address), (wait, patience))
+    copy(&mut link, request, address, source_address, wait, patience)
         .map_err(|(code, why)| CliError::new(code, format!("{name} {why}")))?;
 
     if !is_equal(&groups(&mut client, &answering, &pair, patience)) {
         let why = "but no comparison has confirmed equal values. See `chinwag doctor`";
         return Err(CliError::new(1, format!("{name} has installed a copy of {source}, {why}")));
     }
-    report(args, (name, source), Some(file));
+    report(args, name, source, Some(file));
     Ok(())
 }
 
@@ -183,8 +183,10 @@ fn contains_all(group: &[ReplicaId], wanted: &[ReplicaId]) -> bool {
 fn copy(
     link: &mut Link,
     first: RepairRequest,
-    (member, source): (SocketAddr, SocketAddr),
-    (wait, patience): (Duration, Duration),
+    member: SocketAddr,
+    source: SocketAddr,
+    wait: Duration,
+    patience: Duration,
 ) -> Result<(), (u8, String)> {
     let mut request = first;
     let mut answered_at = Instant::now();
@@ -215,7 +217,7 @@ fn copy(
 }
 
 /// Prints the result. Without a backup, nothing was changed.
-fn report(args: &RepairArgs, (name, source): (MemberName, MemberName), backup: Option<PathBuf>) {
+fn report(args: &RepairArgs, name: MemberName, source: MemberName, backup: Option<PathBuf>) {
     let backup = backup.map(|file| file.display().to_string());
     match backup {
         _ if args.cluster.json => {

@@ -8,7 +8,10 @@ use chinwag_node::{
     wire::StateError,
 };
 use chinwag_reflect::erased::ErasedService;
-use chinwag_runtime::server::{Server, ServerError, ServerOptions};
+use chinwag_runtime::{
+    server::{Server, ServerError, ServerOptions},
+    settings,
+};
 use clap::Args;
 use sd_notify::NotifyState;
 use std::{
@@ -139,15 +142,13 @@ impl ReplicaArgs {
             .join
             .as_ref()
             .and(self.data_dir.as_deref())
-            .map_or(Ok(None), chinwag_runtime::settings::stored_config);
+            .map_or(Ok(None), settings::stored_config);
         let found = stored.and_then(|stored| match stored {
             Some(config) => Ok(Some(config)),
-            None => chinwag_runtime::settings::fetch_config_until(
-                slice::from_ref(address),
-                self.keys.as_deref(),
-                stop,
-            )
-            .map(|found| found.map(|(_, config)| config)),
+            None => {
+                settings::fetch_config_until(slice::from_ref(address), self.keys.as_deref(), stop)
+                    .map(|found| found.map(|(_, config)| config))
+            }
         });
         let config = found.map_err(|error| to_cli_error(&place, error.into()))?;
         Ok(config.map(|config| (place, config)))

@@ -114,7 +114,9 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
                 s.lost.iter().map(|lost| format!("; {lost}")).collect::<String>()
             ),
         }
-        if let Some(status) = status.as_ref().filter(|_| !json) {
+        if let Some(status) = &status
+            && !json
+        {
             print_links(status);
         }
     }

@@ -3,6 +3,7 @@
 use crate::CliError;
 use chinwag_node::{config::Config, wire::Description};
 use chinwag_proto::{Group, MemberName, ReplicaId};
+use chinwag_runtime::settings;
 use std::{
     collections::BTreeSet,
     io::ErrorKind,
@@ -79,8 +80,7 @@ impl Survey {
                 // The lookup of a name can take longer than `wait`.
                 deadline = Instant::now() + wait * 2;
                 thread::spawn(move || {
-                    let answer =
-                        chinwag_runtime::settings::describe(&address, keys.as_deref(), wait);
+                    let answer = settings::describe(&address, keys.as_deref(), wait);
                     let _ = sender.send((address, answer));
                 });
             }

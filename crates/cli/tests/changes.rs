@@ -6,7 +6,7 @@ use crate::common::processes::{
 };
 use chinwag_node::storage::DurabilityConfig;
 use chinwag_proto::Group;
-use chinwag_runtime::net;
+use chinwag_runtime::{net, settings};
 use chinwag_services::{OrSet, Store};
 use std::{
     collections::BTreeSet,
@@ -70,13 +70,9 @@ fn free_address() -> String {
 
 /// Returns the group of the member at this address, if one answers.
 fn group_at(cluster: &Cluster, address: &str) -> Option<Group> {
-    chinwag_runtime::settings::fetch_config(
-        address,
-        cluster.config.key_file.as_deref(),
-        Duration::from_millis(500),
-    )
-    .ok()?
-    .group
+    settings::fetch_config(address, cluster.config.key_file.as_deref(), Duration::from_millis(500))
+        .ok()?
+        .group
 }
 
 /// Waits until the member at this address has these members, and no open entry.

@@ -3,7 +3,10 @@
 use crate::common::processes::{Cluster, Process, TIMEOUT};
 use chinwag_node::{config::Config, transport::Transport, wire::Packet};
 use chinwag_proto::{ReplicaId, Service};
-use chinwag_runtime::net::{ClientOptions, ClientTransport, ReplicaTransport};
+use chinwag_runtime::{
+    net::{ClientOptions, ClientTransport, ReplicaTransport},
+    settings,
+};
 use chinwag_services::{BulletinBoard, Counter, OrSet, Store};
 use serde_json::{Value, json};
 use std::{
@@ -34,7 +37,7 @@ impl One {
     fn behind_loss_of_updates(&self) -> String {
         let config = Config::read(self.0.path(0)).unwrap();
         let replica: SocketAddr = config.replicas[0].parse().unwrap();
-        let options = chinwag_runtime::settings::replica_options(&config, ReplicaId(0)).unwrap();
+        let options = settings::replica_options(&config, ReplicaId(0)).unwrap();
         let mut relay = ReplicaTransport::bind(([127, 0, 0, 1], 0).into(), options).unwrap();
         let mut onward = ClientTransport::open_alone(ClientOptions::default()).unwrap();
         let path = self.path("lossy.toml");

@@ -1,8 +1,9 @@
 //! `doctor` compares the values of running replicas of a service that can make the usual mistakes.
 
 use crate::common::processes::{self, chinwag, wait_until};
-use chinwag_node::{config::Config, session::Route};
+use chinwag_node::{config::Config, host::CHECKPOINT_BYTES_MIN, session::Route};
 use chinwag_proto::{AppliedUpdate, MigrateFrom, Migrations, ReplicaId, Service, Timestamp};
+use chinwag_reflect::erased;
 use chinwag_runtime::{client::Client, net, server::Server};
 use chinwag_services::Store;
 use serde::{Deserialize, Serialize};
@@ -81,11 +82,7 @@ impl<const VERSION: u32> Service for Stock<VERSION> {
     }
 
     fn migrations() -> Migrations<Self> {
-        if VERSION == 1 {
-            Migrations::none()
-        } else {
-            chinwag_reflect::erased::migrations_from::<Stock<1>, _>()
-        }
+        if VERSION == 1 { Migrations::none() } else { erased::migrations_from::<Stock<1>, _>() }
     }
 }
 
@@ -146,7 +143,7 @@ impl Site {
 
     /// Sends an update without dependencies, as soon as the replica accepts updates.
     fn update(&self, id: u16, op: Op) {
-        let config = chinwag_node::config::Config::read(self.config(id)).unwrap();
+        let config = Config::read(self.config(id)).unwrap();
         let mut client = processes::connect::<Stock<1>>(&config, processes::TIMEOUT);
         wait_until("the replica is ready", || {
             client
@@ -224,7 +221,10 @@ fn correct_service_is_equal_also_under_traffic() {
     let mut verdicts = Vec::new();
     thread::scope(|scope| {
         let writer = scope.spawn(|| {
-            for number in (0..30_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+            for number in 0..30_000 {
+                if is_over.load(Ordering::Relaxed) {
+                    break;
+                }
                 site.update(number as u16 % 3, Op::Tag(number));
                 site.update(0, Op::Bury(number));
             }
@@ -287,7 +287,7 @@ fn clock_and_hash_order_are_found() {
 fn skipped_field_is_found_when_it_changes_stored_data() {
     let mut site = Site::new();
     for _ in 0..9 {
-        site.update(1, Op::Deliver("x".repeat(chinwag_node::host::CHECKPOINT_BYTES_MIN / 8)));
+        site.update(1, Op::Deliver("x".repeat(CHECKPOINT_BYTES_MIN / 8)));
     }
     site.verdict_of_all();
 

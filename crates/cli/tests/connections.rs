@@ -1,6 +1,7 @@
 //! Connections to the HTTP API of a replica process that can open few files.
 
 use crate::common::processes::{Process, TIMEOUT, program};
+use chinwag_node::host::CHECKPOINT_BYTES_MIN;
 use std::{
     io::{BufRead, BufReader, Write},
     net::TcpStream,
@@ -26,7 +27,7 @@ fn idle_connections_leave_descriptors_for_checkpoints() {
 
     let first = put(1);
     let _idle: Vec<_> = (0..110).map(|_| TcpStream::connect(address).unwrap()).collect();
-    let stored = (0..20).take_while(|_| put(chinwag_node::host::CHECKPOINT_BYTES_MIN / 16)).count();
+    let stored = (0..20).take_while(|_| put(CHECKPOINT_BYTES_MIN / 16)).count();
 
     assert_eq!((first, stored), (true, 20));
 }

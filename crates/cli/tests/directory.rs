@@ -10,7 +10,7 @@ use chinwag_proto::{
     ClientId, Membership, Message, Refusal, ReplicaId, ReplicaManager, RequestId, Sender, Serial,
     Update,
 };
-use chinwag_runtime::files::DirectoryStorage;
+use chinwag_runtime::files::{self, DirectoryDisk, DirectoryStorage};
 use chinwag_services::Counter;
 use std::{
     fs,
@@ -42,7 +42,7 @@ fn open(directory: &Path, init: bool) -> DiskHost {
         types: Default::default(),
     };
     let config = HostConfig::without_handshake(ReplicaManager::new(ReplicaId(0), GROUP), codec());
-    let storage = chinwag_runtime::files::open_storage(directory, &identity, init).unwrap();
+    let storage = files::open_storage(directory, &identity, init).unwrap();
     Host::open(config, storage, (), Duration::ZERO).unwrap()
 }
 
@@ -229,7 +229,7 @@ fn directory_can_be_reopened_while_child_processes_start() {
     let starter = std::thread::spawn(move || (0..200).all(|_| start().success()));
 
     while !starter.is_finished() {
-        chinwag_runtime::files::DirectoryDisk::open(directory.path(), true).unwrap();
+        DirectoryDisk::open(directory.path(), true).unwrap();
     }
 
     assert!(starter.join().unwrap());

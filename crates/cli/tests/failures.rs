@@ -353,7 +353,10 @@ fn flooded(mut send: impl FnMut(u64) + Send, scenario: impl FnOnce()) {
     let floods = AtomicBool::new(true);
     thread::scope(|scope| {
         scope.spawn(|| {
-            for number in (0..).take_while(|_| floods.load(Ordering::Relaxed)) {
+            for number in 0.. {
+                if !floods.load(Ordering::Relaxed) {
+                    break;
+                }
                 send(number);
             }
         });

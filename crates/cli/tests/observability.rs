@@ -5,8 +5,8 @@ use chinwag_node::{
     config::Config,
     host::{Host, HostConfig, Input},
     storage::{FaultyDisk, FileStorage, Identity, MemoryStorage, Storage},
-    transport::{Clock, Transport},
-    wire::{ClusterId, Codec, Packet},
+    transport::{Address, Clock, Transport},
+    wire::{ClusterId, Codec, Packet, PeerReport},
 };
 use chinwag_proto::{
     ClientId, Membership, Message, ReplicaId, ReplicaManager, RequestId, Sender, Serial, Timestamp,
@@ -18,6 +18,7 @@ use chinwag_runtime::{
         serve_monitoring,
     },
     net::{KeyRing, KeyUse, ReplicaTransport, SystemClock},
+    settings,
     telemetry::{
         HEALTHY_WITHIN, Health, Metrics, SAMPLE_INTERVAL, Telemetry, TimedStorage, pages::Pages,
     },
@@ -54,7 +55,7 @@ struct Bench<D> {
     metrics: Metrics,
     health: Arc<Health>,
     host: Watched<D>,
-    sent: Vec<(chinwag_node::transport::Address, Vec<u8>)>,
+    sent: Vec<(Address, Vec<u8>)>,
 }
 
 fn codec() -> Codec {
@@ -301,7 +302,7 @@ fn replica_reports_whether_it_is_ready_or_hangs() {
     assert_eq!(bench.health.readiness().word(), "recovering", "it remembers nothing");
     assert_eq!(bench.figures()["chinwag_replica_state{state=\"recovering\"}"], 1.0);
     for peer in 1..3 {
-        let packet = Packet::<Counter>::HeartbeatReply(chinwag_node::wire::PeerReport {
+        let packet = Packet::<Counter>::HeartbeatReply(PeerReport {
             replica_ts: GROUP.zero(),
             digests: Vec::new(),
             promises: Default::default(),
@@ -454,7 +455,7 @@ fn dropped_datagrams_are_counted_by_reason() {
     let text = "cluster = 'c'\nservice = 'counter'\nreplicas = ['127.0.0.1:1']\nkey_file = 'x'";
     let mut config = Config::parse(Path::new("f.toml"), text).unwrap();
     config.key_file = Some(path);
-    let options = chinwag_runtime::settings::replica_options(&config, ReplicaId(0)).unwrap();
+    let options = settings::replica_options(&config, ReplicaId(0)).unwrap();
     let mut transport = ReplicaTransport::bind(([127, 0, 0, 1], 0).into(), options).unwrap();
     let at = transport.address();
     let metrics = Metrics::default();

@@ -5,7 +5,8 @@ use crate::common::{
     processes::{Cluster, Process, TIMEOUT, chinwag, program, wait_until},
 };
 use chinwag_cli::Syntax;
-use chinwag_node::config::ReplicaConfig;
+use chinwag_node::{config::ReplicaConfig, session::Route};
+use chinwag_proto::ReplicaId;
 use chinwag_runtime::net;
 use chinwag_services::Store;
 use rustix::process::Signal;
@@ -108,7 +109,7 @@ fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
     site.wait_for_page(0, "/readyz", "200");
     wait_for("STATUS=rm0: ready");
     let mut client = site.cluster.client::<Store>(TIMEOUT);
-    client.set_route(chinwag_node::session::Route::Only(chinwag_proto::ReplicaId(0)));
+    client.set_route(Route::Only(ReplicaId(0)));
     let secret = site.cluster.call(&["update", "--replica", "0", "put", "plugh", "xyzzy"]);
     assert!(secret.status.success(), "{secret:?}");
     let (_, text) = site.page(0, "/metrics").unwrap();

@@ -10,7 +10,7 @@ use chinwag_node::{
 use chinwag_proto::{
     ClientId, Message, Refusal, ReplicaId, RequestId, Sender, Serial, Timestamp, Update,
 };
-use chinwag_runtime::net;
+use chinwag_runtime::{files, net};
 use chinwag_services::Counter;
 use std::{
     fs,
@@ -36,12 +36,8 @@ fn diverged(amounts: [i64; 3]) -> (Cluster, SocketAddr) {
     for (id, op) in (0..).zip(amounts) {
         let config = Config::read(cluster.path(id)).unwrap();
         let identity = config.identity::<Counter>(ReplicaId(id));
-        let storage = chinwag_runtime::files::open_storage(
-            &cluster.file(&format!("rm{id}")),
-            &identity,
-            false,
-        )
-        .unwrap();
+        let storage =
+            files::open_storage(&cluster.file(&format!("rm{id}")), &identity, false).unwrap();
         let alone = HostConfig { grace: Duration::ZERO, ..HostConfig::new(&config, 1, [0; 24]) };
         let mut host = Host::<Counter, _>::open(alone, storage, (), Duration::ZERO).unwrap();
         let id = RequestId { front_end: ClientId(1), serial: Serial::default() };

@@ -7,7 +7,7 @@ mod remote;
 use crate::common::processes::{Cluster, TIMEOUT};
 use chinwag_node::{
     config::Config,
-    host::{Subscription, Subscriptions},
+    host::{CHECKPOINT_BYTES_MIN, Subscription, Subscriptions},
     wire::{Notification, NotificationKind, Since},
 };
 use chinwag_proto::Service;
@@ -158,7 +158,7 @@ fn old_position_gets_the_current_state() {
     let position =
         next(&mut handles[0].subscribe(query.clone(), Since::Now).unwrap()).position.clone();
     // A checkpoint contains the value, and not the updates that led to it.
-    let last = chinwag_node::host::CHECKPOINT_BYTES_MIN / 50_000 + 1;
+    let last = CHECKPOINT_BYTES_MIN / 50_000 + 1;
     for value in 0..=last {
         client.update(put(value)).unwrap();
     }

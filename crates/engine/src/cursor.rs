@@ -127,7 +127,10 @@ impl<'t, S: System> Cursor<'t, S> {
             }
             let node = entry.receivers.trailing_zeros() as usize;
             let delivery = self.delivery(state.nodes[node], message_id);
-            let Some(step) = delivery.step().filter(|_| delivery.is_eager()) else { continue };
+            let Some(step) = delivery.step() else { continue };
+            if !delivery.is_eager() {
+                continue;
+            }
             self.eager_conflicts += u64::from(nodes & entry.receivers != 0);
             nodes |= entry.receivers;
             if best.is_none_or(|(fingerprint, _)| entry.fingerprint < fingerprint) {

@@ -135,8 +135,9 @@ impl Recorder {
             let RecordedTxn { session, line, .. } = self.recorded[recorded];
             has_begun[session as usize] |= !self.range(recorded).all(is_set_up);
             let wrong = self.range(recorded).find(|op| is_set_up(*op));
-            if let Some(op) =
-                wrong.filter(|_| has_begun[session as usize] && !self.has_failed(recorded))
+            if let Some(op) = wrong
+                && has_begun[session as usize]
+                && !self.has_failed(recorded)
             {
                 let what = format!(
                     "{} is written here, but that is said to be the initial value: only the first \

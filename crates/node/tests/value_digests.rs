@@ -7,7 +7,8 @@ use chinwag_node::{
     wire::{NoDigest, Packet},
 };
 use chinwag_proto::{
-    AppliedUpdate, ClientId, Datum, Membership, Sender, Service, Timestamp, encoding::DEPTH_MAX,
+    AppliedUpdate, ClientId, Datum, Membership, ReplicaId, Sender, Service, Timestamp,
+    encoding::DEPTH_MAX,
 };
 use chinwag_reflect::{DigestComparison, ValueDigest};
 use proptest::{collection::vec, prelude::*};
@@ -115,7 +116,7 @@ fn small() -> impl Strategy<Value = Small> {
 fn digest_ignores_the_length_of_timestamps() {
     let stored = |counts: &[u64], ordered| {
         let ts = Timestamp::from_iter(counts.iter().copied());
-        digest(Some((ts.with(chinwag_proto::ReplicaId::SEQUENCER, ordered), 0u64)))
+        digest(Some((ts.with(ReplicaId::SEQUENCER, ordered), 0u64)))
     };
 
     assert_eq!(stored(&[1, 0], 0), stored(&[1, 0, 0], 0));

@@ -1,6 +1,6 @@
 //! Encoding and decoding are inverse, and no message from the network can do harm.
 
-use crate::common::hosts;
+use crate::common::{hosts, packets};
 use chinwag_node::{
     host::{Counters, Host, HostConfig, HostError, Input, QUERY_TIMEOUT},
     storage::MemoryStorage,
@@ -10,14 +10,13 @@ use chinwag_node::{
     },
 };
 use chinwag_proto::{
-    ClientId, Gossip, LogRecord, Message, ReplicaId, RequestId, Sender, Serial, Timestamp, Update,
+    AppliedUpdate, ClientId, Encoding, Gossip, LogRecord, Membership, Message, ReplicaId,
+    RequestId, Sender, Serial, Service, Timestamp, Update,
 };
 use chinwag_services::{Page, Store, StoreAnswer, StoreOp, StoreQuery};
+use packets::{GROUP, codec, packet};
 use proptest::{collection::vec, prelude::*};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
-
-use crate::common::packets;
-use packets::{GROUP, codec, packet};
 
 fn message() -> impl Strategy<Value = Vec<u8>> {
     packet().prop_map(|(sender, packet)| codec().encode(sender, &packet).unwrap())
@@ -152,12 +151,12 @@ fn request_beyond_the_limit_is_rejected() {
 fn deeply_nested_request_is_malformed() {
     #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
     struct Nest(Option<Box<Nest>>);
-    impl chinwag_proto::Service for Nest {
-        const ENCODING: chinwag_proto::Encoding = chinwag_proto::Encoding::Compact;
+    impl Service for Nest {
+        const ENCODING: Encoding = Encoding::Compact;
         type Op = ();
         type Query = Self;
         type Answer = ();
-        fn apply(&mut self, _: chinwag_proto::AppliedUpdate<'_, ()>) {}
+        fn apply(&mut self, _: AppliedUpdate<'_, ()>) {}
         fn answer(&self, _: &Self) {}
     }
     let id = hosts::request(1);
@@ -193,7 +192,7 @@ fn invalid_message_is_rejected_with_its_reason() {
         DecodeError::Cluster,
         "only kinds between replicas cover the founders"
     );
-    let fewer = Codec::new(codec().cluster, chinwag_proto::Membership::of(2));
+    let fewer = Codec::new(codec().cluster, Membership::of(2));
     assert_eq!(fewer.decode::<Store>(&good).unwrap_err(), DecodeError::Cluster);
     assert_eq!(other.decode::<Store>(&good).unwrap_err(), DecodeError::Cluster);
     assert_eq!(changed(13, 16), DecodeError::Sender, "there is no rm16");

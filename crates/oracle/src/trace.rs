@@ -13,8 +13,8 @@ use crate::{
     value::{CoqValue, Tag, Value},
 };
 use chinwag_proto::{
-    Effects, Hashable, Input, Membership, Message, Replica, ReplicaManager, RequestId, Sender,
-    Timer, Timestamp, Update,
+    Effects, Hashable, Input, Membership, Message, Replica, ReplicaId, ReplicaManager, RequestId,
+    Sender, Timer, Timestamp, Update,
 };
 use std::collections::BTreeMap;
 
@@ -149,8 +149,7 @@ impl<'a, S: Hashable> Checker<'a, S> {
         for update in issued.values() {
             let request = checker.names.request(update).encode();
             let input = Value::made(Tag::ISSUED, [request]);
-            let config =
-                translate::config(&ReplicaManager::new(chinwag_proto::ReplicaId(0), membership));
+            let config = translate::config(&ReplicaManager::new(ReplicaId(0), membership));
             let nothing = Vec::<u64>::new().encode();
             let none = || nothing.clone();
             let event =

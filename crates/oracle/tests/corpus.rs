@@ -2,15 +2,14 @@
 //! proved one while the Rust handler agrees with the proof. If there is no such case, the reason.
 
 use super::support::{cases, changes};
-use chinwag_proto::{
-    Gossip, Input, Membership, ReplicaId, ReplicaManager, Rules, Timer, Timestamp, rules::STANDARD,
-};
-use chinwag_services::Transcript;
-
 use cases::*;
 use changes::{Change, changed};
 use chinwag_models::mutants::rules_of;
 use chinwag_oracle::{Mismatch, Oracle, Refused, TraceEvent, TraceEventKind};
+use chinwag_proto::{
+    Gossip, Input, Membership, ReplicaId, ReplicaManager, Rules, Timer, Timestamp, rules::STANDARD,
+};
+use chinwag_services::Transcript;
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
 /// The way in which a negative control can be shown with Rust code.

@@ -3,16 +3,15 @@
 
 use super::support::{changes, comparison};
 use changes::{Change, changed};
-use chinwag_proto::{
-    AppliedUpdate, Hashable, RequestId, Rules, Service, Timestamp, rules::STANDARD,
-};
-use chinwag_services::Store;
-
 use chinwag_models::{
     mutants::rules_of,
     test_cluster::{Numbered, Setting, Step},
 };
 use chinwag_oracle::{Mismatch, Oracle};
+use chinwag_proto::{
+    AppliedUpdate, Hashable, RequestId, Rules, Service, Timestamp, rules::STANDARD,
+};
+use chinwag_services::Store;
 use proptest::{
     prelude::*,
     test_runner::{Config, RngAlgorithm, TestError, TestRng, TestRunner},

@@ -3,7 +3,7 @@
 
 use chinwag_models::world::{Move, World};
 use chinwag_oracle::{Oracle, Registers, Sibling};
-use chinwag_proto::{AppliedUpdate, RequestId, Service, Timestamp};
+use chinwag_proto::{AppliedUpdate, ClientId, RequestId, Serial, Service, Timestamp};
 use chinwag_services::{OrSet, OrSetOp, Store, StoreOp};
 use proptest::{
     prelude::*,
@@ -195,10 +195,7 @@ fn maps_and_sets_equal_the_proved_ones() {
 fn set_that_ignores_further_records_is_found() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     let [nothing, at_rm0, at_rm1] = [[0, 0], [1, 0], [0, 1]].map(Timestamp::from_iter);
-    let id = RequestId {
-        front_end: chinwag_proto::ClientId(0),
-        serial: chinwag_proto::Serial { incarnation: 0, number: 1 },
-    };
+    let id = RequestId { front_end: ClientId(0), serial: Serial { incarnation: 0, number: 1 } };
     let add = OrSetOp::Add("x".into());
     let op = OrSet::as_mapped(&add);
     let mut rust = OrSet::default();

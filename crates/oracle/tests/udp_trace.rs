@@ -5,12 +5,14 @@ use super::support::alterations;
 use alterations::ALTERATIONS;
 use chinwag_node::{
     config::{ClientConfig, Config, ReplicaConfig},
+    host,
     session::Route,
 };
 use chinwag_oracle::{Guard, Oracle, Refused, TraceEvent, TraceEventKind, TraceWriter, read_trace};
 use chinwag_proto::{Change, Input, Message, ReplicaId, ReplicaManager, Sender};
 use chinwag_runtime::{
     client::Client,
+    files,
     net::{self, SystemClock},
     server,
 };
@@ -101,9 +103,8 @@ fn replica_config(id: u16, directory: &Path) -> ReplicaConfig {
 fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &AtomicBool) {
     let replica = replica_config(id, directory);
     let identity = config.identity::<Store>(ReplicaId(id));
-    let storage = chinwag_runtime::files::open_storage(&replica.data_dir, &identity, is_first)
-        .expect("it opens");
-    let node = chinwag_node::host::replica_manager(config, &replica);
+    let storage = files::open_storage(&replica.data_dir, &identity, is_first).expect("it opens");
+    let node = host::replica_manager(config, &replica);
     let writer = TraceWriter::create(directory, ReplicaId(id)).expect("there is room");
     let clock = SystemClock::default();
     let config = Config { replica: Some(replica), ..config.clone() };
@@ -232,7 +233,7 @@ fn run_with_kills(config: &Config, directory: &Path) {
 
 fn read(config: &Config, directory: &Path) -> Events {
     let of_replica = |id| {
-        let manager = chinwag_node::host::replica_manager(config, &replica_config(id, directory));
+        let manager = host::replica_manager(config, &replica_config(id, directory));
         (manager, read_trace(directory, ReplicaId(id)).expect("it can be read"))
     };
     (0..REPLICAS).map(of_replica).collect()

@@ -1,4 +1,4 @@
-//! Finds the structure of a type from the calls of its `Deserialize`. `wire/schema.rs` compares the results.
+//! Finds the structure of a type from the calls of its `Deserialize`. `chinwag-node` compares the results.
 //!
 //! Each run follows a path to one place, and notes the request of the type there. A field or a variant is
 //! reached by its name. But the way to an element of a tuple or to the value of a map leads past other
@@ -278,7 +278,10 @@ impl Tracer {
         names: Names,
         visitor: V,
     ) -> Result<V::Value, Stop> {
-        if let Some(omitted) = self.omitted.filter(|_| !self.is_sample && self.path.is_empty()) {
+        if let Some(omitted) = self.omitted
+            && !self.is_sample
+            && self.path.is_empty()
+        {
             self.is_sample = true;
             let mut others =
                 OtherFields { tracer: self, names, omitted, next: 0, is_complete: false };

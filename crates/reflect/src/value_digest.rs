@@ -1,4 +1,4 @@
-//! The digest of a value, with which `doctor` compares replicas. `sequence_order.rs` tells sets from lists.
+//! The digest of a value, with which `doctor` compares replicas. `chinwag-proto` tells sets from lists.
 //!
 //! The input of SHA-256 is a tag for each item of serde's data model, and then its content. No input is a
 //! prefix of another one. A set or map contributes the sorted digests of its entries, because a sum of

@@ -54,7 +54,7 @@ fn log_row<S: Service>(
     value_ts: &Timestamp,
     op: impl Fn(&LogRecord<S>) -> Value,
 ) -> Value {
-    let awaited = first_beyond(&record.update.prev, value_ts).filter(|_| waits);
+    let awaited = if waits { first_beyond(&record.update.prev, value_ts) } else { None };
     json!({
         "id": shows(&record.key()),
         "update": shows(&record.update.id),

@@ -199,13 +199,13 @@ impl<'a> Canvas<'a> {
         let step_by = |offset: usize| if rightwards { from + offset } else { from - offset };
         let offsets = (2..self.spacing - 1).step_by(2).chain((3..self.spacing - 1).step_by(2));
         let free = offsets.map(step_by).find(|column| self.tracks.get(*column) == Some(&None));
-        match free.filter(|_| !self.message_paths[message_path].ends.is_empty()) {
-            Some(track) => {
+        match free {
+            Some(track) if !self.message_paths[message_path].ends.is_empty() => {
                 draw_line(row, from, track);
                 row[track].sides |= SOUTH;
                 self.tracks[track] = Some(message_path);
             }
-            None => {
+            _ => {
                 let symbol = if rightwards { '▷' } else { '◁' };
                 let stub = [step_by(1), step_by(2)];
                 // Lines to tracks that start here too keep their place; the notes tell the rest.

@@ -326,7 +326,8 @@ impl fmt::Display for Counterexample {
 pub(super) fn completed(history: &History) -> Vec<Completed<ErasedOp>> {
     let with_outcome = |record: &Rc<Record>| {
         let decided = record.decided.op.clone();
-        let reason = reason_to_decline::<ErasedService>(&decided).filter(|_| record.is_ordered());
+        let reason =
+            if record.is_ordered() { reason_to_decline::<ErasedService>(&decided) } else { None };
         Completed {
             id: record.id,
             op: record.sent.op.clone(),

@@ -245,8 +245,10 @@ impl Search<'_> {
 
     /// Searches histories with clients and replicas of two versions, for this migration and all earlier ones.
     fn search_upgrades(&mut self, samples: &Samples<ErasedService>) -> Result<(), Failure> {
-        let migration = Migration::last::<ErasedService>().filter(|_| samples.operations.is_some());
-        let Some(migration) = migration else { return Ok(()) };
+        let Some(migration) = Migration::last::<ErasedService>() else { return Ok(()) };
+        if samples.operations.is_none() {
+            return Ok(());
+        }
         let version = migration.old.version;
         let old = migration.old.scope(ErasedService::samples);
         if old.operations.is_none() || old.queries.is_empty() {
@@ -318,7 +320,7 @@ impl Search<'_> {
             let problem = "the samples have no operation for a client that sees the initial value";
             return Err(Failure::Description(problem.into()));
         }
-        Ok(self.finish(name, scripts, (length, histories), began))
+        Ok(self.finish(name, scripts, length, histories, began))
     }
 
     /// Searches some orders of longer histories. They are the same in every check.
@@ -347,7 +349,7 @@ impl Search<'_> {
                 result => result?,
             }
         }
-        self.finish(name, scripts, (RANDOM_RECORDS, histories), began);
+        self.finish(name, scripts, RANDOM_RECORDS, histories, began);
         Ok(())
     }
 
@@ -366,7 +368,8 @@ impl Search<'_> {
         &mut self,
         name: &str,
         scripts: Scripts,
-        (updates, histories): (usize, u64),
+        updates: usize,
+        histories: u64,
         began: Instant,
     ) -> Findings {
         let Decisions { sent_kinds, sendable, declined, has_accepted } = scripts.decisions;

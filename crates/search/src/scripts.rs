@@ -138,7 +138,7 @@ impl Scripts {
         match &self.source {
             Source::Generated(..) => {
                 for view in views {
-                    self.add_generated(history, (view, views), &mut records)?;
+                    self.add_generated(history, view, views, &mut records)?;
                     self.add_ticks(history, view, &mut records)?;
                 }
             }
@@ -172,7 +172,8 @@ impl Scripts {
     fn add_generated(
         &mut self,
         history: &History,
-        (view, views): (&View, &[View]),
+        view: &View,
+        views: &[View],
         records: &mut Vec<Record>,
     ) -> Result<(), Failure> {
         let node = self.values.node(history, view.set)?;
@@ -336,7 +337,7 @@ impl Scripts {
                 continue;
             }
             let record = self.decide(history, &leader, proposal, sent)?;
-            self.test_proposal(history, (&leader, proposal), sent, &record)?;
+            self.test_proposal(history, &leader, proposal, sent, &record)?;
             records.push(record);
         }
         Ok(())
@@ -454,7 +455,8 @@ impl Scripts {
     fn test_proposal(
         &mut self,
         history: &History,
-        (leader, proposal): (&View, &[&Rc<Record>]),
+        leader: &View,
+        proposal: &[&Rc<Record>],
         sent: &Sent<'_>,
         record: &Record,
     ) -> Result<(), Failure> {

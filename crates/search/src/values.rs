@@ -167,8 +167,10 @@ impl Values {
             self.recent.clear();
         }
         let node = self.node(history, history.all())?;
-        let of_end = self.properties.iter().filter(|_| is_complete);
-        for (name, property) in of_end {
+        if !is_complete {
+            return Ok(());
+        }
+        for (name, property) in self.properties.iter() {
             let Property::Finally(holds) = property else { continue };
             let completed = counterexample::completed(history);
             let Variant { value, path, .. } = &node.variants[0];
@@ -304,16 +306,19 @@ impl Values {
     ) -> Result<(), Failure> {
         let record = event.record().expect("a set grows by a record");
         let form = if is_thorough { Form::Decoded } else { Form::Original };
-        let restarted = before.restarted.iter().filter(|_| is_thorough);
+        let restarted = if is_thorough { before.restarted.as_ref() } else { None };
         for variant in before.variants.iter().chain(restarted).filter(|v| v.may_get(record)) {
             let next = self.after(variant, event.clone(), form)?;
             self.admit(node, next, is_thorough)?;
         }
-        for variant in before.old.iter().filter(|_| record.decided.old.is_some()) {
-            let next = self.after(variant, event.clone(), Form::Old)?;
-            if node.old.len() < VARIANTS_MAX && !node.old.iter().any(|known| known.includes(&next))
-            {
-                node.old.push(next);
+        if record.decided.old.is_some() {
+            for variant in &before.old {
+                let next = self.after(variant, event.clone(), Form::Old)?;
+                if node.old.len() < VARIANTS_MAX
+                    && !node.old.iter().any(|known| known.includes(&next))
+                {
+                    node.old.push(next);
+                }
             }
         }
         self.findings.has_seen_effect = self.findings.has_seen_effect

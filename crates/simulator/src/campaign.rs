@@ -107,9 +107,11 @@ fn named_counts(outcome: &RunResult) -> Vec<(String, u64)> {
 /// Runs these seeds. Stops early at the time limit or, if requested, at the first failure. Apart from that,
 /// the result does not depend on the threads and their order.
 pub fn run_seeds(
-    (seeds, shard): (std::ops::RangeInclusive<u64>, Shard),
+    seeds: std::ops::RangeInclusive<u64>,
+    shard: Shard,
     generate: impl Fn(u64) -> Plan + Sync,
-    (mutation, threads): (Option<Mutation>, usize),
+    mutation: Option<Mutation>,
+    threads: usize,
     limit: Option<Duration>,
     stops_at_first: bool,
 ) -> Summary {

@@ -20,7 +20,7 @@ use chinwag_node::{
     storage::{Durability, StorageError},
     wire::{Codec, DurabilityLevel, Packet, StateError, Status},
 };
-use chinwag_proto::{ClientId, Membership, Message, ReplicaId, Sender};
+use chinwag_proto::{Change, ClientId, Membership, Message, ReplicaId, Sender};
 use std::{
     collections::{BTreeMap, VecDeque},
     net::{IpAddr, SocketAddr},
@@ -449,7 +449,7 @@ impl<C: Checker> Cluster<C> {
     fn must_not_record(&mut self, id: ReplicaId) {
         let written = self.nodes[id.index()].written.take();
         let own = written.iter().flatten().any(|change| match change {
-            chinwag_proto::Change::Log { records, .. } => records.iter().any(|r| r.origin == id),
+            Change::Log { records, .. } => records.iter().any(|r| r.origin == id),
             _ => false,
         });
         if own {

@@ -201,8 +201,9 @@ impl Simulation for EndToEnd {
         self.poll();
         let hosts: Option<Vec<_>> =
             self.cluster.nodes.iter().map(|node| node.host.as_ref()).collect();
-        let Some(hosts) = hosts.filter(|_| self.operator.is_idle()) else {
-            return Some("every replica restarts".into());
+        let hosts = match hosts {
+            Some(hosts) if self.operator.is_idle() => hosts,
+            _ => return Some("every replica restarts".into()),
         };
         if self.left() > 0 {
             return Some("the cluster accepts updates again".into());

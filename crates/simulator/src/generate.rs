@@ -10,7 +10,7 @@ use crate::{
     plan::{Action, CLIENTS_MAX, Operation, Plan, REPLICAS_MAX, Settings},
     random::Random,
 };
-use chinwag_models::model::ServiceKind;
+use chinwag_models::{application::TAGS_MAX, model::ServiceKind};
 use chinwag_node::wire::DurabilityLevel;
 
 /// Duration of faults and requests in a run of few updates.
@@ -247,7 +247,7 @@ fn operations(random: &mut Random, settings: &Settings, length: u64) -> Vec<Oper
     let (count, updates_max) = if settings.large == 1 {
         (random.between(2_500, 6_000), 3_000)
     } else {
-        (random.between(4, 60), chinwag_models::application::TAGS_MAX)
+        (random.between(4, 60), TAGS_MAX)
     };
     let independent = random.chance(300);
     let mut updates = 0;
@@ -297,7 +297,7 @@ fn faults(
     for _ in 0..count {
         let kind = random.pick(&on);
         let at_ms = random.between(1, length);
-        add_fault(random, settings, (kind, at_ms), &mut faults);
+        add_fault(random, settings, kind, at_ms, &mut faults);
     }
     faults.sort_by_key(|fault| fault.at_ms);
     faults
@@ -399,7 +399,8 @@ fn is_covered(kind: Kind, level: DurabilityLevel) -> bool {
 fn add_fault(
     random: &mut Random,
     settings: &Settings,
-    (kind, at_ms): (Kind, u64),
+    kind: Kind,
+    at_ms: u64,
     faults: &mut Vec<Fault>,
 ) {
     let nodes = if kind.targets_client() { settings.clients } else { settings.replicas };

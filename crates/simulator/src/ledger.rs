@@ -11,6 +11,7 @@ use chinwag_proto::{
     AppliedUpdate, ClientId, Encoding, MigrateFrom, Migrations, Order, RequestId, Service,
     Timestamp,
 };
+use chinwag_reflect::erased;
 use chinwag_services::{OrSetOp, Post, StoreOp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -165,7 +166,7 @@ impl Service for Ledger {
         if version::current() == 1 {
             Migrations::none()
         } else {
-            chinwag_reflect::erased::migrations_from::<FirstVersion, _>()
+            erased::migrations_from::<FirstVersion, _>()
         }
     }
 

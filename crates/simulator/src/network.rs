@@ -213,7 +213,7 @@ impl Network {
     /// Returns the measurements of a connection at the beginning of this link, for the address `own`.
     pub fn measure(&self, now: u64, link: (Endpoint, Endpoint), own: SocketAddr) -> Option<Link> {
         let (ends, side) = ends_of(link);
-        self.connections.get(&ends)?.link(now, (side, own), self.path(link))
+        self.connections.get(&ends)?.link(now, side, own, self.path(link))
     }
 
     fn is_blocked(&self, now: u64, link: (Endpoint, Endpoint)) -> bool {

@@ -285,7 +285,8 @@ impl<S: Service> Node<S> {
     pub fn open(
         &mut self,
         cluster: &ClusterConfig,
-        (disk, first): (SimDisk, Option<u64>),
+        disk: SimDisk,
+        first: Option<u64>,
         now: u64,
         address: impl Fn(ReplicaId) -> SocketAddr,
     ) -> Result<(), HostError> {

@@ -4,7 +4,7 @@
 mod text;
 
 use crate::fault::{Fault, Kind};
-use chinwag_models::model::ServiceKind;
+use chinwag_models::{application::TAGS_MAX, model::ServiceKind};
 use chinwag_node::wire::DurabilityLevel;
 
 /// The largest number of lines in the text of a plan.
@@ -218,7 +218,7 @@ impl Plan {
         }
         self.fits_its_checks()?;
         self.is_connected()?;
-        let few = chinwag_models::application::TAGS_MAX;
+        let few = TAGS_MAX;
         if large == 0 && !self.is_end_to_end() && self.updates() > few {
             Err(format!("more than {few} updates: set large to 1"))
         } else {

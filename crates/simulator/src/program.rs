@@ -163,9 +163,11 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
     let begun = Instant::now();
     let limit = cli.timeout.map(Duration::from_secs);
     let summary = campaign::run_seeds(
-        (seeds, shard),
+        seeds,
+        shard,
         |seed| cli.generate(seed),
-        (mutation, cli.threads),
+        mutation,
+        cli.threads,
         limit,
         mutation.is_some(),
     );

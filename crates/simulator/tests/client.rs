@@ -4,9 +4,11 @@ use crate::support::blocking::Shared;
 use chinwag_node::{
     config::{Hedge, MissingDependencies, RequestPolicy},
     host::SILENT_AFTER,
-    session::{ClientError, HEDGE_ONE_IN, HEDGES_AT_ONCE, MissingUpdates, PROBE_INTERVAL, Route},
+    session::{
+        ClientError, HEDGE_ONE_IN, HEDGES_AT_ONCE, MissingUpdates, PROBE_INTERVAL, Route, Session,
+    },
     transport::Clock,
-    wire::{SessionError, SessionToken},
+    wire::{ClusterId, SessionError, SessionToken},
 };
 use chinwag_proto::{Refusal, ReplicaId, Service};
 use chinwag_services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery};
@@ -387,9 +389,9 @@ fn token_is_valid_only_in_its_cluster() {
     assert_eq!(reader.query(()).unwrap(), 5, "it waits for gossip if it must");
 
     let (mut setup, _) = cluster.socket(0);
-    setup.codec.cluster = chinwag_node::wire::ClusterId::of("other", "any");
+    setup.codec.cluster = ClusterId::of("other", "any");
     let zero = setup.codec.membership.zero();
-    let mut other = chinwag_node::session::Session::<Counter>::new(setup, zero);
+    let mut other = Session::<Counter>::new(setup, zero);
     assert!(other.merge_token(&token).is_err());
     assert!(matches!("nonsense".parse::<SessionToken>(), Err(SessionError::NotAToken)));
     assert!(serde_json::from_str::<SessionToken>("\"cw0\"").is_err());

@@ -30,7 +30,7 @@ fn assert_passes_with(plan: &Plan, features: &[Feature]) {
 fn small_campaign_exercises_every_feature() {
     let plan = |seed| Plan::of_seed(seed, false);
 
-    let summary = campaign::run_seeds((0..=299, Shard::ALL), plan, (None, 2), None, false);
+    let summary = campaign::run_seeds(0..=299, Shard::ALL, plan, None, 2, None, false);
 
     assert_eq!(summary.failures, []);
     let is_unused = |feature| summary.features.get(feature).is_none_or(|count| *count == 0);

@@ -2,7 +2,7 @@
 
 use crate::support::blocking::Shared;
 use chinwag_node::wire::Conflict;
-use chinwag_proto::{Limits, ReplicaId, Timestamp};
+use chinwag_proto::{Limits, ReplicaId, Service, Timestamp};
 use chinwag_services::Counter;
 use chinwag_simulator::{disk::SimDisk, random::Random};
 use std::time::Duration;
@@ -134,7 +134,7 @@ fn write(cluster: &Cluster, replica: u16, updates: u64) {
     }
 }
 
-fn stopped<S: chinwag_proto::Service>(cluster: &Shared<S>) -> [bool; 3] {
+fn stopped<S: Service>(cluster: &Shared<S>) -> [bool; 3] {
     [0, 1, 2].map(|id| cluster.has_stopped(id))
 }
 
@@ -371,7 +371,10 @@ fn put_back(cluster: &Cluster, id: u16, copy: SimDisk, seed: u64) {
     cluster.restart_on(id, Some(copy));
     let own = cluster.host(id).state().replica.count_of(me);
     cluster.pass(2 * ROUND);
-    for known in known.iter().filter(|_| !cluster.has_stopped(id)) {
+    for known in known.iter() {
+        if cluster.has_stopped(id) {
+            break;
+        }
         assert!(held(cluster, id).covers(known), "seed {seed}: rm{id} lacks {known:?}");
         assert!(id == 2 || own >= known.get(me), "seed {seed}: rm{id} lost its updates");
     }

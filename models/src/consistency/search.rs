@@ -162,7 +162,8 @@ impl<'a, RefObj: SequentialSpec + Clone + PartialEq + Hash> Search<'a, RefObj> {
         if self.operations[of].ret.is_none() {
             return Ok(true);
         }
-        let within = (0..self.pasts.len()).map(|k| self.pasts[k].filter(|_| past & 1 << k != 0));
+        let within =
+            (0..self.pasts.len()).map(|k| if past & 1 << k != 0 { self.pasts[k] } else { None });
         let key = (of, within.collect());
         if let Some(explained) = self.explained.get(&key) {
             return Ok(*explained);

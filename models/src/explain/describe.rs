@@ -8,7 +8,7 @@ use crate::{
     node::{ClientNodeState, MemberState, NodeState, ReplicaNodeState, UNLIMITED, violation},
     view::Record,
 };
-use chinwag_proto::{Gossip, Message, RecordKey, Request, Timestamp};
+use chinwag_proto::{Gossip, Message, RecordKey, Request, Timestamp, rules};
 use serde_json::{Map, Value, json};
 
 /// The state of a node as people read it.
@@ -50,7 +50,7 @@ fn describe_replica(local: &ReplicaNodeState) -> Value {
     also("owes_gossip_to", !owed.is_empty(), json!(owed));
     let votes = replica.votes();
     also("group", replica.group().is_some(), json!(replica.group().map(|group| group.to_string())));
-    let name = local.member_name().filter(|_| replica.group().is_some());
+    let name = if replica.group().is_some() { local.member_name() } else { None };
     also("name", name.is_some(), json!(name.map(|name| name.to_string())));
     also("leaves", replica.leave().is_some(), json!(true));
     also("joined", votes.view.has_leader(), json!(format!("{:?}", votes.view)));
@@ -101,7 +101,7 @@ fn log_line(record: &Record, value_ts: &Timestamp, local: &ReplicaNodeState) -> 
 
 /// Returns the first dependency that the value lacks.
 pub(super) fn awaited(prev: &Timestamp, value_ts: &Timestamp) -> Option<RecordKey> {
-    chinwag_proto::rules::first_beyond(prev, value_ts)
+    rules::first_beyond(prev, value_ts)
 }
 
 fn describe_client(local: &ClientNodeState) -> Value {

@@ -5,6 +5,7 @@ use crate::{
     application::name,
     node::{ClientNodeState, NodeState, ReplicaNodeState},
 };
+use chinwag_reflect::view;
 use serde_json::{Value, json};
 
 /// Describes the state of a node, field by field. Rows of its lists have permanent identifiers.
@@ -20,9 +21,7 @@ pub fn state_view(local: &NodeState) -> Value {
 fn replica_view(local: &ReplicaNodeState) -> Value {
     let state = &local.state;
     let value = local.state.replica.value();
-    let mut shown = chinwag_reflect::view::state_view(state, usize::MAX, |record| {
-        json!(name(record.update.op.tag))
-    });
+    let mut shown = view::state_view(state, usize::MAX, |record| json!(name(record.update.op.tag)));
     shown["value"] = json!(value.order.iter().map(|tag| name(*tag)).collect::<Vec<_>>());
     shown["shows"] = json!(value.value.show());
     shown

@@ -216,7 +216,10 @@ let shown = &seen.answer.order;
 
 fn stale_answer(was: &View<'_>, view: &View<'_>) -> Vec<String> {
     let answer = |(id, before, now): (usize, &ClientNodeState, &ClientNodeState)| {
-        let seen = now.last_answer.as_ref().filter(|_| now.violations != before.violations)?;
+        if now.violations == before.violations {
+            return None;
+        }
+        let seen = now.last_answer.as_ref()?;
         let mut asked = before.state.in_flight.values();
         let asked = asked.find(|r| !seen.ts.covers(&r.prev))?;
         Some(format!(

@@ -80,12 +80,16 @@ enum RemovalMessage {
 impl ChangeRole {
     pub(super) fn start(&self, id: ReplicaId) -> ChangeState {
         let has = |change: fn(u16) -> GroupChange| self.changes.contains(change(self.place));
-        let goal = match () {
-            () if has(GroupChange::Leave) => Goal::Left,
-            () if id == ReplicaId::READER && self.place < self.first_new() => Goal::Reader,
-            () if id == ReplicaId::READER => Goal::Member,
-            () if self.changes.expels(self.place) || has(GroupChange::Lose) => Goal::Lost,
-            () => Goal::Member,
+        let goal = if has(GroupChange::Leave) {
+            Goal::Left
+        } else if id == ReplicaId::READER && self.place < self.first_new() {
+            Goal::Reader
+        } else if id == ReplicaId::READER {
+            Goal::Member
+        } else if self.changes.expels(self.place) || has(GroupChange::Lose) {
+            Goal::Lost
+        } else {
+            Goal::Member
         };
         ChangeState {
             id,
@@ -398,7 +402,10 @@ impl ReplicaNode {
 
     /// Restarts a new replica as a member, if the protocol says so after this reply.
     pub(super) fn join_after(&self, next: &mut ReplicaNodeState, reply: &Gossip<Application>) {
-        let Some(role) = self.changes.filter(|_| self.node.is_reader()) else { return };
+        let Some(role) = self.changes else { return };
+        if !self.node.is_reader() {
+            return;
+        }
         let Some(name) = self.node.joins_as(&next.state.replica, reply, role.place.into()) else {
             return;
         };

@@ -7,8 +7,8 @@ use crate::{
     system::UNANSWERED_RETRIES_MAX,
 };
 use chinwag_proto::{
-    Cancel, Destination, Effects, Event, FrontEnd, FrontEndState, Input, Message, Refusal, Request,
-    RequestId, Sender, Timestamp,
+    Cancel, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input, Message,
+    Refusal, ReplicaId, Request, RequestId, Sender, Timestamp,
 };
 
 /// The next action of a client.
@@ -318,9 +318,7 @@ impl ClientNode {
     /// Replaces "any" by the replica that the client's route names.
     fn routed(&self, sends: Vec<Outgoing>) -> Vec<Outgoing> {
         let Some(route) = self.route else { return sends };
-        let to = |id: RequestId| {
-            Destination::Replica(chinwag_proto::ReplicaId(route[id.serial.number as usize]))
-        };
+        let to = |id: RequestId| Destination::Replica(ReplicaId(route[id.serial.number as usize]));
         let along = |(destination, message)| match &message {
             Message::Update(update) => (to(update.id), message),
             Message::Query { id, .. } => (to(*id), message),
@@ -430,7 +428,7 @@ impl ClientNode {
                 let knows = local.own.union(local.read).union(local.told);
                 self.record(local, ClientEvent::Told(to));
                 let body = knows.0.to_le_bytes().to_vec();
-                Some(Request::Tell { to: chinwag_proto::ClientId(to), body })
+                Some(Request::Tell { to: ClientId(to), body })
             }
             ClientAction::Wait => None,
         }

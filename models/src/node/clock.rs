@@ -48,7 +48,10 @@ impl ReplicaNode {
     /// Returns the steps of the clock that the bounds allow.
     pub(super) fn clock_events(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
         let has_steps = local.is_active() && local.clock.as_ref().is_some_and(|own| own.steps > 0);
-        let elapsed_ms = self.clock.filter(|_| has_steps).map_or(&[][..], |own| own.elapsed_ms);
+        let elapsed_ms = match self.clock {
+            Some(own) if has_steps => own.elapsed_ms,
+            _ => &[],
+        };
         elapsed_ms.iter().copied().map(MembershipEvent::TimePasses).collect()
     }
 

@@ -280,7 +280,10 @@ pub(super) fn describe(body: &[u8]) -> &'static str {
 }
 
 fn questions(local: &ReplicaNodeState) -> Option<&Questions> {
-    local.handshake.as_ref()?.questions.as_ref().filter(|_| local.member_state != MemberState::Lost)
+    if local.member_state == MemberState::Lost {
+        return None;
+    }
+    local.handshake.as_ref()?.questions.as_ref()
 }
 
 fn questions_mut(local: &mut ReplicaNodeState) -> &mut Questions {

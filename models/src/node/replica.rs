@@ -480,9 +480,14 @@ impl ReplicaNode {
                 if self.step_properties {
                     *broken |= check_fragments(&gossip, &cut, self.records_per_gossip_max);
                     // The search follows one size of fragments, but each size must work.
-                    for room in (1..=gossip.log.len()).filter(|_| gossip.log.len() > 1) {
-                        *broken |=
-                            check_fragments(&gossip, &gossip.clone().fragments(room, |_| 1), room);
+                    if gossip.log.len() > 1 {
+                        for room in 1..=gossip.log.len() {
+                            *broken |= check_fragments(
+                                &gossip,
+                                &gossip.clone().fragments(room, |_| 1),
+                                room,
+                            );
+                        }
                     }
                 }
                 cut.into_iter().map(|g| (to, Message::Gossip(g))).collect()

@@ -10,8 +10,8 @@ use super::{
 use crate::application::{Application, Value};
 use chinwag_proto::{
     AppliedUpdate, Change, Destination, Effects, Event, Gossip, Input, LogRecord, ManagerState,
-    Message, Order, Refusal, ReplicaId, ReplicaManager, RequestId, Sender, Serial, Service, Timer,
-    Timestamp, Update,
+    Message, Order, RecordKey, Refusal, ReplicaId, ReplicaManager, RequestId, Sender, Serial,
+    Service, Timer, Timestamp, Update,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -80,13 +80,14 @@ impl ReplicaStep<'_> {
     fn refusal(&self, update: &Update<Application>) -> Option<Refusal> {
         let replica = &self.before.replica;
         let waits = !replica.value_ts().covers(&update.prev);
-        match () {
-            () if !self.has_entry() => Some(Refusal::ReadOnly),
-            () if self.is_beyond(&update.prev) => Some(Refusal::MissingDependency),
-            () if waits && replica.pending_count() >= self.node.limits.pending_updates => {
-                Some(Refusal::Overloaded)
-            }
-            () => None,
+        if !self.has_entry() {
+            Some(Refusal::ReadOnly)
+        } else if self.is_beyond(&update.prev) {
+            Some(Refusal::MissingDependency)
+        } else if waits && replica.pending_count() >= self.node.limits.pending_updates {
+            Some(Refusal::Overloaded)
+        } else {
+            None
         }
     }
 
@@ -125,14 +126,12 @@ impl ReplicaStep<'_> {
             Input::Message(Sender::FrontEnd(_), Message::Query { id, prev, .. }) => {
                 let waiting = &self.before.waiting;
                 let is_full = waiting.len() >= self.node.limits.waiting_queries;
-                match () {
-                    () if self.before.replica.value_ts().covers(prev) => {
-                        replies(*id).eq([(true, None)])
-                    }
-                    () if is_full && !waiting.contains_key(id) => {
-                        replies(*id).eq([(true, Some(Refusal::Overloaded))])
-                    }
-                    () => replies(*id).next().is_none() && self.after.waiting.contains_key(id),
+                if self.before.replica.value_ts().covers(prev) {
+                    replies(*id).eq([(true, None)])
+                } else if is_full && !waiting.contains_key(id) {
+                    replies(*id).eq([(true, Some(Refusal::Overloaded))])
+                } else {
+                    replies(*id).next().is_none() && self.after.waiting.contains_key(id)
                 }
             }
             _ => true,
@@ -365,7 +364,7 @@ impl ReplicaStep<'_> {
             let max = if limits.gossip_bytes == 1 { 1 } else { max };
             let keys: BTreeSet<_> = gossip.log.iter().map(|r| r.key()).collect();
             let leaves_no_gap = keys.iter().all(|key| {
-                let previous = chinwag_proto::RecordKey { seq: key.seq - 1, ..*key };
+                let previous = RecordKey { seq: key.seq - 1, ..*key };
                 key.seq > known.get(key.origin)
                     && (previous.seq <= known.get(key.origin) || keys.contains(&previous))
             });

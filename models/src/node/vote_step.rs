@@ -131,7 +131,10 @@ impl<'a> VoteStep<'a> {
             }
             Phase::Leader { .. } | Phase::Candidate { .. } | Phase::Follower => true,
         };
-        let due = open(self.before).filter(|_| self.is_majority(votes.len() + 1));
+        let due = match open(self.before) {
+            Some(proposal) if self.is_majority(votes.len() + 1) => Some(proposal),
+            _ => None,
+        };
         self.voters.is_empty() || is_counted && self.chosen().eq(due)
     }
 
@@ -213,7 +216,8 @@ impl<'a> VoteStep<'a> {
 
     /// Returns the proposal of this step, unless it completes the proposal of an earlier leader.
     fn fresh(&self) -> Option<&'a Proposal> {
-        self.proposed().filter(|_| !self.begins_to_lead() || self.inherited().is_none())
+        let proposal = self.proposed()?;
+        (!self.begins_to_lead() || self.inherited().is_none()).then_some(proposal)
     }
 
     /// A proposal has a new ballot, and follows the last one of its leader. New records are for the next
@@ -352,27 +356,33 @@ impl<'a> VoteStep<'a> {
         let requests = &self.before.sequencer.requests;
         let is_full = requests.len() >= self.step.node.limits.pending_updates;
         let is_known = is_known(self.before, update.id);
-        let reason = match () {
-            () if is_known => None,
-            () if !self.has_entry() => Some(Refusal::ReadOnly),
-            () if is_from_client && self.step.is_beyond(&update.prev) => {
-                Some(Refusal::MissingDependency)
-            }
-            () if is_full && !requests.contains_key(&update.id) => Some(Refusal::Overloaded),
-            () => None,
+        let reason = if is_known {
+            None
+        } else if !self.has_entry() {
+            Some(Refusal::ReadOnly)
+        } else if is_from_client && self.step.is_beyond(&update.prev) {
+            Some(Refusal::MissingDependency)
+        } else if is_full && !requests.contains_key(&update.id) {
+            Some(Refusal::Overloaded)
+        } else {
+            None
         };
         let refusals = self.step.fx.sends.iter().filter_map(|(_, message)| match message {
             Message::Refused { reason, .. } => Some(*reason),
             _ => None,
         });
-        let is_taken = match () {
-            () if reason.is_some() => self.before == self.after,
+        let is_taken = if reason.is_some() {
+            self.before == self.after
+        } else if is_from_client {
             // Without room, the client has to repeat a request whose reply must wait.
-            () if is_from_client => self.is_served(update.id) || is_known && is_full,
-            () if is_known => self.before == self.after,
-            () => self.request(update.id).is_some(),
+            self.is_served(update.id) || is_known && is_full
+        } else if is_known {
+            self.before == self.after
+        } else {
+            self.request(update.id).is_some()
         };
-        is_taken && refusals.eq(reason.filter(|_| is_from_client))
+        let refusal = if is_from_client { reason } else { None };
+        is_taken && refusals.eq(refusal)
     }
 
     /// A request stays until its reply is sent, and no longer. Only a new leader makes a replica drop the
@@ -475,12 +485,16 @@ impl<'a> VoteStep<'a> {
             Vote::Propose(proposal) => {
                 let confirms = self.sends(from, &Vote::Accepted { ballot: proposal.ballot });
                 let is_kept = self.after.sequencer.offered.as_ref() == Some(proposal);
-                match () {
-                    () if Some(proposal.ballot) == ballot(self.was) => confirms,
-                    () if proposal.ballot.view < mine => corrects(from),
-                    () if Some(proposal.ballot) < ballot(self.was) => true,
-                    () if self.has_dependencies(proposal) => confirms,
-                    () => is_kept && self.pulls_from(from),
+                if Some(proposal.ballot) == ballot(self.was) {
+                    confirms
+                } else if proposal.ballot.view < mine {
+                    corrects(from)
+                } else if Some(proposal.ballot) < ballot(self.was) {
+                    true
+                } else if self.has_dependencies(proposal) {
+                    confirms
+                } else {
+                    is_kept && self.pulls_from(from)
                 }
             }
             Vote::RaiseBarrier { position } => {

@@ -109,7 +109,7 @@ pub fn votes_agree(view: &View<'_>) -> bool {
                 was_given && ballots().all(|ballot| ballot.view != led)
             }
             Phase::Leader { count, proposal, accepted_by, .. } => {
-                let counted = proposal.as_ref().filter(|_| accepted_by.contains(&voter));
+                let counted = if accepted_by.contains(&voter) { proposal.as_ref() } else { None };
                 counted.is_none_or(|proposal| voted >= Some(proposal.ballot))
                     && ballots().all(|ballot| ballot.view != led || ballot.count <= *count)
             }

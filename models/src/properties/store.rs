@@ -23,7 +23,7 @@ pub fn early_expiries(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for (id, m) in &view.replicas {
         for (record, text, has_duration) in missing_texts(m) {
-            let last = applied(m).filter(|r| is_tick(r)).last().filter(|_| has_duration);
+            let last = if has_duration { applied(m).filter(|r| is_tick(r)).last() } else { None };
             let age = last.and_then(|tick| age_at(view, m, record.update.op.tag, tick));
             if age < Some(TTL_MS) {
                 found.push(format!(
@@ -71,7 +71,9 @@ pub fn locks_have_one_holder(view: &View<'_>) -> bool {
         let mut holder = None;
         let is_in_turn = |record| match (operation(record), condition(record)) {
             (Some(StoreOp::Tick(tick)), _) => {
-                holder.take_if(|_| tick.expired.iter().any(|key| key == LOCK));
+                if tick.expired.iter().any(|key| key == LOCK) {
+                    holder = None;
+                }
                 true
             }
             (_, Some(Condition::Absent(key))) if key == LOCK => {

@@ -14,7 +14,7 @@ use crate::{
     view::{Constants, View},
 };
 use chinwag_proto::{
-    ClientId, FrontEnd, Input, Message, ReplicaId, Routing, Sender, Timer, Timestamp,
+    ClientId, FrontEnd, Input, Message, ReplicaId, RequestId, Routing, Sender, Timer, Timestamp,
 };
 use chinwag_services::StoreOp;
 use std::ops::Range;
@@ -336,7 +336,7 @@ impl<F: SystemUnderTest> Cluster<F> {
     }
 
     /// `c1#0`.
-    pub fn request_name(&self, id: chinwag_proto::RequestId) -> String {
+    pub fn request_name(&self, id: RequestId) -> String {
         // No client has sent the empty updates of a leader.
         let client = self.clients.get(id.front_end.0 as usize).map_or("leader", String::as_str);
         format!("{client}{:?}", id.serial)

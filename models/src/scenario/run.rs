@@ -211,9 +211,11 @@ impl<F: SystemUnderTest> Run<F> {
         if sent.is_empty() {
             out.push(format!("{} has nothing to send", cluster.node_name(from)));
         }
-        for packet in sent.iter().filter(|_| whole) {
-            cluster.take(packet);
-            cluster.arrive(packet, out)?;
+        if whole {
+            for packet in sent.iter() {
+                cluster.take(packet);
+                cluster.arrive(packet, out)?;
+            }
         }
         Ok(())
     }

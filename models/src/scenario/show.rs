@@ -9,7 +9,7 @@ use crate::{
     node::{ClientNodeState, MemberState, NodeState, ReplicaNodeState},
     view::Record,
 };
-use chinwag_proto::{Message, ReplicaId, Timestamp, rules::first_beyond};
+use chinwag_proto::{Message, RecordKey, ReplicaId, RequestId, Timestamp, rules::first_beyond};
 
 /// Describes the effect of a received message.
 pub(super) fn arrival<F: SystemUnderTest>(
@@ -59,8 +59,7 @@ fn describe_receipt<F: SystemUnderTest>(
     before: &ClientNodeState,
     message: &Message<Application>,
 ) -> String {
-    let open =
-        |id: &chinwag_proto::RequestId| before.state.in_flight.contains_key(&id.serial.number);
+    let open = |id: &RequestId| before.state.in_flight.contains_key(&id.serial.number);
     match message {
         Message::QueryReply { id, .. } if !open(id) => format!("{to} ignores it"),
         Message::QueryReply { ts, answer, .. } => format!("{to} reads {answer:?} at {ts:?}"),
@@ -156,7 +155,7 @@ fn manager<F: SystemUnderTest>(
 fn log_line<F: SystemUnderTest>(
     cluster: &Cluster<F>,
     record: &Record,
-    awaited: Option<chinwag_proto::RecordKey>,
+    awaited: Option<RecordKey>,
 ) -> String {
     let key = record.key();
     let ts = &record.ts;

@@ -16,6 +16,7 @@ struct Ends<I: Iterator> {
 }
 
 impl<N: Iterator, O: Iterator> Merge<N, O> {
+    /// Merges two layers. A row of `newer` hides the row of `older` that has the same key.
     pub fn new(newer: N, older: O) -> Self {
         Self {
             newer: Ends { first: None, middle: newer, last: None },

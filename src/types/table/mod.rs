@@ -1,5 +1,5 @@
 //! [`Table`]: an ordered map whose older rows are on disk. `encoding/tables.rs` turns its rows into bytes,
-//! and `storage/checkpoint.rs` writes them.
+//! and the checkpoints of `chinwag-node` store them.
 //!
 //! A table has up to three layers: the recent changes, the changes that a running checkpoint writes, and a
 //! snapshot on disk. The lower two never change, so a table is an ordinary value.
@@ -288,6 +288,7 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
     ///
     /// A caller that searches from the same start again and again names a `horizon` behind all these ranges.
     /// No search then passes the rows that an earlier one has removed.
+    #[doc(hidden)]
     pub fn extract_if(
         &mut self,
         keys: RangeInclusive<K>,
@@ -321,7 +322,9 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
             }
         }
         base.visible -= stored.len();
-        if let Some(horizon) = horizon.filter(|_| base.visible > 0) {
+        if let Some(horizon) = horizon
+            && base.visible > 0
+        {
             base.gaps.insert(first.clone(), first_kept.unwrap_or(horizon));
             if base.gaps.len() > GAPS_MAX {
                 base.gaps.clear();
@@ -329,7 +332,9 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
         }
         let mut recent = Vec::new();
         let unneeded = self.recent.extract_if(first..=last, |key, slot| {
-            recent.extend(slot.row.take_if(|_| takes(key)).map(|row| (key.clone(), row)));
+            if slot.row.is_some() && takes(key) {
+                recent.extend(slot.row.take().map(|row| (key.clone(), row)));
+            }
             slot.row.is_none() && !slot.hides
         });
         unneeded.count();
@@ -510,6 +515,7 @@ pub type EncodedChanges<'a> =
 
 /// The rows of a table of any type, to be written under a prefix.
 pub trait DetachedTable: Any + Send + Sync {
+    /// Returns the number of rows.
     fn len(&self) -> usize;
 
     /// Returns the snapshot whose rows under this prefix need only [`DetachedTable::changes`].
@@ -583,6 +589,7 @@ impl<K: Key + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> T
     }
 
     /// Returns the lowest layer, if it is on disk.
+    #[doc(hidden)]
     pub fn bottom(&self) -> Option<&Stored<V>> {
         match &*self.base.as_ref()?.layer {
             Layer::Frozen(table) => table.bottom(),

@@ -63,9 +63,11 @@ pub(crate) type Decode<V> = Arc<dyn Fn(&[u8]) -> V + Send + Sync>;
 
 /// The part of a snapshot that belongs to one table.
 pub struct Stored<V> {
+    /// The rows of the whole snapshot.
     pub rows: Arc<dyn Rows>,
     /// The beginning of all keys of the table. Its last byte is zero.
     pub prefix: Vec<u8>,
+    /// Decodes the value of a row.
     pub decode: Decode<V>,
     /// The encoding of the rows. `None` if `decode` converts them, so that their bytes are outdated.
     pub encoding: Option<Encoding>,
@@ -123,11 +125,14 @@ impl<V> Stored<V> {
 
     fn decode_key<K: Key>(&self, bytes: &[u8]) -> K {
         let mut rest = &bytes[self.prefix.len()..];
-        K::decode(&mut rest).filter(|_| rest.is_empty()).unwrap_or_else(|| {
-            let name = std::any::type_name::<K>();
-            ReadFailure(format!("a stored key is no `{name}`. Undo the change of its encoding"))
-                .unwind()
-        })
+        if let Some(key) = K::decode(&mut rest)
+            && rest.is_empty()
+        {
+            return key;
+        }
+        let name = std::any::type_name::<K>();
+        ReadFailure(format!("a stored key is no `{name}`. Undo the change of its encoding"))
+            .unwind()
     }
 }
 

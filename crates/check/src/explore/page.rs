@@ -14,6 +14,7 @@ use crate::{
     runner::{self, Panicked},
 };
 use chinwag_models::model::Model;
+use chinwag_reflect::view::{CARDS, STYLE};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
 use std::{io, net::TcpListener};
@@ -40,9 +41,9 @@ pub fn serve(listener: TcpListener, setting: PageSettings, explorer: Explorer) -
 fn reply(request: &Request<'_>, setting: &PageSettings, explorer: &Explorer) -> Response {
     match (request.method, request.path) {
         ("GET", "/") => Response::ok("text/html; charset=utf-8", include_str!("assets/page.html")),
-        ("GET", "/page.css") => Response::ok("text/css", chinwag_reflect::view::STYLE),
+        ("GET", "/page.css") => Response::ok("text/css", STYLE),
         ("GET", "/page.js") => Response::ok("text/javascript", include_str!("assets/page.js")),
-        ("GET", "/cards.js") => Response::ok("text/javascript", chinwag_reflect::view::CARDS),
+        ("GET", "/cards.js") => Response::ok("text/javascript", CARDS),
         ("GET", "/api/catalogue") => {
             let mut all = explorer.catalogue();
             all["stateright"] = json!(format!("http://127.0.0.1:{}/", setting.stateright_port));

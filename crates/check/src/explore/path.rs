@@ -5,7 +5,7 @@
 
 use crate::{CliError, actions};
 use chinwag_models::{
-    engine::{Interned, InternedState, Stage, Trace},
+    engine::{Interned, InternedState, Move, Stage, Trace},
     explain::Action,
     system::System,
 };
@@ -69,7 +69,7 @@ pub fn choices(model: &Interned<System>, state: &InternedState<System>) -> Vec<C
     let system = model.tables().system();
     let mut moves = Vec::new();
     model.actions(state, &mut moves);
-    let choice = |chosen: chinwag_models::engine::Move<System>| {
+    let choice = |chosen: Move<System>| {
         let action = chosen.action();
         let next = settled(model, model.next_state(state, chosen)?);
         Some(Choice { text: actions::describe(system, &action), action, next })

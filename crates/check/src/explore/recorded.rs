@@ -200,7 +200,7 @@ fn exports(recording: &Recording) -> Vec<&'static str> {
 /// The file of the whole run in a format: its name and its text.
 fn export(recording: &Recording, bug: Option<Bug>, format: &str) -> Result<Value, CliError> {
     let run = &recording.run;
-    let scenario = recording.scenario.clone().filter(|_| format == SCENARIO);
+    let scenario = if format == SCENARIO { recording.scenario.clone() } else { None };
     let text = scenario.or_else(|| render::file(run, format)).ok_or_else(|| {
         let all = exports(recording).join(", ");
         CliError(format!("no format \"{format}\"; there are {all}"))

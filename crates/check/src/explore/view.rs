@@ -2,13 +2,15 @@
 
 use super::path::Choice;
 use chinwag_models::{
-    engine::{Envelope, Expectation, Interned, PropertyInfo, Stage, System as _, Trace},
+    application::Application,
+    engine::{Envelope, Expectation, Interned, PathStep, PropertyInfo, Stage, System as _, Trace},
     explain::{self, Action, Context},
     mutants::Mutant,
     node::NodeState,
     render::{self, Run},
     system::System,
 };
+use chinwag_proto::Message;
 use serde_json::{Value, json};
 
 /// A place in a model, after replaying its steps.
@@ -98,7 +100,7 @@ fn last_steps(view: &View) -> usize {
 fn describe_last_steps(system: &System, trace: &Trace<System>, from: usize) -> Vec<String> {
     let steps = trace.steps[from..].iter();
     let steps = steps.filter(|s| !(s.stage == Stage::Fair && matches!(s.action, Action::Drop(_))));
-    let line = |step: &chinwag_models::engine::PathStep<System>| {
+    let line = |step: &PathStep<System>| {
         let (node, words, _) = explain::describe_action(system, &step.action, &step.before);
         match step.action {
             Action::LoseAll => words,
@@ -123,12 +125,12 @@ fn node_view(name: &str, before: &NodeState, after: &NodeState) -> Value {
     })
 }
 
-type Envelopes = [Envelope<chinwag_proto::Message<chinwag_models::application::Application>>];
+type Envelopes = [Envelope<Message<Application>>];
 
 /// Lists the messages in flight and those that have just left the network. New ones are marked.
 fn messages(before: &Envelopes, after: &Envelopes, names: &[String]) -> Value {
     let row = |envelope: &Envelope<_>, mark: &str| {
-        let kind = chinwag_proto::Message::kind(&envelope.message);
+        let kind = Message::kind(&envelope.message);
         json!({ "text": explain::describe_envelope(envelope, names), "kind": kind, "mark": mark })
     };
     let mut old: Vec<_> = before.iter().collect();

@@ -4,7 +4,7 @@
 use chinwag_node::{
     config::Config,
     host::{Host, HostConfig, Input},
-    session::{Acknowledged, ClientError, ClientSetup, Route},
+    session::{Acknowledged, ClientError, ClientSetup, REQUEST_TIMEOUT, Route},
     storage::MemoryStorage,
     transport::{Address, Clock, Transport},
     wire::{Notification, SessionError, SessionToken, Since, SubscribeError},
@@ -139,7 +139,7 @@ impl<S: Service> Cluster<S> {
             codec: config.codec(),
             replicas: (0..).take(world.nodes.len()).map(|id| Some(address_of(id))).collect(),
             retry_after: config.retry_after(),
-            give_up_after: chinwag_node::session::REQUEST_TIMEOUT,
+            give_up_after: REQUEST_TIMEOUT,
             sending: config.client.sending(),
         };
         let mut connection =

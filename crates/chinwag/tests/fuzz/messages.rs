@@ -7,11 +7,12 @@ use chinwag::{
 use chinwag_node::wire::{
     AuditMessage, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, DurabilityLevel,
     Flow, GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NoDigest, Packet, PeerLink,
-    Rejection, RepairRequest, RestoreOffer, Schema, Status, TRANSFER_ID_BYTES, ValueReport,
+    PeerReport, Rejection, RepairRequest, RestoreOffer, Schema, Status, TRANSFER_ID_BYTES,
+    ValueReport,
 };
 use chinwag_proto::{
-    ClientId, Gossip, Group, GroupAction, GroupCommand, GroupReport, LogRecord, Membership,
-    Message, Refusal, Restore, Sender, Serial, Standing, Update,
+    ClientId, ClusterSecret, Gossip, Group, GroupAction, GroupCommand, GroupReport, LogRecord,
+    Membership, Message, Promises, RecordKey, Refusal, Restore, Sender, Serial, Standing, Update,
 };
 use chinwag_reflect::ValueDigest;
 use std::sync::Arc;
@@ -188,9 +189,9 @@ fn status(ts: &Timestamp) -> Status {
 }
 
 /// Returns a report of a peer in which all fields are set.
-fn report(replica_ts: Timestamp, number: u64) -> chinwag_node::wire::PeerReport {
-    let key = chinwag_proto::RecordKey { origin: ReplicaId(1), seq: number };
-    let promises = chinwag_proto::Promises { barrier: number, ..Default::default() };
-    let secret = Some(chinwag_proto::ClusterSecret::new([7; 24]));
-    chinwag_node::wire::PeerReport { replica_ts, digests: vec![(key, number)], promises, secret }
+fn report(replica_ts: Timestamp, number: u64) -> PeerReport {
+    let key = RecordKey { origin: ReplicaId(1), seq: number };
+    let promises = Promises { barrier: number, ..Default::default() };
+    let secret = Some(ClusterSecret::new([7; 24]));
+    PeerReport { replica_ts, digests: vec![(key, number)], promises, secret }
 }

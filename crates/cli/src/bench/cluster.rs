@@ -12,7 +12,7 @@ use chinwag_proto::{Membership, ReplicaId, ReplicaManager};
 use chinwag_reflect::erased::ErasedService;
 use chinwag_runtime::{
     client::{self, QuicConnection},
-    files::DirectoryStorage,
+    files::{self, DirectoryStorage},
     net::{ClientOptions, ClientTransport, ReplicaOptions, ReplicaTransport, SystemClock},
     server,
 };
@@ -119,7 +119,7 @@ impl Cluster {
             types: Schema::of::<ErasedService>(),
         };
         let data = directory.join(format!("rm{}", replica.0));
-        let storage = chinwag_runtime::files::open_storage(&data, &identity, true)?;
+        let storage = files::open_storage(&data, &identity, true)?;
         let (tell, told) = channel();
         self.tell.push(tell);
         let stop = Arc::clone(&self.stop);

@@ -140,7 +140,7 @@ impl Run {
     }
 
     fn next_at(&self) -> Duration {
-        let due = self.due_at().filter(|_| !self.idle.is_empty());
+        let due = if self.idle.is_empty() { None } else { self.due_at() };
         due.unwrap_or(self.end).min(self.end).min(self.repeat_at)
     }
 

@@ -14,6 +14,7 @@ use chinwag_reflect::erased::ErasedService;
 use chinwag_runtime::{
     client,
     net::{self, ClientOptions, ClientTransport},
+    settings,
 };
 use chinwag_services::Store;
 use clap::{Args, Subcommand};
@@ -246,10 +247,7 @@ fn cluster(args: &ClusterLoad, updates: bool) -> Result<(), CliError> {
     let name = if updates { "update" } else { "query" };
     cases(&args.load, name, |load| {
         let is_ipv6 = addresses.iter().any(SocketAddr::is_ipv6);
-        let options = ClientOptions {
-            is_ipv6,
-            ..chinwag_runtime::settings::client_options(&config).map_err(io)?
-        };
+        let options = ClientOptions { is_ipv6, ..settings::client_options(&config).map_err(io)? };
         let mut transport = ClientTransport::open(options).map_err(io)?;
         let first = client::random_client_id().map_err(io)?;
         if transport.begin_session(first) != first {

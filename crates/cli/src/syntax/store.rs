@@ -1,6 +1,7 @@
 //! The command-line syntax of the store.
 
 use super::{Syntax, parse_json, usage};
+use chinwag_node::wire::MESSAGE_BYTES_MAX;
 use chinwag_services::{
     Blob, Condition, ElementPage, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue,
     Version,
@@ -217,7 +218,7 @@ fn batch(mut words: &[&str]) -> Result<StoreOp, String> {
 /// Reads no more than a message can have, so that the client refuses a larger file.
 fn read_file(path: &str) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
-    let file = File::open(path).map(|file| file.take(chinwag_node::wire::MESSAGE_BYTES_MAX as u64));
+    let file = File::open(path).map(|file| file.take(MESSAGE_BYTES_MAX as u64));
     file.and_then(|mut file| file.read_to_end(&mut bytes))
         .map_err(|error| format!("{path}: {error}"))?;
     Ok(bytes)

@@ -5,10 +5,10 @@ use chinwag_history::{ConsistencyModel, Outcome, Recorder, check};
 use chinwag_node::{
     config::Config,
     session::{ClientError, Route},
-    wire::SessionToken,
+    wire::{SessionToken, Since},
 };
 use chinwag_proto::{Refusal, ReplicaId};
-use chinwag_runtime::client::Client;
+use chinwag_runtime::{client::Client, net};
 use chinwag_services::{Counter, OrSet, Page, Store, StoreOp, StoreQuery};
 use std::{
     fs,
@@ -189,7 +189,7 @@ fn restore_keeps_all_updates_seen_before_the_backup() {
         assert!(matches!(query, Err(ClientError::Refused(Refusal::Restored))), "{query:?}");
         let update = client.update(StoreOp::Delete("k0".into()));
         assert!(matches!(update, Err(ClientError::Refused(Refusal::Restored))), "{update:?}");
-        client.subscribe(&StoreQuery::Get("k0".into()), chinwag_node::wire::Since::Now).unwrap();
+        client.subscribe(&StoreQuery::Get("k0".into()), Since::Now).unwrap();
         let next = client.next_notification(TIMEOUT);
         assert!(matches!(next, Err(ClientError::Refused(Refusal::Restored))), "{next:?}");
     }
@@ -251,7 +251,7 @@ fn copy_of_a_live_directory_seeds_a_different_cluster() {
     let copy = cluster.directory.path().join("copy");
     cluster.snapshot(0, &copy);
 
-    let replicas = vec![chinwag_runtime::net::free_addresses(1).unwrap()[0].to_string()];
+    let replicas = vec![net::free_addresses(1).unwrap()[0].to_string()];
     let mut own = Config::read(cluster.path(0)).unwrap();
     own.replica.as_mut().unwrap().data_dir = "staging".into();
     let config = Config { cluster: "staging".into(), replicas, ..own };

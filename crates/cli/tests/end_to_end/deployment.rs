@@ -18,7 +18,7 @@ use chinwag_node::{
     wire::Status,
 };
 use chinwag_proto::{MemberName, ReplicaId, Timestamp};
-use chinwag_runtime::client::Client;
+use chinwag_runtime::{client::Client, settings};
 use chinwag_services::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -231,9 +231,7 @@ impl Deployment {
             return false;
         }
         let address = self.public[usize::from(machine)].to_string();
-        let own =
-            chinwag_runtime::settings::describe(&address, self.config.key_file.as_deref(), TIMEOUT)
-                .unwrap();
+        let own = settings::describe(&address, self.config.key_file.as_deref(), TIMEOUT).unwrap();
         let name = own.group.name_of(own.replica).expect("only a member has the API");
         self.servers.get_mut(&machine).expect("it has begun to join").role = Role::Member(name);
         self.update_urls();

@@ -55,7 +55,8 @@ const OF_NETWORK: [Fault; 5] =
 ///
 /// Changes of the members begin between the faults, and all have ended when this function returns.
 pub fn inject_all(
-    (deployment, operator): (&mut Deployment, &mut Operator),
+    deployment: &mut Deployment,
+    operator: &mut Operator,
     round: &Round,
     rng: &mut TestRng,
     report: &mut Report,

@@ -139,7 +139,9 @@ fn misses_early(read: &Event, write: &Event, events: &[&Event]) -> bool {
 /// Returns whether two clients have acquired one lock, and neither lease can have ended before the other one
 /// began.
 fn hold_together([one, other]: [&Event; 2], events: &[&Event]) -> bool {
-    let lock = |event| timed_write(event).filter(|_| is_granted_lease(event) && !is_renewal(event));
+    let lock = |event| {
+        if is_granted_lease(event) && !is_renewal(event) { timed_write(event) } else { None }
+    };
     let Some((first, second)) = lock(one).zip(lock(other)) else { return false };
     let lasts_beyond = |lease, time| {
         events.iter().any(|event| timed_write(event) == Some(lease) && event.begun + TTL > time)
@@ -162,7 +164,7 @@ fn timed_write(event: &Event) -> Option<(&str, &str)> {
 /// Returns the condition of an acknowledged write of the setting.
 fn setting_condition(event: &Event) -> Option<&Condition> {
     let (conditions, change) = granted(event)?;
-    conditions.first().filter(|_| change.key().ends_with("/setting"))
+    if change.key().ends_with("/setting") { conditions.first() } else { None }
 }
 
 /// Returns the conditions and the first change of an acknowledged update.

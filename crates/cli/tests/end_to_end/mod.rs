@@ -59,7 +59,7 @@ fn all_clients_keep_their_guarantees_under_faults() {
         let mut rng = rng_of([seed, 1, number]);
         deployment.network().set_distant(number % 2 == 0);
         workload.run_during(&round, || {
-            faults::inject_all((&mut deployment, &mut operator), &round, &mut rng, &mut report);
+            faults::inject_all(&mut deployment, &mut operator, &round, &mut rng, &mut report);
             for _ in 0..changes_min.saturating_sub(report.changes()).min(EXTRA_CHANGES_MAX) {
                 operator.begin_next(&mut deployment, &round, &mut report);
                 operator.finish(&mut deployment, &mut report);

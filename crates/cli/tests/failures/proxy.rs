@@ -165,9 +165,9 @@ impl Network {
             peer_a.insert(at, Path { way: to_b.clone(), out: facing_b.clone(), to: b.1 });
             let peer_b = [(b.1, Path { way: to_a.clone(), out: facing_a.clone(), to: at })].into();
             let ways = [to_a.clone(), to_b.clone()];
-            self.listen((facing_b, at), peer_b, move |_| ways.clone());
+            self.listen(facing_b, at, peer_b, move |_| ways.clone());
         }
-        self.listen((facing_a, b.1), peer_a, move |_| [to_b.clone(), to_a.clone()]);
+        self.listen(facing_a, b.1, peer_a, move |_| [to_b.clone(), to_a.clone()]);
     }
 
     /// Links the replicas at these addresses with each other and with this number of clients. Returns the
@@ -202,7 +202,7 @@ impl Network {
             let peers =
                 of_replicas().map(|((from, source), out)| (*source, path(from, out))).collect();
             let end_of = end_of.clone();
-            self.listen((door.clone(), *at), peers, move |socket| {
+            self.listen(door.clone(), *at, peers, move |socket| {
                 let from = end_of(socket);
                 [(from, to), (to, from)].map(|ends| ways[&ends].clone())
             });
@@ -236,7 +236,8 @@ impl Network {
     /// clients, for which `ways_of` returns the directions of requests and of replies.
     fn listen(
         &mut self,
-        (door, to): (Arc<UdpSocket>, SocketAddr),
+        door: Arc<UdpSocket>,
+        to: SocketAddr,
         peers: BTreeMap<SocketAddr, Path>,
         ways_of: impl Fn(SocketAddr) -> [Arc<Way>; 2] + Send + 'static,
     ) {
@@ -409,7 +410,10 @@ impl Path {
 /// Sends each datagram when its delay is over.
 fn fly(taken_off: &Receiver<Flight>, stop: &AtomicBool) {
     let mut flights = BTreeMap::new();
-    for place in (0u64..).take_while(|_| !stop.load(Relaxed)) {
+    for place in 0u64.. {
+        if stop.load(Relaxed) {
+            break;
+        }
         let next = flights.first_key_value().map(|((at, _), _)| *at);
         let wait = next.map_or(POLL, |at: Instant| at.saturating_duration_since(Instant::now()));
         match taken_off.recv_timeout(wait.min(POLL)) {

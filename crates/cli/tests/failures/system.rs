@@ -25,8 +25,10 @@ fn wear_out(cluster: &mut Cluster) -> (Option<i32>, String) {
     // These operations remove an element that does not exist, so the value does not depend on their number.
     let long = || OrSetOp::Remove("x".repeat(8_000));
     // On a busy machine, an update can also time out while the replica runs.
-    let failed =
-        (0..20_000).find_map(|_| client.update(long()).err().filter(|_| cluster.has_ended(0)));
+    let failed = (0..20_000).find_map(|_| match client.update(long()) {
+        Err(error) if cluster.has_ended(0) => Some(error),
+        _ => None,
+    });
     assert!(matches!(failed, Some(ClientError::OutcomeUnknown { .. })), "{failed:?}");
     let status = cluster.wait_for_end(0);
     (status.code(), fs::read_to_string(cluster.path("rm0.log")).unwrap())

@@ -3,7 +3,7 @@
 use super::Site;
 use crate::common::processes::{Cluster, Process, TIMEOUT, wait_until};
 use chinwag_node::{
-    session::{ClientError, Route},
+    session::{ClientError, IdempotencyKey, Route},
     wire::{Notification, NotificationKind, Since},
 };
 use chinwag_proto::{ReplicaId, Service};
@@ -164,12 +164,7 @@ fn named_key_carries_long_updates_and_notifications() {
         client.subscribe(&StoreQuery::Get("key".into()), Since::Now).unwrap();
         let position = client.next_notification().await.unwrap().unwrap().position;
         client.connection().restart();
-        let key = chinwag_node::session::IdempotencyKey {
-            name: "a".into(),
-            number: 2,
-            operation: [3; 32],
-            time_ms: None,
-        };
+        let key = IdempotencyKey { name: "a".into(), number: 2, operation: [3; 32], time_ms: None };
         client.connection().update_with_key(&key, put.clone()).await.unwrap();
         client.subscribe(&StoreQuery::Get("key".into()), Since::Position(position)).unwrap();
         client.next_notification().await.unwrap().unwrap()

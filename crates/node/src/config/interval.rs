@@ -1,4 +1,4 @@
-//! The allowed range of the intervals in a configuration file. `config.rs` reads the file.
+//! The allowed range of the intervals in a configuration file. `mod.rs` reads the file.
 
 /// Maximum of all configured intervals, in milliseconds: one hour.
 pub const INTERVAL_MS_MAX: u64 = 3_600_000;

@@ -176,7 +176,6 @@ pub struct ReplicaConfig {
 /// new member would shorten the retry window of the whole cluster to the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[doc(hidden)]
 pub struct JoiningRetention {
     backlog_records_max: Option<NonZeroU64>,
     retry_window_s: Option<NonZeroU64>,
@@ -342,6 +341,7 @@ impl Config {
     }
 
     /// Returns the member that the reader of this configuration polls first.
+    #[doc(hidden)]
     pub fn followed_member(&self) -> Option<ReplicaId> {
         let address = self.replica.as_ref()?.follow.as_ref()?;
         let founding = || Group::founding(self.membership(), &self.replicas);
@@ -495,21 +495,22 @@ impl ReplicaConfig {
         }
         let Some(address) = &self.follow else {
             let most = config.replicas.len() - 1;
-            return match () {
-                () if usize::from(self.id) > most => {
-                    found("id", &format!("use 0 to {most}, its place in `replicas`"))
-                }
-                () if is_no_path(&self.data_dir) => found("data_dir", "missing; name a directory"),
-                () => None,
+            return if usize::from(self.id) > most {
+                found("id", &format!("use 0 to {most}, its place in `replicas`"))
+            } else if is_no_path(&self.data_dir) {
+                found("data_dir", "missing; name a directory")
+            } else {
+                None
             };
         };
-        match () {
-            () if let Some(problem) = address_problem(address) => found("follow", &problem),
-            () if !is_no_id(&self.id) => found("id", "a reader has no number; leave it out"),
-            () if self.listen.is_none() => {
-                found("listen", "missing; a reader needs its own address, here or as --listen")
-            }
-            () => None,
+        if let Some(problem) = address_problem(address) {
+            found("follow", &problem)
+        } else if !is_no_id(&self.id) {
+            found("id", "a reader has no number; leave it out")
+        } else if self.listen.is_none() {
+            found("listen", "missing; a reader needs its own address, here or as --listen")
+        } else {
+            None
         }
     }
 
@@ -576,6 +577,7 @@ fn page_address(text: &str) -> Option<SocketAddr> {
     port.or_else(|_| text.parse()).ok().filter(|address: &SocketAddr| address.port() != 0)
 }
 
+/// Returns the reason why a text is no valid address of the form `host:port`, if it is none.
 pub fn address_problem(address: &str) -> Option<String> {
     let port = address.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>()));
     match port {

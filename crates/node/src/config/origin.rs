@@ -1,4 +1,4 @@
-//! The origins of web pages in the setting `api_origins`. `http/origins.rs` compares requests with them.
+//! The origins of web pages in the setting `api_origins`. The HTTP API compares requests with them.
 
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;

@@ -1,13 +1,13 @@
 //! The decisions of the HTTP server about its sessions, without I/O: which session serves a request, how it
 //! is prepared, and which operation it runs. The simulator drives this code too.
 //!
-//! `sessions.rs` adds the waiting, and the limits for each client.
+//! The HTTP API in `chinwag-runtime` adds the waiting, and the limits for each client.
 
 mod idempotency;
 
 pub use idempotency::{KEY_LENGTH_MAX, parse_idempotency_key};
 
-use crate::session::{CausalContext, ClientError, IdempotencyKey, Operation};
+use crate::session::{CausalContext, ClientError, IdempotencyKey, Operation, REQUEST_TIMEOUT};
 use chinwag_proto::{Order, Service, Timestamp};
 use std::time::Duration;
 
@@ -176,7 +176,7 @@ pub fn reveals_data<T>(result: &Result<T, ClientError>) -> bool {
 }
 
 /// How long a request waits for its turn, and then for the cluster, beside its round trips.
-pub const ANSWER_TIMEOUT: Duration = crate::session::REQUEST_TIMEOUT;
+pub const ANSWER_TIMEOUT: Duration = REQUEST_TIMEOUT;
 
 #[cfg(test)]
 mod tests {

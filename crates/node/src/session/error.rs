@@ -167,6 +167,7 @@ impl ClientError {
     }
 
     /// Turns the error of an earlier update into the error of a request that has waited for it.
+    #[doc(hidden)]
     pub fn for_later_request(self) -> Self {
         match self {
             Self::PostFailed { .. } | Self::Forked | Self::QueueFull => self,

@@ -208,7 +208,7 @@ impl<S: Service> Session<S> {
             Operation::Query(query) => requests.submit_request(&cx, id, Request::Query(query))?,
             Operation::Persistent(op) => requests.submit_persistent(&cx, id, op)?,
             Operation::Keyed { key, client, op } => {
-                requests.submit_keyed(&mut cx, id, (key, client), op)?;
+                requests.submit_keyed(&mut cx, id, key, client, op)?;
             }
             Operation::CatchUp(order) => {
                 requests.submit_catch_up(&cx, id, order, Scope::Cluster)?
@@ -257,7 +257,7 @@ impl<S: Service> Session<S> {
 
     fn on_bytes(&mut self, now: Duration, from: Option<SocketAddr>, bytes: &[u8]) {
         match self.setup.codec.decode(bytes) {
-            Ok((Sender::Replica(id), packet)) => self.on_packet(now, (id, from), packet, bytes),
+            Ok((Sender::Replica(id), packet)) => self.on_packet(now, id, from, packet, bytes),
             Ok((Sender::FrontEnd(_), Packet::Message(Message::Tell { ts, .. }))) => {
                 self.requests.dispatcher_mut().observe(&ts);
             }
@@ -330,7 +330,7 @@ impl<S: Service> Session<S> {
 
     /// Returns a token that also has a time, for an update whose idempotency key has none.
     pub fn token_at(&self, time_ms: u64) -> SessionToken {
-        self.trust.token(self.setup.codec.cluster, self.seen(), (self.state().period, time_ms))
+        self.trust.token(self.setup.codec.cluster, self.seen(), self.state().period, time_ms)
     }
 
     /// Continues after another session: from now on, this session sees all that the other one has seen.
@@ -519,7 +519,7 @@ impl<S: Service> Session<S> {
         self.advance(now);
     }
 
-    // ---- for `client/`, whose background sender and tools have messages of their own ----
+    // ---- for `chinwag-runtime`, whose background sender and tools have their own messages ----
 
     /// Returns the settings, with the present client identifier and the present addresses of their names.
     pub fn setup(&self) -> ClientSetup {
@@ -529,10 +529,12 @@ impl<S: Service> Session<S> {
         ClientSetup { front_end, replicas, ..self.setup.clone() }
     }
 
+    /// Returns the address of a replica, if the session knows it.
     pub fn address_of(&self, replica: ReplicaId) -> Option<SocketAddr> {
         self.replicas.address(self.replicas.roster().contact_of(replica)?)
     }
 
+    /// Returns the rule by which the session selects replicas.
     pub fn route(&self) -> Route {
         self.replicas.route()
     }
@@ -548,6 +550,7 @@ impl<S: Service> Session<S> {
         self.requests.check_op(self.setup.codec, op).map(|()| self.requests.needs_catch_up())
     }
 
+    /// Returns the reason of the last refusal by a replica.
     pub fn last_refusal(&self) -> Option<Refusal> {
         self.requests.dispatcher().last_refusal()
     }
@@ -567,7 +570,8 @@ impl<S: Service> Session<S> {
     fn on_packet(
         &mut self,
         now: Duration,
-        (id, from): (ReplicaId, Option<SocketAddr>),
+        id: ReplicaId,
+        from: Option<SocketAddr>,
         packet: Packet<S>,
         bytes: &[u8],
     ) {
@@ -581,9 +585,9 @@ impl<S: Service> Session<S> {
         let is_reader = id == ReplicaId::READER;
         let issuer = secret.map(|secret| Issuer { secret, timeline });
         let was_verified = self.trust.is_verified();
-        let verdict = self.verify(now, (sender, is_reader), issuer);
+        let verdict = self.verify(now, sender, is_reader, issuer);
         if !matches!(verdict, Verdict::Outdated | Verdict::Refuted(Refusal::UnknownSession)) {
-            let entries = entries_in(&packet, self.setup.codec).filter(|_| !is_reader);
+            let entries = if is_reader { None } else { entries_in(&packet, self.setup.codec) };
             self.on_sighting(
                 now,
                 sender,
@@ -615,7 +619,7 @@ impl<S: Service> Session<S> {
         match packet {
             Packet::Message(message) => dispatcher.on_message(&mut cx, sender, message),
             Packet::Declined { id, ts, reason } => {
-                dispatcher.on_declined(&mut cx, sender, (id, ts), reason);
+                dispatcher.on_declined(&mut cx, sender, id, ts, reason);
             }
             Packet::AnswerTooLarge { id, bytes } => dispatcher.on_oversized_reply(id, bytes),
             Packet::PollReply { id, result } => subscription.on_reply(sender, id, result),
@@ -629,7 +633,8 @@ impl<S: Service> Session<S> {
     fn verify(
         &mut self,
         now: Duration,
-        (sender, is_reader): (Contact, bool),
+        sender: Contact,
+        is_reader: bool,
         issuer: Option<Issuer>,
     ) -> Verdict {
         let Some(issuer) = issuer else { return Verdict::Accepted };
@@ -715,7 +720,11 @@ impl<S: Service> Session<S> {
     }
 
     fn probe_deadline(&self) -> Option<Duration> {
-        self.replicas.probe_deadline().filter(|_| self.requests.dispatcher().needs_probes())
+        if self.requests.dispatcher().needs_probes() {
+            self.replicas.probe_deadline()
+        } else {
+            None
+        }
     }
 
     fn split(&mut self, now: Duration) -> (&mut Requests<S>, &mut Subscription<S>, Context<'_>) {

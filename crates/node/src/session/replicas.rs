@@ -458,7 +458,8 @@ impl Replicas {
         }
         let is_joining = self.roster.is_member(replica) && !self.roster.takes_updates(replica);
         let replica = &mut self.replicas[replica.index()];
-        let first = replica.first_asked_at.take().filter(|_| replica.response_time.is_none());
+        let first_asked_at = replica.first_asked_at.take();
+        let first = if replica.response_time.is_none() { first_asked_at } else { None };
         // Avoid a replica that accepts no updates now, even if it responds quickly.
         if let (Some(sent), Some(arrived)) = (replica.probed_at.take().or(first), arrived)
             && status.readiness() == Readiness::Ready

@@ -258,7 +258,7 @@ impl Roster {
     /// Returns the name of a contact whose lookup has failed.
     pub fn unresolved(&self, contact: Contact) -> Option<&String> {
         let entry = self.entry(contact);
-        entry.name.as_ref().filter(|_| entry.is_unresolved)
+        if entry.is_unresolved { entry.name.as_ref() } else { None }
     }
 
     /// Returns whether the first lookup of a name from the group is in progress.

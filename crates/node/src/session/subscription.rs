@@ -103,7 +103,10 @@ impl<S: Service> Subscription<S> {
     }
 
     pub fn deadline(&self) -> Option<Duration> {
-        let state = self.state.as_ref().filter(|_| !self.waiting.is_empty())?;
+        if self.waiting.is_empty() {
+            return None;
+        }
+        let state = self.state.as_ref()?;
         // A subscription that replaces another one under a waiting operation has to send its first poll.
         Some(state.sent.map_or(Duration::ZERO, |(_, deadline)| deadline))
     }
@@ -211,7 +214,9 @@ impl<S: Service> Subscription<S> {
         cx: &mut Context<'_>,
     ) -> Result<Option<(SocketAddr, Poll)>, ClientError> {
         let Some(state) = &mut self.state else { return Ok(None) };
-        if let Some(reason) = cx.trust.refutation().filter(|_| !cx.trust.is_verified()) {
+        if let Some(reason) = cx.trust.refutation()
+            && !cx.trust.is_verified()
+        {
             return Err(ClientError::Refused(reason));
         }
         let timeout = poll_timeout(cx);

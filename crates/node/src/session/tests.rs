@@ -5,9 +5,9 @@ use super::*;
 use crate::{
     host::{Host, HostConfig},
     storage::MemoryStorage,
-    wire::{Claim, ClusterId},
+    wire::{COUNT_MAX, Claim, ClusterId, ENTRIES_MAX, Position, ResumePoint},
 };
-use chinwag_proto::{ClusterSecret, Membership, ReplicaManager, Restore, Update};
+use chinwag_proto::{ClusterSecret, Membership, RESTORES_MAX, ReplicaManager, Restore, Update};
 use chinwag_services::Counter;
 
 const START: Duration = Duration::ZERO;
@@ -346,16 +346,15 @@ fn reply_from_before_the_restore_acknowledges_nothing() {
 
 #[test]
 fn largest_list_of_restores_can_be_encoded() {
-    let entries = crate::wire::ENTRIES_MAX;
+    let entries = ENTRIES_MAX;
     let membership = Membership::of(entries.try_into().unwrap());
-    let start = crate::wire::COUNT_MAX;
+    let start = COUNT_MAX;
     let codec =
         Codec { secret: Some(secret()), timeline: start, ..Codec::new(ClusterId(7), membership) };
     let kept = std::iter::repeat_n(start, entries)
         .collect::<Timestamp>()
         .with(ReplicaId::SEQUENCER, start);
-    let restores =
-        vec![Restore { backup: u64::MAX, kept, start, agreed: true }; chinwag_proto::RESTORES_MAX];
+    let restores = vec![Restore { backup: u64::MAX, kept, start, agreed: true }; RESTORES_MAX];
 
     let encoded =
         codec.encode(Sender::Replica(ReplicaId(0)), &Packet::<Counter>::Restores(restores));
@@ -426,9 +425,9 @@ fn status_from_before_the_restore_is_forgotten() {
 #[test]
 fn position_names_its_timeline() {
     let codec = Codec { secret: Some(secret()), timeline: RESTORED, ..setup(None).codec };
-    let place = crate::wire::ResumePoint { ts: Timestamp::from_iter([RESTORED + 1]), answer: 0 };
+    let place = ResumePoint { ts: Timestamp::from_iter([RESTORED + 1]), answer: 0 };
 
-    let position = crate::wire::Position::new(codec, &place);
+    let position = Position::new(codec, &place);
 
     assert_eq!(*position.session(), token(RESTORED, RESTORED + 1));
 }

@@ -115,7 +115,7 @@ impl Trust {
         {
             return Verdict::Outdated;
         }
-        let heard_at = self.heard_at.filter(|_| is_known);
+        let heard_at = if is_known { self.heard_at } else { None };
         let verdict = self.on_reply(now, issuer, seen);
         self.heard_at = heard_at;
         verdict
@@ -163,8 +163,12 @@ impl Trust {
 
     /// Makes the updates of a verified session a claim, so that they are checked by themselves.
     fn keep_own_claim(&mut self, seen: &Timestamp) {
-        let own = self.issuer.filter(|_| self.is_verified() && seen.weight() > 0);
-        self.unverified.extend(own.map(|issuer| issuer.claim(seen)));
+        if let Some(issuer) = self.issuer
+            && self.is_verified()
+            && seen.weight() > 0
+        {
+            self.unverified.push(issuer.claim(seen));
+        }
     }
 
     pub fn on_restores(&mut self, restores: &[Restore]) {
@@ -205,8 +209,11 @@ impl Trust {
 
     /// Returns the identity of the session's cluster. A session that has seen nothing fits every cluster.
     fn identity(&self, seen: &Timestamp) -> Option<[u8; 8]> {
-        let known = self.issuer.filter(|_| seen.weight() > 0).map(|issuer| issuer.secret.identity);
-        self.unverified.first().map(Claim::identity).or(known)
+        if let Some(claim) = self.unverified.first() {
+            return Some(claim.identity());
+        }
+        let issuer = self.issuer?;
+        (seen.weight() > 0).then_some(issuer.secret.identity)
     }
 
     /// Returns the encoding of requests, which name the cluster of their dependencies.
@@ -226,7 +233,8 @@ impl Trust {
 
     /// Returns the secret, unless it can be outdated because the session has seen no verified update.
     pub fn certain_secret(&self, seen: &Timestamp) -> Option<ClusterSecret> {
-        self.issuer.filter(|_| self.is_verified() && seen.weight() > 0).map(|issuer| issuer.secret)
+        let issuer = self.issuer?;
+        (self.is_verified() && seen.weight() > 0).then_some(issuer.secret)
     }
 
     pub fn issuer(&self) -> Option<Issuer> {
@@ -252,7 +260,8 @@ impl Trust {
         &self,
         cluster: ClusterId,
         seen: &Timestamp,
-        (period, time_ms): (Period, u64),
+        period: Period,
+        time_ms: u64,
     ) -> SessionToken {
         if self.is_verified() {
             let claim =

@@ -376,6 +376,9 @@ fn parse_header(path: &Path, bytes: &[u8]) -> Result<(BackupHeader, u64), Backup
         return Err(BackupError::Version(path.into(), found));
     }
     let checksum = crc32fast::hash(&bytes[..end]).to_le_bytes();
-    let header = toml::from_str(text).ok().filter(|_| bytes[end..].starts_with(&checksum));
-    Ok((header.ok_or_else(damaged)?, (end + checksum.len()) as u64))
+    if !bytes[end..].starts_with(&checksum) {
+        return Err(damaged());
+    }
+    let header = toml::from_str(text).map_err(|_| damaged())?;
+    Ok((header, (end + checksum.len()) as u64))
 }

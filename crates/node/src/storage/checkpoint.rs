@@ -111,7 +111,7 @@ impl Checkpoint {
         out(CATALOGUE.to_vec(), Some(postcard::to_allocvec(&new).expect("it has only numbers")))?;
         for prefix in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
             let had_rows = old.get(prefix).is_some_and(|len| *len > 0);
-            write_table(self.tables.get(prefix).map(Box::as_ref), prefix, (base, had_rows), out)?;
+            write_table(self.tables.get(prefix).map(Box::as_ref), prefix, base, had_rows, out)?;
         }
         let parts = (0u32..).zip(self.root.chunks(ROOT_PART_BYTES));
         let parts = parts.map(|(n, part)| ([ROOT, &n.to_be_bytes()].concat(), Some(part.to_vec())));
@@ -128,7 +128,8 @@ impl Checkpoint {
 fn write_table(
     table: Option<&dyn DetachedTable>,
     prefix: &[u8],
-    (base, had_rows): (&Arc<dyn Rows>, bool),
+    base: &Arc<dyn Rows>,
+    had_rows: bool,
     out: &mut RowSink<'_>,
 ) -> Result<(), StorageError> {
     let mut changes: EncodedChanges<'_> =

@@ -1,4 +1,5 @@
-//! The interface of the storage engine, and the engine for simulated disks. `lsm.rs` has the deployed one.
+//! The interface of the storage engine, and the engine for simulated disks. `chinwag-runtime` has the
+//! deployed one.
 
 use crate::storage::{
     Disk, RowSink, StorageError, background::catch_panic, disk::replace_on, journal_file::corrupt,
@@ -50,6 +51,7 @@ impl fmt::Debug for dyn Engine {
 pub struct MemoryRows(BTreeMap<Vec<u8>, Vec<u8>>);
 
 impl MemoryRows {
+    /// Returns a snapshot without rows.
     pub fn none() -> Arc<dyn Rows> {
         Arc::new(Self::default())
     }

@@ -29,6 +29,7 @@ use crate::{
 use chinwag_proto::{ReplicaId, Rows};
 use std::{io, path::Path, sync::Arc};
 
+/// The name of the file with the identity of a data directory.
 pub const IDENTITY: &str = "identity";
 
 /// The identity that a directory is about to have. It counts as soon as a checkpoint names it.

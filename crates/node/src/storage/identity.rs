@@ -53,7 +53,9 @@ struct IdentityFile {
 /// A data directory's random number, and those of the peers that it has met.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DirectoryIds {
+    /// The random number of this directory.
     pub own: u64,
+    /// The short numbers of the peers' directories, by replica.
     pub peers: Vec<u32>,
 }
 
@@ -132,7 +134,9 @@ fn other_version(text: &str) -> Option<u16> {
 /// The header of each file. It prevents that files of two directories or of two times are mixed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
+    /// The replica that has written the file.
     pub replica: ReplicaId,
+    /// The cluster of that replica.
     pub cluster: ClusterId,
     /// Chosen at random when the directory was made.
     pub directory: u64,
@@ -141,6 +145,7 @@ pub struct Header {
 }
 
 impl Header {
+    /// Returns the header as it is written at the start of a file.
     pub fn bytes(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[..4].copy_from_slice(MAGIC);

@@ -24,8 +24,11 @@ pub struct Position {
 /// The parts of an identity that tell whether a checkpoint belongs to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
+    /// The random number of the data directory.
     pub directory: u64,
+    /// The identifier of the cluster.
     pub cluster: u64,
+    /// The version of the service that has written the data.
     pub service_version: u32,
 }
 
@@ -42,11 +45,15 @@ impl Position {
 /// The readable part of a file of the journal.
 #[derive(Debug)]
 pub struct JournalFile {
+    /// The number in the name of the file.
     pub number: u64,
+    /// The decoded header of the file.
     pub header: Header,
+    /// The content of the file.
     pub bytes: Vec<u8>,
     /// Where the last whole frame ends.
     pub end: usize,
+    /// The checksums and the sequence number after the last whole frame.
     pub chain: Chain,
     /// The size of an incomplete last frame, in bytes.
     pub torn_bytes: usize,
@@ -69,7 +76,9 @@ pub struct FoundBatch {
 /// The journal after a checkpoint, as far as it can be read.
 #[derive(Debug, Default)]
 pub struct Journal {
+    /// The files, oldest first.
     pub files: Vec<JournalFile>,
+    /// The batches in these files, oldest first.
     pub batches: Vec<FoundBatch>,
 }
 
@@ -112,7 +121,7 @@ impl Journal {
             if !continues {
                 return Err(corrupt(&path, 0, "the batches before it are missing"));
             }
-            let file = self.read_file(&path, (number, header), bytes, position.sequence)?;
+            let file = self.read_file(&path, number, header, bytes, position.sequence)?;
             if file.chain.sequence < position.sequence {
                 return Err(corrupt(
                     &path,
@@ -128,7 +137,8 @@ impl Journal {
     fn read_file(
         &mut self,
         path: &Path,
-        (number, header): (u64, Header),
+        number: u64,
+        header: Header,
         bytes: Vec<u8>,
         after: u64,
     ) -> Result<JournalFile, StorageError> {

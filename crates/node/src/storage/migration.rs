@@ -1,4 +1,4 @@
-//! Recovers a replica that any supported version of its service has stored. `encoding/erased/migration.rs`
+//! Recovers a replica that any supported version of its service has stored. `chinwag-reflect`
 //! converts the data.
 
 use crate::{

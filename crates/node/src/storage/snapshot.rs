@@ -16,6 +16,7 @@ pub fn encode<S: Service>(replica: &Replica<S>) -> Result<Vec<u8>, StateError> {
     Ok(snapshot)
 }
 
+/// Decodes a replica from its snapshot.
 pub fn decode<S: Service>(snapshot: &[u8]) -> Result<Replica<S>, DataError> {
     let (value, rest) = encoding::decode_with_value::<S, Replica<S, ()>>(snapshot)?;
     Ok(rest.with_value(value))

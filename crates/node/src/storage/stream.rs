@@ -177,7 +177,8 @@ impl StreamReader {
         start: u64,
         path: PathBuf,
     ) -> (Schema, Arc<dyn Rows>) {
-        let preamble = self.preamble.filter(|_| self.is_complete).expect("the stream is complete");
+        assert!(self.is_complete, "the stream is complete");
+        let preamble = self.preamble.expect("a complete stream has a preamble");
         (preamble.types(), Arc::new(StreamRows { file, start, path, blocks: self.blocks }))
     }
 

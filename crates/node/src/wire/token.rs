@@ -122,6 +122,7 @@ impl Claim {
 }
 
 impl SessionToken {
+    #[doc(hidden)]
     pub fn of(cluster: ClusterId, claims: &[Claim]) -> Self {
         let mut out = Writer::default();
         for Claim { identity, signature, timeline, period, time_ms, ts } in claims {
@@ -148,6 +149,7 @@ impl SessionToken {
 
     /// Returns the claims that must be verified, if the token names this cluster. The token of a session that
     /// never had a reply has none.
+    #[doc(hidden)]
     pub fn claims(&self, codec: Codec) -> Result<Vec<Claim>, SessionError> {
         let mut claims = Vec::new();
         let mut reader = Reader::new(&self.0, codec.membership);

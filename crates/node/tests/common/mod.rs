@@ -1,10 +1,12 @@
 //! The parts that several tests share.
 #![allow(dead_code, reason = "each test file uses its part")]
 
+use chinwag_proto::ReplicaId;
+
 pub mod hosts;
 pub mod packets;
 
 /// Returns the identifier of replica `n`.
-pub fn rm(n: u16) -> chinwag_proto::ReplicaId {
-    chinwag_proto::ReplicaId(n)
+pub fn rm(n: u16) -> ReplicaId {
+    ReplicaId(n)
 }

@@ -8,8 +8,9 @@ use chinwag_node::wire::{
 };
 use chinwag_proto::{
     Ballot, ClientId, ClusterSecret, Gossip, Group, GroupAction, GroupCommand, GroupReport,
-    LogRecord, Membership, Message, RecordKey, Refusal, ReplicaId, RequestId, Restore, Sender,
-    Sequencing, Serial, ServicePanic, ServiceTypes, Standing, Timestamp, Update, View,
+    LogRecord, Membership, Message, Promises, Proposal, RecordKey, Refusal, ReplicaId, RequestId,
+    Restore, Sender, Sequencing, Serial, ServicePanic, ServiceTypes, Standing, Timestamp, Update,
+    View,
 };
 use chinwag_services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use proptest::{collection::vec, prelude::*};
@@ -138,7 +139,7 @@ fn sequencing() -> impl Strategy<Value = Sequencing<Store>> {
                     update,
                 })
             });
-            Arc::new(chinwag_proto::Proposal { ballot, records: records.collect(), group: None })
+            Arc::new(Proposal { ballot, records: records.collect(), group: None })
         })
     };
     prop_oneof![
@@ -256,7 +257,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet<Store>> {
             Packet::HeartbeatReply(PeerReport {
                 replica_ts,
                 digests: vec![(RecordKey { origin: ReplicaId(1), seq: number }, number)],
-                promises: chinwag_proto::Promises { barrier: number, ..Default::default() },
+                promises: Promises { barrier: number, ..Default::default() },
                 secret: id.map(|_| ClusterSecret::new([7; 24])),
             })
         }),

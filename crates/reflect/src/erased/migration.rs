@@ -1,4 +1,4 @@
-//! Converts the data of earlier versions of a service. `storage/migration.rs` recovers their replicas.
+//! Converts the data of earlier versions of a service. `chinwag-node` recovers their replicas.
 //!
 //! The conversions work on erased data, so that a migration does not compile the recovery again.
 
@@ -22,11 +22,15 @@ type MigrationFunctions = (fn(ErasedService) -> ErasedService, fn(ErasedOp) -> E
 
 /// The migration from one version to the next one.
 pub struct Migration {
+    /// The earlier version of the service.
     pub old: ServiceTable,
+    /// Converts a value of the earlier version.
     pub value: fn(ErasedService) -> ErasedService,
+    /// Converts an operation of the earlier version.
     pub op: fn(ErasedOp) -> ErasedOp,
     /// Checks that the new version can store a migrated operation.
     check_op: fn(&ErasedOp) -> Result<(), DataError>,
+    /// Converts a query of the earlier version, if the new version has an equivalent.
     pub query: fn(ErasedQuery) -> Option<ErasedQuery>,
     /// Goes in the other direction.
     pub answer: fn(ErasedAnswer) -> Option<ErasedAnswer>,

@@ -4,6 +4,7 @@ use super::{ErasedOp, ErasedQuery, ErasedService};
 use chinwag_proto::{Completed, Model, Property, Request, Samples, Service};
 use std::sync::Arc;
 
+/// Converts the samples of a service into samples of [`ErasedService`].
 pub fn erase_samples<S: Service>(samples: Samples<S>) -> Samples<ErasedService> {
     let Samples {
         operations,

@@ -24,9 +24,13 @@ thread_local! {
 
 /// The constants and methods of a service, which [`ErasedService`] uses in place of its own.
 pub struct ServiceTable {
+    /// Identifies the Rust type of the service.
     pub type_id: TypeId,
+    /// The version of the service.
     pub version: u32,
+    /// Returns the structure of the service's types as text.
     pub describe: fn() -> String,
+    /// Returns the JSON Schemas of the service's types.
     pub json_schemas: fn() -> tracer::JsonSchemas,
     pub(super) encoding: Encoding,
     /// By [`Part::INDEX`](super::Part::INDEX).

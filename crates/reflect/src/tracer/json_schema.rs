@@ -1,4 +1,4 @@
-//! The JSON Schema of the types of a service, for the description of the HTTP API. `http/json.rs` reads and
+//! The JSON Schema of the types of a service, for the description of the HTTP API. `json.rs` reads and
 //! writes this JSON.
 //!
 //! The crate `schemars` would need a further derive on every type of a user. The tracer needs none, but it
@@ -17,8 +17,11 @@ const DEPTH_MAX: usize = 32;
 /// The schemas of a service. They refer to each struct and enum as `#/components/schemas/service.NAME`.
 #[derive(Debug, Default)]
 pub struct JsonSchemas {
+    /// The schema of an operation.
     pub operation: Value,
+    /// The schema of a query.
     pub query: Value,
+    /// The schema of an answer.
     pub answer: Value,
     /// The structs and enums, by their names with the prefix `service.`.
     pub components: Map<String, Value>,
@@ -76,7 +79,10 @@ impl Walk {
     }
 
     fn visit(&mut self, place: Place) -> Value {
-        let reached = place.trace(None).filter(|_| place.path.len() < DEPTH_MAX);
+        let reached = place.trace(None);
+        if place.path.len() >= DEPTH_MAX {
+            return json!({});
+        }
         let Some(Tracer { found: Some((shape, visitor)), name, choices, .. }) = reached else {
             return json!({});
         };

@@ -232,7 +232,7 @@ impl<S: Service> AsyncConnection<S> {
     /// Returns the last report of a failed post, if there were more than `known` reports.
     pub(super) fn last_failure_after(&self, known: u64) -> Option<ClientError> {
         let last = self.last_failure.lock().unwrap_or_else(PoisonError::into_inner);
-        last.clone().filter(|_| self.failure_count() > known)
+        if self.failure_count() > known { last.clone() } else { None }
     }
 
     /// Runs an operation of the session. Dropping the future cancels it.

@@ -4,7 +4,10 @@
 //! client's next request waits for the thread and merges its timestamp. So both act as one session.
 
 use super::{Connection, QuicConnection, random_client_id};
-use crate::net::{ClientOptions, ClientTransport, Process, STOP_POLL, SystemClock};
+use crate::{
+    net::{ClientOptions, ClientTransport, Process, STOP_POLL, SystemClock},
+    settings,
+};
 use chinwag_node::{
     config::Config,
     session::{CausalContext, ClientError, Operation, Route, Session},
@@ -78,12 +81,10 @@ impl<S: Service> BackgroundSender<S> {
     pub fn start(config: &Config, session: &Session<S>) -> io::Result<Self> {
         let mut setup = session.setup();
         let is_ipv6 = setup.replicas.iter().flatten().any(|address| address.is_ipv6());
-        let (mut lookups, found) = crate::settings::lookups(config);
+        let (mut lookups, found) = settings::lookups(config);
         lookups.is_ipv6 = is_ipv6;
-        let mut transport = ClientTransport::open(ClientOptions {
-            is_ipv6,
-            ..crate::settings::client_options(config)?
-        })?;
+        let mut transport =
+            ClientTransport::open(ClientOptions { is_ipv6, ..settings::client_options(config)? })?;
         setup.front_end = transport.begin_session(random_client_id()?);
         let serial = Serial { incarnation: setup.incarnation.into(), number: 0 };
         let next = RequestId { front_end: setup.front_end, serial };
@@ -253,7 +254,7 @@ impl<S: Service> Shared<S> {
     fn next(&self) -> Option<Posted<S>> {
         let is_idle = |state: &mut State<S>| state.queue.is_empty() && !state.is_closed;
         let state = self.changed.wait_while(self.lock(), is_idle).ok()?;
-        state.queue.front().filter(|_| !state.is_closed).cloned()
+        if state.is_closed { None } else { state.queue.front().cloned() }
     }
 
     /// Repeats an update until it is stored or finally refused. Returns `None` when the client has ended.

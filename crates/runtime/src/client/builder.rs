@@ -1,8 +1,12 @@
 //! Connects a client to the cluster that a configuration describes.
 
 use super::{Client, Connection, QuicConnection};
-use crate::net::{
-    ClientOptions, ClientTransport, Found, InProcess, KeyFile, LOOKUP_POLL, Lookups, SystemClock,
+use crate::{
+    net::{
+        ClientOptions, ClientTransport, Found, InProcess, KeyFile, LOOKUP_POLL, Lookups,
+        SystemClock,
+    },
+    settings,
 };
 use chinwag_node::{
     config::Config,
@@ -134,7 +138,7 @@ impl<C> ClientBuilder<C> {
 
     /// Begins to look up the names of the replicas.
     pub(super) fn look_up(&self) -> Addresses {
-        let (lookups, found) = crate::settings::lookups(&self.config);
+        let (lookups, found) = settings::lookups(&self.config);
         Addresses { clock: SystemClock::default(), lookups, found }
     }
 
@@ -151,7 +155,7 @@ impl<C> ClientBuilder<C> {
             return Err(ConnectError::Unencrypted(*address));
         }
         let options = match keys {
-            None => crate::settings::client_options(&config).map_err(ConnectError::Keys)?,
+            None => settings::client_options(&config).map_err(ConnectError::Keys)?,
             keys => {
                 let congestion_control = config.congestion_control.unwrap_or_default();
                 ClientOptions { keys, congestion_control, ..ClientOptions::default() }

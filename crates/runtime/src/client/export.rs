@@ -184,7 +184,7 @@ impl KeyLines {
     fn write(&mut self, values: Vec<StoreValue>, output: &mut Vec<u8>) {
         let values: Vec<_> = values.into_iter().filter_map(Value::of).collect();
         let Some(last) = values.last() else { return };
-        let ttl_ms = self.ttl_ms.filter(|_| last.can_expire()).map(|ms| Number(ms.into()));
+        let ttl_ms = if last.can_expire() { self.ttl_ms.map(|ms| Number(ms.into())) } else { None };
         let continued = mem::replace(&mut self.has_begun, true);
         let line = Line { key: self.key.clone(), values, ttl_ms, continued };
         serde_json::to_writer(&mut *output, &line).expect("texts and numbers can be written");

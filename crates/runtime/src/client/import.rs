@@ -5,7 +5,7 @@ use super::{
     export::{Line, Number, Value},
 };
 use chinwag_node::{session::ClientError, wire::Codec};
-use chinwag_proto::validate;
+use chinwag_proto::{encoding, validate};
 use chinwag_services::{BATCH_LEN_MAX, Blob, PAGE_BYTES, Store, StoreOp, checked_ttl_ms};
 use serde::Deserialize;
 use std::{
@@ -130,11 +130,24 @@ pub enum Step<P> {
     /// Call [`Import::on_input`].
     Read,
     /// Send an update. If it fails, a new import can continue at `line`.
-    Send { line: u64, op: StoreOp },
+    Send {
+        /// The number of the first line that the update covers.
+        line: u64,
+        /// The update.
+        op: StoreOp,
+    },
     /// All lines have taken effect.
-    Done { keys: u64 },
+    Done {
+        /// The number of imported keys.
+        keys: u64,
+    },
     /// The lines before `line` have taken effect.
-    Failed { line: u64, problem: P },
+    Failed {
+        /// The number of the line at which a new import can continue.
+        line: u64,
+        /// The reason for the failure.
+        problem: P,
+    },
 }
 
 /// Changes are made one by one, because each has a copy of the key.
@@ -354,7 +367,7 @@ fn checked(change: StoreOp, codec: Codec) -> Result<StoreOp, String> {
 }
 
 fn size(change: &StoreOp) -> usize {
-    chinwag_proto::encoding::size::<Store, _>(change).unwrap_or(PAGE_BYTES)
+    encoding::size::<Store, _>(change).unwrap_or(PAGE_BYTES)
 }
 
 /// Divides the value of a counter into additions.

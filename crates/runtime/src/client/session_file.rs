@@ -7,7 +7,10 @@ use crate::files::{
     Locked,
     directory::{private_file, replace_file},
 };
-use chinwag_node::wire::{Claim, Codec, SessionError, SessionToken};
+use chinwag_node::{
+    config,
+    wire::{Claim, Codec, SessionError, SessionToken},
+};
 use serde::{Deserialize, Serialize};
 use std::{
     fs::{self, TryLockError},
@@ -76,7 +79,7 @@ impl SessionFile {
 
 fn read(text: &str, codec: Codec) -> Result<SessionToken, SessionFileError> {
     let bad = |why: String| SessionFileError::NotASession(why.trim().into());
-    let content: Content = chinwag_node::config::from_toml(text).map_err(bad)?;
+    let content: Content = config::from_toml(text).map_err(bad)?;
     let token: SessionToken = content.token.parse()?;
     token.claims(codec)?;
     Ok(token)

@@ -293,7 +293,7 @@ impl Shared {
         let bytes = self.tree.disk_space();
         let done = if *smallest != Some(bytes) && self.is_worth_a_rewrite(is_idle) {
             let done = self.tree.major_compact(FILE_BYTES, keeps_from);
-            *smallest = Some(bytes).filter(|_| self.tree.disk_space() == bytes);
+            *smallest = (self.tree.disk_space() == bytes).then_some(bytes);
             done
         } else {
             let levels = Leveled::default().with_l0_threshold(RUNS_TO_COMPACT);

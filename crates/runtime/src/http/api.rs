@@ -12,6 +12,7 @@ use crate::{
         sessions::Sessions,
     },
     net::{InProcess, Role, STOP_POLL},
+    settings,
     telemetry::ApiMetrics,
 };
 use axum::{
@@ -78,7 +79,7 @@ impl Api {
         // Beside a replica, the API must refuse the same key rings as the replica does.
         let role = if subscriptions.is_some() { Role::Replica } else { Role::Client };
         let credentials =
-            Arc::new(Credentials::read(settings, crate::settings::key_file(&config, role)?)?);
+            Arc::new(Credentials::read(settings, settings::key_file(&config, role)?)?);
         reload_in_background(&credentials)?;
         let metrics = settings.pages.as_ref().map(|pages| pages.metrics.api.clone());
         let metrics = metrics.unwrap_or_default();

@@ -130,7 +130,11 @@ impl Request {
     /// The value of a header that the request has exactly once.
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut found = self.head.headers.get_all(name).iter();
-        found.next()?.to_str().ok().filter(|_| found.next().is_none())
+        let first = found.next()?;
+        if found.next().is_some() {
+            return None;
+        }
+        first.to_str().ok()
     }
 
     /// Refuses a request that does not come from this machine, or that is not addressed to it. A page of

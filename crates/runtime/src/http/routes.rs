@@ -25,7 +25,7 @@ use chinwag_node::{
     session::{ClientError, Output},
     wire::SessionError,
 };
-use chinwag_proto::{Order, Refusal, ReplicaId, Service};
+use chinwag_proto::{Order, Refusal, ReplicaId, Service, validate};
 use chinwag_reflect::json;
 use futures_util::StreamExt;
 use serde_json::Value;
@@ -119,7 +119,7 @@ pub async fn change<S: Service>(
     source: Option<&[u8]>,
 ) -> Result {
     // This comes first, because the other methods of the service may panic on an invalid operation.
-    chinwag_proto::validate::<S>(&op).map_err(ClientError::Invalid)?;
+    validate::<S>(&op).map_err(ClientError::Invalid)?;
     rights.check_update::<S>(&op)?;
     let key = idempotency::key(headers, rights.owner(), &op, source)?;
     let is_ordered = S::order(&op) != Order::Causal;

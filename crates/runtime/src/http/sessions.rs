@@ -1,7 +1,7 @@
 //! A pool of sessions with the cluster, from which each HTTP request borrows one.
 //!
 //! An HTTP request names the updates that its client has seen, in tokens, so any session can serve it.
-//! `pool.rs` makes the decisions, and this module does the waiting.
+//! `chinwag_node::pool` makes the decisions, and this module does the waiting.
 
 use crate::{
     client::{AsyncClient, AsyncConnection, ConnectError},
@@ -358,7 +358,9 @@ impl<S: Service> Deref for Session<S> {
 
 impl<S: Service> Drop for Session<S> {
     fn drop(&mut self) {
-        if let Some(own) = self.own.take().filter(|_| !self.is_penalised) {
+        if let Some(own) = self.own.take()
+            && !self.is_penalised
+        {
             self.home.exchange_group(&own);
             self.home.pool().give_back(own);
         }

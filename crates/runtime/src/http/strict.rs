@@ -1,4 +1,5 @@
-//! Refuses the parameters, headers and bodies that a route would ignore. `json.rs` checks JSON fields.
+//! Refuses the parameters, headers and bodies that a route would ignore. `chinwag-reflect` checks JSON
+//! fields.
 //!
 //! A route accepts only the input that `openapi.json` lists for it, and a path that is missing there accepts
 //! none. So a new route is strict without code of its own.

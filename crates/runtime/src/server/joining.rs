@@ -1,8 +1,12 @@
 //! Lets a new replica join a running cluster: it serves as a reader until it is a member, and its data
-//! directory then becomes that of the member. `host/readers/joining.rs` asks the members.
+//! directory then becomes that of the member. The host in `chinwag-node` asks the members.
 
 use super::{Server, ServerError, ServerOptions, invalid, reader_directory};
-use crate::{files::replace_file, net::lookup, settings::SETTINGS_FILE};
+use crate::{
+    files::{self, replace_file},
+    net::lookup,
+    settings::{self, SETTINGS_FILE},
+};
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     host::{Applicant, HostError, conversion::promote_in, replica_manager},
@@ -19,7 +23,7 @@ pub(super) fn join<S: Service>(
     start: &mut ServerOptions,
 ) -> Result<Config, ServerError> {
     let replica = config.replica.clone().expect("only a replica joins");
-    let found = crate::files::identity_in(&replica.data_dir).map_err(HostError::Storage)?;
+    let found = files::identity_in(&replica.data_dir).map_err(HostError::Storage)?;
     // A sole founder has no peers that would refuse it, so it would begin a second cluster.
     let founders = config.replicas.len();
     start.init &= found.is_none() && usize::from(replica.id) < founders && founders > 1;
@@ -30,7 +34,7 @@ pub(super) fn join<S: Service>(
             serve_as_reader::<S>(&mut config, start)?.ok_or_else(stopped)?.id
         }
         Some(id) => {
-            if let Some(settings) = crate::settings::stored_config(&replica.data_dir)? {
+            if let Some(settings) = settings::stored_config(&replica.data_dir)? {
                 config.take_settings(settings).map_err(invalid)?;
             }
             id
@@ -84,7 +88,7 @@ fn serve_as_reader<S: Service>(
         ));
     }
     let Some((member, settings)) =
-        crate::settings::fetch_config_until(&members, config.key_file.as_deref(), &start.stop)?
+        settings::fetch_config_until(&members, config.key_file.as_deref(), &start.stop)?
     else {
         return Ok(None);
     };
@@ -104,11 +108,8 @@ fn serve_as_reader<S: Service>(
     let path = replica.data_dir.join(SETTINGS_FILE);
     replace_file(&path, config.description().as_bytes())
         .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
-    let storage = crate::files::open_storage(
-        &replica.data_dir,
-        &config.identity::<S>(ReplicaId::READER),
-        false,
-    );
+    let storage =
+        files::open_storage(&replica.data_dir, &config.identity::<S>(ReplicaId::READER), false);
     let node = replica_manager(config, &reader);
     promote_in::<S, _>(
         storage.map_err(HostError::Storage)?,
@@ -123,7 +124,10 @@ fn serve_as_reader<S: Service>(
 /// Returns the request of a reader with these settings and this number of its directory, if it wants to join.
 pub(super) fn applicant(replica: &ReplicaConfig, directory: u32) -> io::Result<Option<Applicant>> {
     let is_joining = replica.join.is_some() && replica.follow.is_some();
-    let Some(address) = replica.advertised().filter(|_| is_joining) else { return Ok(None) };
+    if !is_joining {
+        return Ok(None);
+    }
+    let Some(address) = replica.advertised() else { return Ok(None) };
     // The members would refuse a mistyped name too, but only after the copy.
     if lookup(address).is_none() {
         let why = format!("replica.advertise: {address:?} has no address at present");

@@ -1,6 +1,7 @@
 //! Prepares a data directory that belongs to an earlier version of the service. The change is made once,
 //! durably, before the replica sends anything.
 
+use crate::files;
 use chinwag_node::{
     config::Config,
     host::{HostError, conversion::migrate_in, replica_manager},
@@ -15,7 +16,7 @@ use tracing::info;
 pub fn migrate<S: Service>(config: &Config) -> Result<Option<u32>, HostError> {
     let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
     let id = ReplicaId(replica.id);
-    let Some(found) = crate::files::identity_in(&replica.data_dir)? else { return Ok(None) };
+    let Some(found) = files::identity_in(&replica.data_dir)? else { return Ok(None) };
     let next = config.identity::<S>(id);
     let version = found.types.types().version;
     let is_own = Identity { types: found.types.clone(), ..next.clone() } == found;
@@ -26,7 +27,7 @@ pub fn migrate<S: Service>(config: &Config) -> Result<Option<u32>, HostError> {
         "{id:?}: migrating its data from {} {version}; this reads all rows that change",
         S::name()
     );
-    let storage = crate::files::open_storage(&replica.data_dir, &found, false)?;
+    let storage = files::open_storage(&replica.data_dir, &found, false)?;
     migrate_in::<S, _>(storage, &replica_manager(config, replica), &next)?;
     Ok(Some(version))
 }

@@ -15,7 +15,7 @@ pub use event_loop::{RECEIVE_FAILURES_MAX, ServerError, listen, open, serve};
 #[cfg(feature = "http")]
 use self::http::HttpServers;
 use crate::{
-    files::DirectoryStorage,
+    files::{self, DirectoryStorage},
     net::{self, ReplicaTransport, SystemClock},
     telemetry::{Health, Metrics, Telemetry, TimedStorage, pages::Pages},
 };
@@ -159,8 +159,7 @@ impl<S: Service> Server<S> {
         if let Some(version) = migration::migrate::<S>(&config)? {
             info!("{id:?}: migrated its data from {} {version} to {}", S::name(), S::version());
         }
-        let storage =
-            crate::files::open_storage(&replica.data_dir, &config.identity::<S>(id), start.init);
+        let storage = files::open_storage(&replica.data_dir, &config.identity::<S>(id), start.init);
         let storage = storage.map_err(HostError::Storage)?;
         let applicant = joining::applicant(replica, storage.number())?;
         let metrics = Metrics::default();

@@ -1,5 +1,6 @@
 //! Prepares the data directory of a reader. A reader loses nothing with its data, so it needs no `--init`.
 
+use crate::{files, settings};
 use chinwag_node::{
     config::Config,
     host::HostError,
@@ -34,8 +35,8 @@ pub(super) fn learn_members(config: &mut Config, stop: &AtomicBool) -> io::Resul
     if config.group.is_none() {
         let keys = config.key_file.as_deref();
         let fetched = match config.followed_member() {
-            Some(_) => crate::settings::fetch_config(&address, keys, FOUNDER_TIMEOUT).ok(),
-            None => crate::settings::fetch_config_until(slice::from_ref(&address), keys, stop)?
+            Some(_) => settings::fetch_config(&address, keys, FOUNDER_TIMEOUT).ok(),
+            None => settings::fetch_config_until(slice::from_ref(&address), keys, stop)?
                 .map(|(_, settings)| settings),
         };
         config.group = fetched.and_then(|settings| settings.group);
@@ -56,7 +57,7 @@ pub(super) fn learn_members(config: &mut Config, stop: &AtomicBool) -> io::Resul
 /// directory holds any replica.
 pub(super) fn adapt<S: Service>(config: &Config) -> Result<bool, HostError> {
     let directory = &config.replica.as_ref().expect("a reader has these settings").data_dir;
-    let Some(found) = crate::files::identity_in(directory)? else { return Ok(false) };
+    let Some(found) = files::identity_in(directory)? else { return Ok(false) };
     let expected = config.identity::<S>(ReplicaId::READER);
     let is_own = found.replica == expected.replica
         && found.cluster == expected.cluster
@@ -74,7 +75,7 @@ pub(super) fn clear<S: Service>(
     found: &Identity,
     next: &Identity,
 ) -> Result<(), HostError> {
-    let mut storage = crate::files::open_storage(directory, found, false)?;
+    let mut storage = files::open_storage(directory, found, false)?;
     storage.load()?;
     let mut empty = Replica::<S>::empty(next.membership.replicas.into());
     storage.change_identity(next, Checkpoint::of(&mut empty)?)?;

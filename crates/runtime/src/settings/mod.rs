@@ -63,8 +63,10 @@ pub fn fetch_config_until(
     key_file: Option<&Path>,
     stop: &AtomicBool,
 ) -> io::Result<Option<(String, Config)>> {
-    let attempts = (1..).take_while(|_| !stop.load(Ordering::Relaxed));
-    for (attempt, address) in attempts.zip(addresses.iter().cycle()) {
+    for (attempt, address) in (1..).zip(addresses.iter().cycle()) {
+        if stop.load(Ordering::Relaxed) {
+            break;
+        }
         let began = Instant::now();
         let error = match fetch_config(
             address,

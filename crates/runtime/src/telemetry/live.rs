@@ -78,7 +78,8 @@ pub(crate) struct GossipCounts {
 /// Describes a running replica: its [`state_view`], the age of its blocked queries, and its gossip with each
 /// peer. `held` has the time at which each query was blocked.
 pub(crate) fn live_view<S: Service>(
-    (me, membership): (ReplicaId, Membership),
+    me: ReplicaId,
+    membership: Membership,
     state: &ManagerState<S>,
     gossip: &BTreeMap<ReplicaId, GossipCounts>,
     held: &BTreeMap<RequestId, Duration>,

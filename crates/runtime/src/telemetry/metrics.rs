@@ -1,6 +1,9 @@
 //! The metrics of a replica, as OpenMetrics text. Names and meanings: docs/monitoring.md.
 
-use crate::{net::SystemDrops, telemetry::ApiMetrics};
+use crate::{
+    net::{ReplicaTransport, SystemDrops},
+    telemetry::ApiMetrics,
+};
 use chinwag_node::{
     host::lags,
     wire::{LostPeer, PeerLink, Readiness},
@@ -236,7 +239,7 @@ fn gauges(r: &mut Registry) -> Gauges {
 
 impl Metrics {
     /// Counts what this transport drops, and what the system drops at its socket.
-    pub fn watch_transport(&self, transport: &mut crate::net::ReplicaTransport) {
+    pub fn watch_transport(&self, transport: &mut ReplicaTransport) {
         let mut dropped = self.dropped.clone();
         transport.on_drop(move |why| dropped.add(why.reason(), 1));
         self.watch_socket(transport.address());
@@ -281,7 +284,7 @@ impl Metrics {
     }
 
     /// Sets how long the peers of this group have been silent.
-    pub(crate) fn silent(&self, (me, membership): (ReplicaId, Membership), lost: &[LostPeer]) {
+    pub(crate) fn silent(&self, me: ReplicaId, membership: Membership, lost: &[LostPeer]) {
         for peer in membership.members().filter(|peer| *peer != me) {
             let seconds = lost.iter().find(|lost| lost.peer == peer).map_or(0, |lost| lost.seconds);
             let label = [("peer", format!("{peer:?}"))];
@@ -299,7 +302,8 @@ impl Metrics {
     /// Updates the metrics that follow from the state.
     pub(crate) fn sample<S: Service>(
         &self,
-        (me, membership): (ReplicaId, Membership),
+        me: ReplicaId,
+        membership: Membership,
         state: &ManagerState<S>,
         readiness: Readiness,
     ) {

@@ -151,13 +151,13 @@ impl<C: Clock> Telemetry<C> {
         let oldest =
             self.held.values().min().map_or(Duration::ZERO, |since| now.saturating_sub(*since));
         self.metrics.oldest.set(oldest.as_secs_f64());
-        self.metrics.sample((self.me, self.membership), state, readiness);
+        self.metrics.sample(self.me, self.membership, state, readiness);
         for (peer, (differs, at)) in &self.audits {
             self.metrics.audit(*peer, *differs, now.saturating_sub(*at));
         }
         let live = &self.health.live;
         live.publish(now, || {
-            live::live_view((self.me, self.membership), state, &self.gossip, &self.held, now)
+            live::live_view(self.me, self.membership, state, &self.gossip, &self.held, now)
         });
     }
 }
@@ -184,7 +184,7 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
             self.audits.entry(peer).or_insert((false, self.clock.now()));
         }
         self.membership = membership;
-        self.metrics.silent((self.me, membership), &[]);
+        self.metrics.silent(self.me, membership, &[]);
     }
 
     fn audited(&mut self, peers: &[ReplicaId], divergence: Option<&Divergence>) {
@@ -210,7 +210,7 @@ impl<S: Service, C: Clock> Observer<S> for Telemetry<C> {
     fn peers_lost(&mut self, peers: &[LostPeer]) {
         let me = self.me;
         let now = self.clock.now();
-        self.metrics.silent((me, self.membership), peers);
+        self.metrics.silent(me, self.membership, peers);
         self.health.set_lost(peers);
         for lost in peers {
             let said = self.lost.get(&lost.peer);

@@ -1,6 +1,6 @@
 //! Measures the duration of disk operations.
 
-use crate::telemetry::DiskMetrics;
+use crate::telemetry::{DiskMetrics, Metrics};
 use chinwag_node::{
     storage::{Checkpoint, Disk, Saved, Storage, StorageError},
     transport::Clock,
@@ -19,7 +19,7 @@ pub struct TimedStorage<D, C> {
 
 impl<D: Storage, C: Clock> TimedStorage<D, C> {
     /// Wraps a storage, and reports its durations to these metrics.
-    pub fn new(storage: D, clock: C, metrics: &crate::telemetry::Metrics) -> Self {
+    pub fn new(storage: D, clock: C, metrics: &Metrics) -> Self {
         Self { storage, clock, times: metrics.disk.clone(), checkpoint_began: Duration::ZERO }
     }
 }

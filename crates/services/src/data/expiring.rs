@@ -1,4 +1,4 @@
-//! Values that expire. `protocol/replica_manager/ticks.rs` decides when a tick happens, and how much time it
+//! Values that expire. The crate `chinwag-proto` decides when a tick happens, and how much time it
 //! contains.
 
 use super::{Data, Register};

@@ -68,7 +68,10 @@ pub(super) fn reduce(changes: &[StoreOp]) -> Vec<(Cow<'_, StoreOp>, Option<Kind>
     let mut cleared = BTreeSet::new();
     let mut reduced = Vec::new();
     for (change, key) in kept.into_iter().rev() {
-        let kind = Kind::of(&change).filter(|_| cleared.insert(key));
+        let kind = match Kind::of(&change) {
+            Some(kind) if cleared.insert(key) => Some(kind),
+            _ => None,
+        };
         reduced.push((change, kind));
     }
     reduced

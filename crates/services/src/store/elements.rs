@@ -65,7 +65,9 @@ impl Elements {
                 break;
             }
         }
-        page.next.take_if(|_| elements.next().is_none());
+        if page.next.is_some() && elements.next().is_none() {
+            page.next = None;
+        }
         page
     }
 

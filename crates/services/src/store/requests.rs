@@ -155,6 +155,7 @@ pub mod binary {
     use base64::{Engine, engine::general_purpose::STANDARD};
     use serde::{Deserialize, Deserializer, Serializer, de};
 
+    /// Writes bytes: as Base64 in a human-readable format, and unchanged in all others.
     pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
         if serializer.is_human_readable() {
             return serializer.serialize_str(&STANDARD.encode(bytes));
@@ -162,6 +163,7 @@ pub mod binary {
         serializer.serialize_bytes(bytes)
     }
 
+    /// Reads the bytes that [`serialize`] has written.
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
         if deserializer.is_human_readable() {
             let wrong = |error| de::Error::custom(format!("bytes must be Base64: {error}"));

@@ -8,7 +8,7 @@ use super::{
 };
 use chinwag_node::wire::Packet;
 use chinwag_proto::{
-    ClientId, Message, Period, Refusal, RequestId, Sender, Serial, Timestamp, Update,
+    ClientId, Message, Period, Refusal, ReplicaId, RequestId, Sender, Serial, Timestamp, Update,
 };
 use std::{collections::BTreeSet, net::SocketAddr};
 
@@ -159,7 +159,7 @@ impl World {
         let at_address =
             || (0..self.processes.len()).filter(|p| self.processes[*p].address == from);
         let sources: Vec<_> = at_address().collect();
-        let is_reader = sender == Sender::Replica(chinwag_proto::ReplicaId::READER);
+        let is_reader = sender == Sender::Replica(ReplicaId::READER);
         let ts = match (reply, request) {
             (Message::UpdateReply { ts, .. }, Message::Update(update)) => {
                 let mark = update.op;

@@ -349,12 +349,14 @@ impl World {
         self.end_needless_replacements();
         let supervised = self.in_state(ProcessState::Supervised);
         let replacing = self.replacements();
-        for index in absent.into_iter().filter(|_| !is_stuck) {
-            let is_running = |c: &Command| c.target == index && !c.is_leave && !c.is_finished;
-            if !self.commands.iter().any(is_running)
-                && replacing.iter().all(|(_, old)| *old != index)
-            {
-                self.act(Action::RemoveLost(index));
+        if !is_stuck {
+            for index in absent {
+                let is_running = |c: &Command| c.target == index && !c.is_leave && !c.is_finished;
+                if !self.commands.iter().any(is_running)
+                    && replacing.iter().all(|(_, old)| *old != index)
+                {
+                    self.act(Action::RemoveLost(index));
+                }
             }
         }
         let joins = |index: &usize| self.is_applying(*index);

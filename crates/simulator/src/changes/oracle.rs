@@ -145,8 +145,10 @@ impl World {
         if !known.starts_with(ordered) {
             broken = Some("ordered updates have one order".into());
         }
-        let audited = process.host.as_ref().filter(|_| self.settings.audit_s > 0);
-        if let Some(divergence) = audited.and_then(|host| host.status().divergence) {
+        if self.settings.audit_s > 0
+            && let Some(host) = &process.host
+            && let Some(divergence) = host.status().divergence
+        {
             broken = Some(format!("no audit raises a false alarm: {divergence:?}"));
         }
         let is_new =
@@ -170,7 +172,9 @@ impl World {
                 if *self.oracle.records.entry(key).or_insert(record.update.id) != record.update.id {
                     broken = Some(format!("each number and position has one record: {key:?}"));
                 }
-                if let Some(tag) = record.update.op.tag().filter(|_| keeps_records) {
+                if let Some(tag) = record.update.op.tag()
+                    && keeps_records
+                {
                     let fate = &mut self.oracle.updates[tag as usize];
                     fate.holders.insert(index);
                     if process.name.is_some_and(|name| name.id == key.origin) {
@@ -179,7 +183,9 @@ impl World {
                 }
             }
         }
-        groups.extend(replica.group().filter(|_| is_new).cloned());
+        if is_new {
+            groups.extend(replica.group().cloned());
+        }
         groups.dedup();
         *self.counts.changes.entry("steps that trim a log").or_default() += trims;
         if has_copied && is_new {

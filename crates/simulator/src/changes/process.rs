@@ -110,7 +110,9 @@ impl Process {
     /// Opens the host. A reader begins with the members in `group`.
     pub(super) fn open(
         &mut self,
-        (shared, rules, fragment): (&Config, &'static Rules, usize),
+        shared: &Config,
+        rules: &'static Rules,
+        fragment: usize,
         group: Option<Group>,
         now: u64,
     ) -> Result<(), HostError> {
@@ -131,7 +133,9 @@ impl Process {
         if fragment > 0 {
             config.codec = config.codec.with_records_max(fragment);
         }
-        if let Some(group) = group.filter(|_| self.name.is_none()) {
+        if let Some(group) = group
+            && self.name.is_none()
+        {
             let members: Vec<_> = group.members().map(|(name, _)| name.id).collect();
             config.first_source = random.pick(&members);
             config.first_group = Some(group);

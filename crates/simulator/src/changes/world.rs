@@ -141,8 +141,11 @@ impl World {
     }
 
     fn next_event(&mut self, before: u64) -> bool {
+        if self.violation.is_some() {
+            return false;
+        }
         let first = self.queue.first_entry().filter(|first| first.key().0 < before);
-        let Some(first) = first.filter(|_| self.violation.is_none()) else { return false };
+        let Some(first) = first else { return false };
         let ((at, _), event) = first.remove_entry();
         self.now = at;
         self.counts.events += 1;
@@ -305,8 +308,8 @@ impl World {
         }
         let group = group.or_else(|| Some(self.oracle.group().clone()));
         process.disk.left = Some(Rc::default());
-        let shared = (&self.config, self.rules, self.settings.fragment as usize);
-        let opened = process.open(shared, group, self.now);
+        let fragment = self.settings.fragment as usize;
+        let opened = process.open(&self.config, self.rules, fragment, group, self.now);
         let name = process.name;
         self.log(|| format!("p{index} starts as {name:?}"));
         match opened {
@@ -360,7 +363,9 @@ impl World {
         match error {
             HostError::Storage(_) if process.disk.disk.fails_at.is_some() => {
                 let left = process.disk.left.take().and_then(|left| left.take());
-                if let Some(disk) = left.filter(|_| !has_run) {
+                if let Some(disk) = left
+                    && !has_run
+                {
                     process.disk = SimDisk { disk, ..SimDisk::default() };
                 }
                 return self.lose_power(index);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::mutations::ClientMutation;
-use chinwag_proto::{RequestId, Serial, Update};
+use chinwag_proto::{Phase, RequestId, Serial, Update};
 
 impl<C: Checker> Cluster<C> {
     pub(super) fn fault(&mut self, fault: Fault) {
@@ -105,8 +105,7 @@ impl<C: Checker> Cluster<C> {
     /// Returns the running replica that leads the highest view, or tries to.
     fn leader(&self) -> Option<ReplicaId> {
         let states = self.nodes.iter().filter_map(|node| Some(node.host.as_ref()?.state()));
-        let leading =
-            states.filter(|state| state.sequencer.phase != chinwag_proto::Phase::Follower);
+        let leading = states.filter(|state| state.sequencer.phase != Phase::Follower);
         Some(leading.map(|state| state.replica.votes().view).max()?.leader)
     }
 
@@ -227,7 +226,7 @@ impl<C: Checker> Cluster<C> {
         let mut file = host.into_storage().file;
         let own = file.disk().lose_power(1, || true);
         let has_faked_sync = own.has_faked_sync;
-        let opened = node.open(&self.config, (disk, first), self.now, node_address);
+        let opened = node.open(&self.config, disk, first, self.now, node_address);
         let knows_better = opened.is_ok() && !has_faked_sync && self.peer_knows_lost_updates(id);
         let node = &mut self.nodes[id.index()];
         if !knows_better {

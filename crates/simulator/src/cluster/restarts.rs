@@ -108,13 +108,13 @@ impl<C: Checker> Cluster<C> {
         let has_faked_sync = disk.has_faked_sync;
         let kept = disk.clone();
         let node = &mut self.nodes[id.index()];
-        let mut opened = node.open(&config, (disk, first), now, node_address);
+        let mut opened = node.open(&config, disk, first, now, node_address);
         let nothing =
             matches!(&opened, Err(HostError::Storage(StorageError::Uninitialised { .. })));
         if nothing && first.is_none() && !node.was_up {
             // Power was lost before the first start was complete, so the directory is created again.
             let number = Some(u64::from(id.0) + 1);
-            opened = node.open(&config, (kept.clone(), number), now, node_address);
+            opened = node.open(&config, kept.clone(), number, now, node_address);
         }
         let left: Option<FaultyDisk> = left.take();
         if let (Err(HostError::Storage(_)), Some(left)) = (&opened, left) {

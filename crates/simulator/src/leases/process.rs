@@ -36,7 +36,8 @@ impl Process {
     pub fn open(
         &mut self,
         id: ReplicaId,
-        (shared, rules): (&Config, &'static Rules),
+        shared: &Config,
+        rules: &'static Rules,
         now: u64,
     ) -> Result<(), HostError> {
         let mut random = Random::of(&[now, id.0.into()]);

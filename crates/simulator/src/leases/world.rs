@@ -185,7 +185,9 @@ impl World {
             client.is_random = false;
         }
         let limit_ms = CONVERGE_WITHIN_MS + self.settings.lease_ms;
-        while let Some(what) = self.unfinished().filter(|_| self.violation.is_none()) {
+        while let Some(what) = self.unfinished()
+            && self.violation.is_none()
+        {
             if self.now_ms() > since + limit_ms {
                 self.fail(format!("{what} (within {limit_ms} ms after the faults)"));
             }
@@ -267,8 +269,11 @@ impl World {
     }
 
     fn next_event(&mut self, before: u64) -> bool {
+        if self.violation.is_some() {
+            return false;
+        }
         let first = self.queue.first_entry().filter(|first| first.key().0 < before);
-        let Some(first) = first.filter(|_| self.violation.is_none()) else { return false };
+        let Some(first) = first else { return false };
         let ((at, _), event) = first.remove_entry();
         self.now = at;
         self.counts.events += 1;
@@ -290,7 +295,10 @@ impl World {
     /// Most faults hit the leader, because it measures the time.
     fn fault_at_random(&mut self) {
         let any = self.random.below(self.settings.replicas) as usize;
-        let index = self.leader().filter(|_| self.random.chance(700)).unwrap_or(any);
+        let index = match self.leader() {
+            Some(leader) if self.random.chance(700) => leader,
+            _ => any,
+        };
         let outage = self.random.pick(&[Outage::PowerLoss, Outage::Pause, Outage::Isolation]);
         let ms = self.random.pick(&[50, 700, 1_500, 4_000, 8_000]);
         self.disturb(index, outage, ms);
@@ -312,7 +320,7 @@ impl World {
         if process.host.is_some() {
             return;
         }
-        match process.open(ReplicaId(index as u16), (&self.config, self.rules), self.now) {
+        match process.open(ReplicaId(index as u16), &self.config, self.rules, self.now) {
             Ok(()) => self.schedule_step(index, self.now),
             Err(error) => self.fail(format!("every replica starts: rm{index}: {error}")),
         }

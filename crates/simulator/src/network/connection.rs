@@ -163,7 +163,7 @@ impl Connection {
     }
 
     /// Returns the measurements at one end, with the long messages of the session at the address `own`.
-    pub fn link(&self, now: u64, (side, own): (usize, SocketAddr), path: Path) -> Option<Link> {
+    pub fn link(&self, now: u64, side: usize, own: SocketAddr, path: Path) -> Option<Link> {
         let round_trip = Duration::from_micros(path.round_trip);
         if !self.is_open(now) {
             return self.was_open.then_some(Link { round_trip, ..Link::default() });

@@ -66,11 +66,7 @@ enum SpaceSearch {
 }
 
 impl Attempts {
-    pub fn new(
-        (bytes, period): (Vec<u8>, Option<Period>),
-        now: Duration,
-        check_at: Duration,
-    ) -> Self {
+    pub fn new(bytes: Vec<u8>, period: Option<Period>, now: Duration, check_at: Duration) -> Self {
         Self {
             bytes,
             period,
@@ -99,7 +95,8 @@ impl Attempts {
     pub fn send(
         &mut self,
         now: Duration,
-        (replica, address): (Contact, SocketAddr),
+        replica: Contact,
+        address: SocketAddr,
         is_reader: bool,
     ) -> Vec<u8> {
         self.addresses.insert(address);
@@ -415,7 +412,7 @@ impl Attempts {
     fn blame(&self, missing: Option<UnavailableDependencies>) -> Option<UnavailableDependencies> {
         let is_refusal =
             self.is_refused_for_good() || self.last_refusal == Some(Refusal::DependencyFailed);
-        missing.filter(|_| !is_refusal)
+        if is_refusal { None } else { missing }
     }
 }
 
@@ -427,9 +424,9 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn sent_to(replicas: &[u16]) -> Attempts {
-        let mut attempts = Attempts::new((Vec::new(), None), Duration::ZERO, Duration::MAX);
+        let mut attempts = Attempts::new(Vec::new(), None, Duration::ZERO, Duration::MAX);
         for replica in replicas {
-            attempts.send(Duration::ZERO, (Contact(*replica), ([127, 0, 0, 1], 9).into()), false);
+            attempts.send(Duration::ZERO, Contact(*replica), ([127, 0, 0, 1], 9).into(), false);
         }
         attempts
     }

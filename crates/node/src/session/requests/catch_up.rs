@@ -87,7 +87,9 @@ impl CatchUp {
             return Ok(Some(found));
         }
         if is_late {
-            if let Some(reason) = cx.trust.refutation().filter(|_| self.target.is_none()) {
+            if let Some(reason) = cx.trust.refutation()
+                && self.target.is_none()
+            {
                 return Err(ClientError::Refused(reason));
             }
             replicas.request_lookup();
@@ -247,7 +249,8 @@ impl StatusRound {
         }
         let has_begun = self.repeat_at.is_some();
         let roster = replicas.roster();
-        let status = |id| replicas.status(roster.contact_of(id)?).filter(|_| has_begun).cloned();
+        let status =
+            |id| if has_begun { replicas.status(roster.contact_of(id)?).cloned() } else { None };
         (0..roster.number_count()).map(ReplicaId).map(status).collect()
     }
 

@@ -168,7 +168,7 @@ impl<S: Service> Dispatcher<S> {
         let attempts = self.attempts.get_mut(&number).filter(|sent| sent.may_renew(period));
         let Some(attempts) = attempts else { return false };
         let Some(message) = self.front_end.renew(&mut self.state, number) else { return false };
-        attempts.renew(encode(cx, (self.front_end.id, &self.state.ts), &message), period);
+        attempts.renew(encode(cx, self.front_end.id, &self.state.ts, &message), period);
         true
     }
 
@@ -190,7 +190,8 @@ impl<S: Service> Dispatcher<S> {
         cx: &mut Context<'_>,
         id: OperationId,
         op: S::Op,
-        (period, time_ms): (Period, u64),
+        period: Period,
+        time_ms: u64,
     ) {
         let own = self.state.period;
         self.state = self.front_end.resume(self.state.ts.clone(), self.state.next);
@@ -319,8 +320,10 @@ impl<S: Service> Dispatcher<S> {
             // The query is sent again when the session knows the group.
             Message::QueryReply { .. } if cx.replicas.is_route_unsure() => return,
             Message::UpdateReply { id, .. } | Message::QueryReply { id, .. } => {
-                let number = self.number(*id).filter(|_| self.is_awaited());
-                if let Some(attempts) = number.and_then(|number| self.attempts.get(&number)) {
+                if let Some(number) = self.number(*id)
+                    && self.is_awaited()
+                    && let Some(attempts) = self.attempts.get(&number)
+                {
                     attempts.on_answer(cx.now, replica, cx.replicas);
                 }
             }
@@ -344,7 +347,8 @@ impl<S: Service> Dispatcher<S> {
         &mut self,
         cx: &mut Context<'_>,
         sender: Contact,
-        (id, ts): (RequestId, Timestamp),
+        id: RequestId,
+        ts: Timestamp,
         reason: String,
     ) {
         let earlier = self.completions.len();
@@ -540,9 +544,9 @@ impl<S: Service> Dispatcher<S> {
             if self.unsent.len() > self.state.outbox.len() {
                 self.owners.extend(self.unsent.pop_front().map(|id| (number, id)));
             }
-            let bytes = encode(cx, (self.front_end.id, &self.state.ts), message);
+            let bytes = encode(cx, self.front_end.id, &self.state.ts, message);
             let check_after = cx.setup.retry_after.min(cx.setup.give_up_after / 2);
-            let attempts = Attempts::new((bytes, period), cx.now, cx.now + check_after);
+            let attempts = Attempts::new(bytes, period, cx.now, cx.now + check_after);
             if id.same_key().is_some() { attempts.with_key() } else { attempts }
         });
         for _ in 0..copies.clamp(1, COPIES_MAX) {
@@ -636,7 +640,8 @@ impl<S: Service> Dispatcher<S> {
 /// Encodes the request of a client that has seen these updates.
 fn encode<S: Service>(
     cx: &Context<'_>,
-    (client, seen): (ClientId, &Timestamp),
+    client: ClientId,
+    seen: &Timestamp,
     message: &Message<S>,
 ) -> Vec<u8> {
     let codec = cx.trust.request_codec(cx.setup.codec, seen);
@@ -663,7 +668,7 @@ fn send_copy(cx: &mut Context<'_>, attempts: &mut Attempts, replica: Contact) {
 
 fn transmit(cx: &mut Context<'_>, attempts: &mut Attempts, replica: Contact) {
     if let Some(to) = cx.replicas.address(replica) {
-        let bytes = attempts.send(cx.now, (replica, to), cx.replicas.roster().is_reader(replica));
+        let bytes = attempts.send(cx.now, replica, to, cx.replicas.roster().is_reader(replica));
         cx.outbox.push_back(Transmit { to, bytes });
     }
 }

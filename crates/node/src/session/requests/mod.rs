@@ -226,7 +226,8 @@ impl<S: Service> Requests<S> {
         &mut self,
         cx: &mut Context<'_>,
         id: OperationId,
-        (key, client): (IdempotencyKey, ClientId),
+        key: IdempotencyKey,
+        client: ClientId,
         op: S::Op,
     ) -> Result<(), ClientError> {
         if !self.open.is_empty() || !self.dispatcher.is_empty() {
@@ -243,7 +244,7 @@ impl<S: Service> Requests<S> {
         }
         self.own_id = Some(own_id);
         self.register(id, Kind::Plain, Some(cx.deadline()));
-        self.dispatcher.submit_keyed(cx, id, op, (self.token_period, time_ms));
+        self.dispatcher.submit_keyed(cx, id, op, self.token_period, time_ms);
         Ok(())
     }
 
@@ -507,7 +508,7 @@ impl<S: Service> Requests<S> {
         if self.open[&id].kind == Kind::Flush && !error.had_no_effect() {
             self.dispatcher.take_expired();
         }
-        let cause = cx.replicas.address_error().filter(|_| error.had_no_effect());
+        let cause = if error.had_no_effect() { cx.replicas.address_error() } else { None };
         self.finish(Completion { id, result: Err(cause.unwrap_or(error)), sent_to });
     }
 
@@ -549,7 +550,9 @@ impl<S: Service> Requests<S> {
 
     /// Gives the session its own identifier again, if a keyed update has ended, and forgets this update.
     pub fn end_keyed(&mut self) {
-        if let Some(own_id) = self.own_id.take_if(|_| self.open.is_empty()) {
+        if self.open.is_empty()
+            && let Some(own_id) = self.own_id.take()
+        {
             self.dispatcher.restart(own_id, self.seen().clone());
         }
     }

@@ -82,7 +82,9 @@ impl Cluster {
             let (kind, reply) = self.reply(name.unwrap_or(READER), session.setup.codec, &bytes);
             self.received.push((to.port(), kind));
             assert!(self.received.len() < 100, "{:?}", self.received);
-            if let Some(reply) = reply.filter(|_| name.is_some()) {
+            if let Some(reply) = reply
+                && name.is_some()
+            {
                 session.handle_message_from(self.now, to, &reply);
             }
         }

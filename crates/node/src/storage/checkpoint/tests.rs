@@ -104,7 +104,7 @@ impl State {
         let detached = with(&mut frozen, |table| table.detach());
         let had_rows = !self.durable.is_empty();
         let write: Ingestion =
-            Box::new(move |base, out| write_table(Some(&*detached), PREFIX, (base, had_rows), out));
+            Box::new(move |base, out| write_table(Some(&*detached), PREFIX, base, had_rows, out));
         self.disk = Arc::new(MemoryRows::after(&self.disk, write).unwrap());
         self.durable = content;
         with(&mut self.table, |table| table.rebase(&layer, &self.disk, PREFIX));

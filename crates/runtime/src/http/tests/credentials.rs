@@ -6,7 +6,7 @@ use crate::{
     net::KeyRing,
 };
 use chinwag_node::config::Config;
-use chinwag_proto::{AppliedUpdate, Order, Service};
+use chinwag_proto::{AppliedUpdate, Keys, Order, Service};
 use chinwag_services::Store;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -158,12 +158,12 @@ impl Service for Names {
         if name.ends_with('!') { Order::Forced } else { Order::Causal }
     }
 
-    fn keys_of_update(name: &String) -> Vec<chinwag_proto::Keys<'_>> {
-        vec![chinwag_proto::Keys::One(name)]
+    fn keys_of_update(name: &String) -> Vec<Keys<'_>> {
+        vec![Keys::One(name)]
     }
 
-    fn keys_of_query(name: &String) -> Vec<chinwag_proto::Keys<'_>> {
-        vec![chinwag_proto::Keys::One(name)]
+    fn keys_of_query(name: &String) -> Vec<Keys<'_>> {
+        vec![Keys::One(name)]
     }
 }
 

@@ -1,6 +1,7 @@
 //! A service that panics or refuses an operation, over HTTP.
 
 use super::common::{Cluster, begin, open_to_all, read_until};
+use crate::http::Settings;
 use chinwag_proto::{AppliedUpdate, Order, Service};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -82,7 +83,7 @@ fn slow_panic_delays_only_its_own_client() {
     let entry =
         |name| format!("[[tokens]]\nname = '{name}'\ntoken = '{name:x<16}'\nwrite = ['']\n");
     std::fs::write(&tokens, entry("ann") + &entry("bob")).unwrap();
-    let settings = crate::http::Settings { tokens: Some(tokens), ..open_to_all() };
+    let settings = Settings { tokens: Some(tokens), ..open_to_all() };
     let cluster = Cluster::start::<Stock>(1, &settings);
     let add = |name: &str, amount: u8| {
         let token = format!("Bearer {name:x<16}");

@@ -2,6 +2,7 @@
 
 use super::common::{Cluster, open_to_all};
 use chinwag_proto::{AppliedUpdate, Order, RequestId, Service};
+use chinwag_services::Store;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -144,7 +145,7 @@ fn update_with_the_same_key_is_applied_once() {
 
 #[test]
 fn update_with_a_key_has_the_time_of_its_client() {
-    let cluster = Cluster::start::<chinwag_services::Store>(1, &open_to_all());
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
     let old_token = cluster.ask(0, "GET session", &[], "").session;
     let send = |value: &str, time: &[(&str, &str)]| {
         let op = json!({ "set_field": { "key": "flags", "field": "beta", "value": value } });

@@ -1,7 +1,7 @@
 //! The paths for the store, and the description of all paths.
 
 use super::common::{Cluster, open_to_all};
-use crate::client::Client;
+use crate::{client::Client, http::description};
 use chinwag_node::session::Route;
 use chinwag_proto::ReplicaId;
 use chinwag_services::{Store, StoreOp};
@@ -104,7 +104,7 @@ fn description_has_every_path_and_method() {
 fn schemas_of_all_bodies_come_from_the_types() {
     let written: Value = include_str!("../openapi.json").parse().unwrap();
 
-    let api: Value = crate::http::description::of::<Store>().parse().unwrap();
+    let api: Value = description::of::<Store>().parse().unwrap();
 
     assert!(!written["paths"].to_string().contains(r#""properties""#));
     let schemas = &api["components"]["schemas"];

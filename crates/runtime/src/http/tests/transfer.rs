@@ -4,7 +4,10 @@ use super::{
     common::{Cluster, begin, open_to_all, read_until, send, wait_until},
     credentials::{Files, bearer},
 };
-use crate::http::{Api, Settings};
+use crate::{
+    client::{Client, ExportError},
+    http::{Api, Settings},
+};
 use axum::{
     body::Body,
     extract::Request,
@@ -232,7 +235,7 @@ fn export_names_a_key_with_too_many_values() {
             &digit.to_string().repeat(999_999),
         );
     }
-    let mut client = crate::client::Client::<Store>::builder(&cluster.configs[0])
+    let mut client = Client::<Store>::builder(&cluster.configs[0])
         .timeout(Duration::from_secs(60))
         .connect()
         .unwrap();
@@ -243,10 +246,7 @@ fn export_names_a_key_with_too_many_values() {
     let parts = mounted.parts(mounted.ask("GET", "/v1/export", Body::empty()));
     cluster.ask(0, "PUT kv/b", &[], "new");
 
-    assert!(
-        matches!(&error, crate::client::ExportError::KeyTooLarge { key, .. } if key == "b"),
-        "{error}"
-    );
+    assert!(matches!(&error, ExportError::KeyTooLarge { key, .. } if key == "b"), "{error}");
     assert!(parts[1]["message"].as_str().unwrap().starts_with("key \"b\": "), "{parts:?}");
     assert_eq!(export(&cluster), line("a", "small") + &line("b", "new"));
 }

@@ -139,8 +139,8 @@ impl ClientTransport {
 impl Transport for ClientTransport {
     fn send(&mut self, to: Address, mut bytes: Vec<u8>) -> io::Result<()> {
         self.check_process()?;
-        if let Some(in_process) =
-            self.options.in_process.as_ref().filter(|_| to.socket == IN_PROCESS)
+        if let Some(in_process) = self.options.in_process.as_ref()
+            && to.socket == IN_PROCESS
         {
             let from = Address { socket: IN_PROCESS, channel: join_channel(0, self.number) };
             let is_taken = in_process.replica.push(from, bytes);

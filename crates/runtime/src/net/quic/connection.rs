@@ -113,8 +113,11 @@ pub(super) fn settings(remote: Remote, congestion: CongestionControl) -> Arc<Tra
 impl Connection {
     pub fn new(
         now: Instant,
-        (quic, streams): (quinn_proto::Connection, Streams),
-        (remote, address, number): (Remote, SocketAddr, u32),
+        quic: quinn_proto::Connection,
+        streams: Streams,
+        remote: Remote,
+        address: SocketAddr,
+        number: u32,
         key: Option<AcceptKey>,
     ) -> Self {
         let mut connection = Self {

@@ -462,7 +462,7 @@ impl Endpoint {
             return self.report(to, TransportDrop::NotSent);
         };
         let key = self.serving.and_then(|_| self.keys.ring.accept_key(self.keys.dial.id));
-        self.add(now, (handle, quic), remote, key);
+        self.add(now, handle, quic, remote, key);
         self.route(to).dialing = Some(handle);
     }
 
@@ -492,7 +492,7 @@ impl Endpoint {
         config.transport_config(settings(remote, self.congestion));
         match self.quic.accept(incoming, now, response, Some(Arc::new(config))) {
             Ok((handle, quic)) => {
-                self.add(now, (handle, quic), remote, Some(key));
+                self.add(now, handle, quic, remote, Some(key));
                 self.handshakes.insert(handle);
                 self.advance(now, handle);
                 None
@@ -507,7 +507,8 @@ impl Endpoint {
     fn add(
         &mut self,
         now: Instant,
-        (handle, quic): (ConnectionHandle, quinn_proto::Connection),
+        handle: ConnectionHandle,
+        quic: quinn_proto::Connection,
         remote: Remote,
         key: Option<AcceptKey>,
     ) {
@@ -517,13 +518,13 @@ impl Endpoint {
         }
         self.last_number = number;
         let address = canonical(quic.remote_address());
-        let of_client = self.serving.filter(|_| remote == Remote::Client);
+        let of_client = if remote == Remote::Client { self.serving } else { None };
         let message_bytes_max = of_client.map_or(MESSAGE_BYTES_MAX, |own| own.request_bytes_max);
         let share =
             of_client.map(|_| (Arc::clone(&self.client_memory), (machine(address.ip()), number)));
         let limits = Limits { message_bytes_max, has_gossip: remote == Remote::Peer };
         let streams = Streams::new(limits, share);
-        let connection = Connection::new(now, (quic, streams), (remote, address, number), key);
+        let connection = Connection::new(now, quic, streams, remote, address, number, key);
         self.connections.insert(handle, Entry { connection, wake_at: None });
         self.changed.insert(handle);
     }

@@ -1,6 +1,6 @@
 //! QUIC (RFC 9000) for all traffic of replicas and clients, with the library `quinn-proto`.
 //!
-//! This layer only moves messages. `host/peers/replication.rs` decides which records to send, and the
+//! This layer only moves messages. The host in `chinwag-node` decides which records to send, and the
 //! sessions decide when to repeat a request. To both, a broken connection is a loss of messages.
 //!
 //! | File | Subject |

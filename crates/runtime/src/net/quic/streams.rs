@@ -331,7 +331,9 @@ impl Memory {
     fn release(&mut self, bytes: usize) {
         let shared = beyond_free(self.used) - beyond_free(self.used - bytes);
         self.used -= bytes;
-        if let Some((memory, client)) = self.share.as_ref().filter(|_| shared > 0) {
+        if let Some((memory, client)) = self.share.as_ref()
+            && shared > 0
+        {
             lock(memory).release(client, shared);
         }
     }

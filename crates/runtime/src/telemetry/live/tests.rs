@@ -56,7 +56,8 @@ fn sent(updates: u64, waiting: u64) -> ManagerState<Counter> {
 /// Returns the numbers of the shown records. Those of blocked records are negative.
 fn shown(state: &ManagerState<Counter>) -> Vec<i64> {
     let seen = live_view(
-        (ReplicaId(0), Membership::of(2)),
+        ReplicaId(0),
+        Membership::of(2),
         state,
         &BTreeMap::new(),
         &BTreeMap::new(),
@@ -82,7 +83,8 @@ fn truncated_log_shows_blocked_records_first() {
     assert_eq!(shown(&sent(200, 100)), (101..=140).map(|n| -n).collect::<Vec<_>>());
 
     let seen = live_view(
-        (ReplicaId(0), Membership::of(2)),
+        ReplicaId(0),
+        Membership::of(2),
         &mixed,
         &BTreeMap::new(),
         &BTreeMap::new(),

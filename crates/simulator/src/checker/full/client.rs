@@ -12,7 +12,7 @@ use chinwag_models::{
     node::{ClientAction, ClientEvent, ClientNode, ClientNodeState, DriverMutation},
 };
 use chinwag_node::session::ClientSetup;
-use chinwag_proto::{ClientId, FrontEnd, Request, Routing};
+use chinwag_proto::{ClientId, FrontEnd, Request, RequestId, Routing};
 use chinwag_services::{OrSetOp, Post, StoreOp};
 use std::{cell::Cell, collections::VecDeque, time::Duration};
 
@@ -141,12 +141,15 @@ impl FullClient {
 
     /// Returns a separate session for each abandoned update, because the history checker must know of it.
     pub(super) fn sessions_of_abandoned(&self) -> Vec<ClientNodeState> {
+        if !self.client.keeps_history {
+            return Vec::new();
+        }
         let tags = (0..TAGS_MAX as Tag).filter(|tag| self.abandoned.contains(*tag));
         let session = |tag| ClientNodeState {
             history: vec![ClientEvent::Updated(tag)],
             ..self.client.start().0
         };
-        tags.filter(|_| self.client.keeps_history).map(session).collect()
+        tags.map(session).collect()
     }
 
     /// Processes the results of the session, and a message of another client.
@@ -192,8 +195,7 @@ pub(super) fn operation(serves: ServiceKind) -> Operations {
             Op { tag, payload: Payload::Register(op) }
         },
         ServiceKind::Board => |tag| {
-            let first =
-                chinwag_proto::RequestId { front_end: ClientId(0), serial: Default::default() };
+            let first = RequestId { front_end: ClientId(0), serial: Default::default() };
             let post = Post::new(name(tag));
             let reply = Post::reply(first, name(tag));
             Op { tag, payload: Payload::Post(if tag % 2 == 0 { post } else { reply }) }

@@ -26,7 +26,7 @@ pub fn open_to_all() -> Settings {
 }
 
 /// Serves an API on a free loopback port until the process ends, and returns its URL.
-pub fn serve<S: chinwag_proto::Service>(
+pub fn serve<S: Service>(
     config: &Config,
     settings: &Settings,
     replica: Option<(net::InProcess, Subscriptions<S>)>,
