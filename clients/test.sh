@@ -32,9 +32,9 @@ if [[ ${1:-} == --write ]]; then
 fi
 diff -u typescript/index.d.ts "$work/types/index.d.ts" || { echo "run clients/test.sh --write" >&2; exit 1; }
 
-cargo build --locked --quiet --release --bin chinwag
+cargo build --locked --quiet --bin chinwag
 chinwag=$(cargo metadata --locked --format-version 1 --no-deps |
-  python3 -c 'import json, sys; print(json.load(sys.stdin)["target_directory"])')/release/chinwag
+  python3 -c 'import json, sys; print(json.load(sys.stdin)["target_directory"])')/debug/chinwag
 mkfifo "$work/started"
 "$chinwag" cluster --service kv --dir "$work/cluster" --json >"$work/started" 2>"$work/log" &
 cluster=$!

@@ -10,7 +10,9 @@ export PYTHONDONTWRITEBYTECODE=1
 if [[ ${1:-} == --list ]]; then
   exec python3 scripts/book/run.py "$@"
 fi
-cargo build --locked --quiet --release --bins
-cargo build --locked --quiet --release --examples
+# The pages have these commands too, but a page has little time.
+cargo build --locked --quiet
+cargo build --locked --quiet --package chinwag --examples
+cargo build --locked --quiet --release --package chinwag-simulator
 python3 scripts/book/red.py
 python3 scripts/book/run.py "$@"

@@ -3,21 +3,22 @@
 # docs/models.md, even after an unexpected result. Exits with the code of `check`. Needs python3. With --all,
 # it also runs the largest models, and writes only their table.
 #
-#   scripts/figures.sh [--all --memory-limit 12GiB]
+#   scripts/figures.sh [--all --memory-limit 12GiB]      PAGE can name a copy of the page
 set -euo pipefail
 cd "$(dirname "$0")/.."
 found=$(mktemp -d)
 trap 'rm -rf "$found"' EXIT
-cargo build --quiet --release --bin check
+cargo build --quiet --bin check
 exit=0
-check=("${CARGO_TARGET_DIR:-target}/release/check" "$@" --quiet --no-color --width 100)
+check=("${CARGO_TARGET_DIR:-target}/debug/check" "$@" --quiet --no-color --width 100)
 [[ " $* " == *" --all "* ]] || "${check[@]}" >"$found/output" || exit=$?
 "${check[@]}" --deep --json "$found/json" >/dev/null || exit=$?
 python3 - "$found" "$*" <<'PYTHON'
 import json, os, re, sys
 
 found = json.load(open(sys.argv[1] + "/json"))
-text = open("docs/models.md").read()
+page = os.environ.get("PAGE", "docs/models.md")
+text = open(page).read()
 
 def put(marker, lines):
     global text
@@ -49,6 +50,6 @@ put("all" if largest else "figures", rows)
 if not largest:
     output = open(sys.argv[1] + "/output").read().rstrip().split("\n")
     put("output", ["```text", *output, "```"])
-open("docs/models.md", "w").write(text)
+open(page, "w").write(text)
 PYTHON
 exit $exit

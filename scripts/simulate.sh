@@ -3,11 +3,11 @@
 # thousands of updates, and then shows that random runs find four repaired bugs. The seeds are fixed, so that
 # a commit always gets the same verdict. To search for new failures, give another first seed.
 #
-#   scripts/simulate.sh [SEED]
+#   scripts/simulate.sh [SEED]      SIMULATE can name the program
 set -euo pipefail
 cd "$(dirname "$0")/.."
-cargo build --quiet --release --bin simulate
-simulate=("${CARGO_TARGET_DIR:-target}/release/simulate" --seed "${1:-0}" --threads 2)
+[[ -n ${SIMULATE:-} ]] || cargo build --quiet --release --package chinwag-simulator
+simulate=("${SIMULATE:-${CARGO_TARGET_DIR:-target}/release/simulate}" --seed "${1:-0}" --threads 2)
 "${simulate[@]}" --seeds 1000
 "${simulate[@]}" --seeds 200 --kill-leaders
 "${simulate[@]}" --seeds 200 --changes

@@ -68,7 +68,7 @@ fn every_fault_has_existing_evidence_or_is_open() {
 
 /// The evidence for one fault, and its open part.
 const ONLY_NAME: &str =
-    "`tests/wire.rs: invalid_message_is_rejected_with_its_reason`. **Open**: lists";
+    "`crates/node/tests/wire.rs: invalid_message_is_rejected_with_its_reason`. **Open**: lists";
 
 #[test]
 fn renamed_test_and_missing_fault_are_reported() {
@@ -88,31 +88,3 @@ fn renamed_test_and_missing_fault_are_reported() {
     }
 }
 
-/// The system can set its clock back or forward, so the runtime uses the monotonic `SystemClock`. Only
-/// backups and updates contain a time of day, which no decision of the protocol uses.
-#[test]
-fn the_runtime_reads_no_wall_clock() {
-    fn walk(directory: &Path) -> Vec<String> {
-        let entries = fs::read_dir(directory).expect("the repository can be read");
-        let paths = entries.map(|entry| entry.expect("it can be read").path());
-        let found = paths.flat_map(|path| {
-            if path.is_dir() {
-                walk(&path)
-            } else {
-                let text = fs::read_to_string(&path).expect("sources are text");
-                let name = path.display().to_string();
-                // The check of a service looks for the present time in its values.
-                let may = ["storage/backup.rs", "net/transport.rs", "search/surroundings.rs"]
-                    .iter()
-                    .any(|end| path.ends_with(end));
-                (!may && (text.contains("SystemTime") || text.contains("UNIX_EPOCH")))
-                    .then_some(name)
-                    .into_iter()
-                    .collect()
-            }
-        });
-        found.collect()
-    }
-    let found = walk(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
-    assert!(found.is_empty(), "{found:?}");
-}

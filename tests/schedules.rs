@@ -2,7 +2,7 @@
 //! faults end.
 //!
 //! A failing schedule is reduced, and printed as the list of its events. To run more schedules:
-//! `PROPTEST_CASES=20000 cargo test --release --test library schedules`.
+//! `PROPTEST_CASES=20000 cargo test --release --test protocol schedules`.
 
 use crate::common::{Cluster, ClusterExt, Ghost, rules};
 use chinwag_models::test_cluster::{Setting, Step};

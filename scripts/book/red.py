@@ -37,7 +37,7 @@ WRONG = [
     (block("$ false &"), "exit code 1"),
     (block("$ exit 3"), "did not end"),
     (block("$ echo 'open"), "did not end"),
-    (block("$ false", note="run by .ci/run: nobody"), ".ci/run has no"),
+    (block("$ false", note="run by .ci/run: nobody"), ".ci/parts has no"),
     (FENCE + "sh\ntrue\n" + FENCE, "write `console`"),
     (FENCE + "text\n$ true\n" + FENCE, "not `console`"),
     ("[there](absent.md)", "no such file"),
@@ -54,7 +54,7 @@ WRONG = [
 def complaints(page, summary="[page](page.md)"):
     with tempfile.TemporaryDirectory() as root:
         for path, text in [("docs/page.md", page), ("docs/SUMMARY.md", summary), ("README.md", ""),
-                           (".ci/run", "the gate")]:
+                           (".ci/parts", "the gate")]:
             os.makedirs(os.path.join(root, os.path.dirname(path)), exist_ok=True)
             open(os.path.join(root, path), "w").write(text)
         subprocess.run(["git", "init", "--quiet", root], check=True)

@@ -4,7 +4,7 @@
 
 A `console` block contains commands after `$` (with continuation lines after `>`) and the output that
 they print. The commands of a page run in one shell, in an empty directory with links to the repository; the
-programs of target/release are on its PATH. Each must end with exit code 0, unless `$ echo $?` follows, which is
+programs of target/debug are on its PATH. Each must end with exit code 0, unless `$ echo $?` follows, which is
 compared like any output. The output on the page must match stdout and stderr:
 
 - a line `...` stands for any number of lines; where no output is shown, none is compared;
@@ -14,7 +14,7 @@ compared like any output. The output on the page must match stdout and stderr:
 One of these HTML comments can precede a block:
 
     <!-- not run: WHY -->                 CI does not run it
-    <!-- run by .ci/run: LINE; LINE -->   another part of the gate does: these words are in .ci/run
+    <!-- run by .ci/run: LINE; LINE -->   another part of the gate does: these words are in .ci/parts
     <!-- output varies: WHY -->           it runs, but its output is not compared
 
 Also: links lead somewhere, files that are named exist, SUMMARY.md is complete, and commands within a sentence
@@ -36,7 +36,7 @@ import pages as book
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 TARGET = os.path.abspath(os.environ.get("CARGO_TARGET_DIR", os.path.join(ROOT, "target")))
-RELEASE = os.path.join(TARGET, "release")
+PROGRAMS = os.path.join(TARGET, "debug")
 
 # Seconds for all commands of a page.
 PATIENCE = 300
@@ -98,7 +98,7 @@ def run_page(page, commands, complain, root=ROOT):
     shell = subprocess.Popen(
         ["bash", "-c", "\n".join(script(commands))], cwd=directory, start_new_session=True,
         stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True,
-        env=inherited | {"PATH": f"{RELEASE}:{os.environ['PATH']}", "CARGO_TERM_QUIET": "true",
+        env=inherited | {"PATH": f"{PROGRAMS}:{os.environ['PATH']}", "CARGO_TERM_QUIET": "true",
                          "NO_COLOR": "1", "LC_ALL": "C.UTF-8"})
     said = ""
     try:
@@ -158,7 +158,7 @@ def check_inline(texts, complain):
 
     def help_of(words):
         if words not in helps:
-            path = os.path.join(RELEASE, words[0])
+            path = os.path.join(TARGET, "release" if words[0] == "simulate" else "debug", words[0])
             helps[words] = subprocess.run([path, *words[1:], "--help"], capture_output=True, text=True)
         return helps[words]
 
@@ -183,7 +183,7 @@ def check_inline(texts, complain):
 @functools.cache
 def names_of_check():
     """The list of all models, properties and seeded bugs."""
-    return subprocess.check_output([os.path.join(RELEASE, "check"), "--list"], text=True)
+    return subprocess.check_output([os.path.join(PROGRAMS, "check"), "--list"], text=True)
 
 
 def pages_of(root):
@@ -201,14 +201,14 @@ def check(root, only=(), rewrite=False):
     book.check_names(root, texts, wrong.append)
     book.check_summary(texts, wrong.append)
     check_inline(texts, wrong.append)
-    gate = open(os.path.join(root, ".ci/run")).read()
+    gate = open(os.path.join(root, ".ci/parts")).read()
     for page, text in texts.items():
         commands = book.parse(page, text, wrong.append)
         if only and page not in only:
             continue
         for kind, why in {command.note for command in commands if command.note[0] == "run by .ci/run"}:
             absent = [words for words in why.split("; ") if words not in gate]
-            wrong.extend(f"{page}: .ci/run has no {words!r}" for words in absent)
+            wrong.extend(f"{page}: .ci/parts has no {words!r}" for words in absent)
         became += commands
         to_run = [command for command in commands if command.note[0] in (None, "output varies")]
         if to_run:

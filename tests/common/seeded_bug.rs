@@ -1,6 +1,6 @@
 //! Runs the tests with a seeded bug, to see them fail.
 //!
-//! `CHINWAG_BUG="deduplicates only by the log" cargo test --test library protocol` uses the rules of this
+//! `CHINWAG_BUG="deduplicates only by the log" cargo test --test protocol protocol` uses the rules of this
 //! seeded bug in every cluster of the tests. `check --list` lists the bugs.
 
 use chinwag_models::mutants;

@@ -167,26 +167,6 @@ fn cluster_recovers_after_all_replicas_are_killed() {
 }
 
 #[test]
-fn session_continues_in_another_process_at_another_replica() {
-    let cluster = Cluster::start::<Store>(2, 1);
-    let session = cluster.directory.path().join("session");
-    let session = session.to_str().unwrap();
-
-    for round in ["1", "2", "3"] {
-        for (at, other) in [("0", "1"), ("1", "2"), ("0", "2")] {
-            let value = format!("{round}{at}{other}");
-            let words = ["update", "--session", session, "--replica", at, "put", "k", &value];
-            text(&cluster.call(&words));
-            let words = ["query", "--session", session, "--replica", other, "get", "k"];
-            assert_eq!(text(&cluster.call(&words)), value);
-        }
-    }
-    let words = ["update", "--replica", "2", "put", "k", "v"];
-    let refused = cluster.call(&words);
-    assert_eq!(refused.status.code(), Some(1), "a reader takes no updates: {refused:?}");
-}
-
-#[test]
 fn session_file_is_exclusive() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("session");

@@ -88,7 +88,7 @@ fn steps_in_the_small_models_equal_the_proved_ones() {
     assert_eq!((small.len(), compare_all(&small)), (46, (90_787, 23_370_083)));
 }
 
-/// Run it with `cargo test --release -p chinwag-oracle --test all -- --ignored larger`.
+/// Run it with `cargo test --release -p chinwag-oracle --test oracle -- --ignored larger`.
 #[test]
 #[ignore = "half a minute, optimised"]
 fn steps_in_the_larger_models_equal_the_proved_ones() {

@@ -197,7 +197,7 @@ fn play<S: Numbered + Hashable>(
 }
 
 /// Compares at least this many steps of the protocol. The runs are the same each time. To compare more steps,
-/// run `PROPTEST_CASES=20000 cargo test --release -p chinwag-oracle --test all random`.
+/// run `PROPTEST_CASES=20000 cargo test --release -p chinwag-oracle --test oracle random`.
 fn agrees<S: Numbered + Hashable>(
     times: u32,
     settings: BoxedStrategy<Setting>,

@@ -1,0 +1,39 @@
+//! The product in `cargo test`: one cluster of real processes, and a few seeds of the simulator. The gate has
+//! the other tests of both.
+
+#[expect(dead_code, reason = "the test program `deployed` uses the rest")]
+#[path = "common/processes.rs"]
+mod processes;
+
+use chinwag_services::Store;
+use chinwag_simulator::{End, Plan};
+use processes::{Cluster, text};
+
+#[test]
+fn session_continues_in_another_process_at_another_replica() {
+    let cluster = Cluster::start::<Store>(2, 1);
+    let session = cluster.directory.path().join("session");
+    let session = session.to_str().unwrap();
+
+    for round in ["1", "2", "3"] {
+        for (at, other) in [("0", "1"), ("1", "2"), ("0", "2")] {
+            let value = format!("{round}{at}{other}");
+            let words = ["update", "--session", session, "--replica", at, "put", "k", &value];
+            text(&cluster.call(&words));
+            let words = ["query", "--session", session, "--replica", other, "get", "k"];
+            assert_eq!(text(&cluster.call(&words)), value);
+        }
+    }
+    let words = ["update", "--replica", "2", "put", "k", "v"];
+    let refused = cluster.call(&words);
+    assert_eq!(refused.status.code(), Some(1), "a reader takes no updates: {refused:?}");
+}
+
+#[test]
+fn simulated_runs_keep_the_guarantees() {
+    for seed in 0..5 {
+        let outcome = chinwag_simulator::run(&Plan::of_seed(seed, false), None, false);
+
+        assert!(!matches!(outcome.end, End::Violated(_)), "seed {seed}: {:?}", outcome.end);
+    }
+}
