@@ -1,7 +1,6 @@
 //! Subscriptions at replicas in this process: a subscriber gets every later change once, even if it moves to
 //! another replica.
 
-mod load;
 mod remote;
 
 use crate::common::processes::{Cluster, TIMEOUT};
@@ -108,6 +107,25 @@ fn subscriber_gets_every_change_of_its_key_once() {
     assert_eq!(first.answer, Some(StoreAnswer::Values(vec!["open".into()])));
     assert_eq!(operations(&mut doors, 3), ["shut", "open", "ajar"].map(|value| put("door", value)));
     assert!(doors.wait(Duration::from_millis(100)).is_none(), "there are no further changes");
+}
+
+#[test]
+fn ten_thousand_subscribers_get_every_update() {
+    let (site, handles) = Site::of::<Counter>(1);
+    let mut client = site.client::<Counter>();
+    let mut subscriptions: Vec<_> =
+        (0..10_000).map(|_| handles[0].subscribe((), Since::Now).unwrap()).collect();
+    for subscription in &mut subscriptions {
+        assert_eq!(next(subscription).kind, NotificationKind::Started);
+    }
+
+    for amount in [1, 2, 3] {
+        client.update(amount).unwrap();
+    }
+
+    for subscription in &mut subscriptions {
+        assert_eq!(operations(subscription, 3), [1, 2, 3]);
+    }
 }
 
 #[test]

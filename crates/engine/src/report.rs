@@ -84,12 +84,6 @@ pub struct Report {
     pub idle: u64,
     /// States without any step.
     pub terminal: u64,
-    /// Distinct node states, in the tables.
-    pub locals: usize,
-    /// Distinct messages, in the tables.
-    pub messages: usize,
-    /// Local steps that were computed, in the tables.
-    pub local_steps: usize,
     /// How often two eager messages waited for the same node. Of each such pair only one was delivered first:
     /// unless they commute, `eager` hides behaviours of this system, and its verdicts are not to be trusted.
     pub eager_conflicts: u64,

@@ -158,21 +158,6 @@ impl<S: System> Tables<S> {
         self.rules
     }
 
-    /// How many distinct node states were met.
-    pub fn locals(&self) -> usize {
-        self.states.len()
-    }
-
-    /// How many distinct messages were met.
-    pub fn messages(&self) -> usize {
-        self.messages.len()
-    }
-
-    /// How many local steps were computed.
-    pub fn local_steps(&self) -> usize {
-        self.steps.len()
-    }
-
     /// Returns the size of the tables in bytes, without data that node states and messages own elsewhere.
     pub fn bytes(&self) -> u64 {
         let deliveries: usize = self.delivery_maps().map(|map| map.capacity() * 8 / 7 * 17).sum();

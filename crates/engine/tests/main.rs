@@ -1,7 +1,6 @@
 //! The engines agree with each other and with a search that shares nothing with them.
 
 mod fan;
-mod measure;
 mod naive;
 mod toy;
 

@@ -1,16 +1,12 @@
-//! The history checker on histories of stores whose verdict is known, from ten operations to a million.
+//! The history checker on histories of stores whose verdict is known, from ten operations to 250,000.
 
 use super::{
     spec::{Access, Store},
     stores,
 };
-use chinwag_history::{
-    ConsistencyModel, MEMORY_TRANSACTIONS_MAX, Verdict, check,
-    formats::{self, Format},
-};
+use chinwag_history::{ConsistencyModel, Verdict, check};
 use chinwag_models::consistency::{CausalConsistencyTester, Consistency as ExactVerdict, Level};
 use stateright::semantics::ConsistencyTester;
-use std::time::Instant;
 use stores::*;
 
 const PLAN: Plan = Plan {
@@ -125,74 +121,18 @@ fn single_bug_in_a_long_history_is_located() {
     }
 }
 
-/// Not run with the others, since it measures. The figures of the README are from
-/// `cargo test --release -p chinwag-models history::large -- --ignored --nocapture`.
 #[test]
-#[ignore = "measures, for minutes"]
-fn a_million_operations_take_seconds() {
-    println!(
-        "sessions grouped operations |  read     CC    CCv guarantees     CM  stale read shown"
-    );
-    for (sessions, grouped) in [(20, 1), (100, 1), (20, 5)] {
-        let mut times = Vec::new();
-        for operations in [10_000, 100_000, 1_000_000] {
-            let plan = Plan { operations, sessions, grouped, keys: 1000, ..PLAN };
-            times.push(measured(&plan));
-        }
-        let exponent = |column: usize| (times[2][column] / times[0][column]).log10() / 2.0;
-        println!(
-            "exponents: read {:.2}, CC {:.2}, CCv {:.2}",
-            exponent(0),
-            exponent(1),
-            exponent(2)
-        );
-    }
-}
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn very_long_history_is_decided() {
+    let plan = Plan { operations: 250_000, keys: 1000, ..PLAN };
+    let stale = Plan { bug: STALE, apart: 25_000, ..plan };
+    // The check of causal memory refuses a history of this length.
+    let mut models = ConsistencyModel::ALL.to_vec();
+    models.retain(|model| !matches!(model, ConsistencyModel::CausalMemory));
 
-/// Seconds to read, and to decide CC and CCv; prints more.
-fn measured(plan: &Plan) -> [f64; 3] {
-    let lines: Vec<String> =
-        plan.transactions().iter().map(|transaction| line(transaction)).collect();
-    let text = lines.join("\n");
-    drop(lines);
-    let timed = |work: &mut dyn FnMut()| {
-        let started = Instant::now();
-        work();
-        started.elapsed().as_secs_f64()
-    };
-    let mut history = None;
-    let read = timed(&mut || history = formats::read(&text, Format::Lines, None).ok());
-    let history = history.expect("it can be read");
-    let ask = |questions: &[ConsistencyModel]| {
-        timed(&mut || {
-            let judgement = check(&history, questions);
-            assert!(!judgement.is_violated() && judgement.is_decided());
-        })
-    };
-    let [causal, convergence, sessions] =
-        [&ConsistencyModel::ALL[..1], &ConsistencyModel::ALL[2..3], &ConsistencyModel::ALL[3..]]
-            .map(ask);
-    let memory = if history.transactions() <= MEMORY_TRANSACTIONS_MAX {
-        format!("{:5.2}", timed(&mut || drop(check(&history, &[ConsistencyModel::CausalMemory]))))
-    } else {
-        "    -".to_owned()
-    };
-    let stale = Plan { bug: STALE, apart: plan.operations / plan.grouped / 10, ..*plan }.history();
-    let shown = timed(&mut || assert!(check(&stale, &[ConsistencyModel::Causal]).is_violated()));
-    let Plan { sessions: width, grouped, operations, .. } = plan;
-    println!(
-        "{width:8} {grouped:7} {operations:10} | {read:5.2}  {causal:5.2}  {convergence:5.2}      \
-         {sessions:5.2}  {memory}  {shown:16.2}"
-    );
-    [read, causal, convergence]
-}
+    let report = check(&plan.history(), &models);
+    let stale_report = check(&stale.history(), &[ConsistencyModel::Causal]);
 
-/// As a line of our own format.
-fn line(transaction: &[GeneratedOp]) -> String {
-    let operations = transaction.iter().map(|(_, kind, key, value)| {
-        let op = if *kind == 'w' { "write" } else { "read" };
-        serde_json::json!({ "op": op, "key": key, "value": value })
-    });
-    let operations: Vec<_> = operations.collect();
-    serde_json::json!({ "session": transaction[0].0, "txn": operations }).to_string()
+    assert!(report.is_decided() && !report.is_violated());
+    assert!(stale_report.is_violated());
 }
