@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Measures how many mistakes in src the properties of `check` find (docs/internals/mutation.md).
+"""Measures how many mistakes in the protocol the properties of `check` find (docs/internals/mutation.md).
 
 Takes a random sample of the mutants of `cargo mutants` from each part of the protocol, and compiles all of them
 into one copy of the workspace, each behind a switch. For each mutant, it searches the models of `check`, and
 then judges the random runs of models/tests/changes.rs, up to the first violated property.
 Expected state counts and reachability checks play no part. It also lists the branches that no model takes.
 
-Needs `cargo install cargo-mutants`. Prints a line for each mutant and branch, and a table by part.
+`mutation.sh` lists the mutants. Prints a line for each mutant and branch, and a table by part.
 """
 
 import argparse
@@ -61,7 +61,7 @@ pub fn is_on(id: usize) -> bool { reach(id); ACTIVE.load(Relaxed) == id }
 """
 
 JUDGE = """//! Searches the models on standard input, each with its bound, up to the first violation.
-use chinwag::{protocol::rules::STANDARD, switch};
+use chinwag_proto::{rules::STANDARD, switch};
 use chinwag_models::{catalogue::CATALOGUE, engine::{Options, Tables}, model::{ExpectedVerdict, Tier}, pairs::PAIRS};
 use chinwag_models::{node::DriverMutation, system::{System, search}};
 use std::sync::{Arc, atomic::Ordering::Relaxed};
@@ -180,7 +180,7 @@ def build(copy, target):
         if message.get("level") == "error":
             marks = []
             for span in message["spans"]:
-                if span["file_name"].startswith("src"):
+                if span["file_name"].startswith("src/"):
                     before = open(os.path.join(copy, span["file_name"])).readlines()[: span["line_start"]]
                     marks += re.findall(r"^// (mutant \d+|end)$", "".join(before), re.M)[-1:]
             numbers = {int(mark.split()[1]) for mark in marks if mark != "end"}
@@ -211,12 +211,12 @@ def search(judge, mutant, models, seconds):
 
 def list_mutants(since):
     """Returns the mutants by name."""
-    command = "cargo mutants --list --json --package chinwag --file src/**".split()
+    command = [os.path.join(ROOT, "scripts/mutation.sh"), "--list", "--json", "--exclude", "src/types/**"]
     with tempfile.NamedTemporaryFile() as diff:
         if since:
             subprocess.run(["git", "diff", since, "--", "src"], cwd=ROOT, stdout=diff, check=True)
             command += ["--in-diff", diff.name]
-        listed = json.loads(subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout)
+        listed = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
     return {m["name"]: m for m in listed if m["function"] and not NO_DECISION.search(m["name"])}
 
 
