@@ -134,7 +134,7 @@ class Server:
         return output.splitlines()
 
     def load(self, work, target=None, **numbers):
-        """Runs crates/chinwag/examples/size_load.rs, and returns its figures with the server's CPU time for each request."""
+        """Runs `size_load`, and returns its figures with the server's CPU time for each request."""
         before = self.cpu_s()
         figures = json.loads(self.finish_load(self.spawn_load(work, numbers, target))[-1])
         return figures | {"cpu_us": (self.cpu_s() - before) * 1e6 / numbers.get("count", figures["requests"])}

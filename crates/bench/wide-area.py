@@ -5,11 +5,12 @@ The sites have round trips of 40, 80 and 150 ms, and each link carries 10 Mbit/s
 if a ratio misses its aim. Use an idle machine, and compare only figures of the same run.
 
 Needs Linux with user namespaces and /dev/net/tun. Debian: iproute2, etcd-server, and for --plot python3-matplotlib.
+Exits with 77 if the machine does not allow the emulation. CHINWAG can name the program.
 """
 
 import argparse
+import math
 import os
-import pathlib
 import shutil
 import signal
 import subprocess
@@ -17,10 +18,13 @@ import sys
 import traceback
 
 sys.dont_write_bytecode = True
+import programs
 from wide_area import measurements
 
 # Set when the script has started itself again in a network namespace of its own.
 IS_ISOLATED = "CHINWAG_WIDE_AREA_ISOLATED"
+# The exit code that test harnesses read as "skipped".
+UNSUPPORTED = 77
 MEASUREMENTS = {measurement.__name__: measurement for measurement in measurements.ALL}
 
 
@@ -28,6 +32,7 @@ def read_arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", metavar="MEASUREMENT", help=f"default: {', '.join(MEASUREMENTS)}")
     parser.add_argument("--plot", metavar="FILE.svg", help="draws the results of request_times")
+    parser.add_argument("--no-aims", action="store_true", help="accepts any ratio, but no failed measurement")
     arguments = parser.parse_args()
     arguments.names = arguments.names or list(MEASUREMENTS)
     for name in arguments.names:
@@ -44,14 +49,11 @@ def read_arguments():
 
 def restart_isolated():
     """Builds the program unless CHINWAG names one, and starts this script again without the machine's network."""
-    root = pathlib.Path(__file__).resolve().parent.parent
-    if not (program := os.environ.get("CHINWAG")):
-        subprocess.run(["cargo", "build", "--quiet", "--release", "--bin", "chinwag"], cwd=root, check=True)
-        program = root / os.environ.get("CARGO_TARGET_DIR", "target") / "release/chinwag"
     isolate = ["unshare", "--net"] + ["--map-root-user"] * (os.getuid() != 0)
-    if subprocess.run([*isolate, "true"]).returncode or not os.access("/dev/net/tun", os.W_OK):
-        sys.exit("cannot make network namespaces with TUN devices; run this script as root")
-    environment = os.environ | {IS_ISOLATED: "1", "CHINWAG": os.path.abspath(program)}
+    if subprocess.run([*isolate, "ip", "tuntap", "add", "mode", "tun"]).returncode:
+        print("cannot make network namespaces with TUN devices; run this script as root", file=sys.stderr)
+        sys.exit(UNSUPPORTED)
+    environment = os.environ | {IS_ISOLATED: "1", "CHINWAG": programs.chinwag()}
     os.execvpe("unshare", [*isolate, sys.executable, *sys.argv], environment)
 
 
@@ -79,6 +81,8 @@ def main():
                   f"| {row.ratio():.2f} | {aim}{'' if row.is_met() else ', **missed**'} |", flush=True)
     if arguments.plot:
         plot.draw(rows, arguments.plot)
+    if arguments.no_aims:
+        return 0 if all(math.isfinite(row.ours) for row in rows) else 1
     return 0 if all(row.is_met() for row in rows) else 1
 
 

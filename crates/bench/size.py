@@ -4,7 +4,8 @@
 Prints a table, and exits with 1 if a figure misses its target or a part fails. Use an idle machine, and compare only
 figures of the same machine. With the default sizes, expect half an hour for all parts, and 30 GiB of disk.
 
-Needs Linux, Python 3.11, prlimit, valkey-server, etcd and etcdctl, and for --plot matplotlib.
+Needs Linux, Python 3.11, prlimit, valkey-server, etcd and etcdctl, and for --plot matplotlib. CHINWAG can name the
+program, and SIZE_LOAD the load generator.
 """
 
 import argparse
@@ -21,6 +22,7 @@ import tempfile
 import time
 
 sys.dont_write_bytecode = True
+import programs
 from data_size import kills, measurements, report
 from data_size.servers import Bench, Chinwag, Etcd, Failure, Valkey
 
@@ -47,8 +49,6 @@ def read_arguments():
 
     parser.add_argument("parts", nargs="*", metavar="PART", help="default: all")
     option("--systems", ",".join(SYSTEMS), "the systems to measure; '' only reports", lambda text: text.split(","), "LIST")
-    option("--chinwag", os.environ.get("CHINWAG"), "the build to measure, or $CHINWAG", os.path.abspath, "PROGRAM")
-    option("--load", None, "a build of crates/chinwag/examples/size_load.rs", os.path.abspath, "PROGRAM")
     option("--baseline", None, "rates: an earlier build", os.path.abspath, "PROGRAM")
     option("--dir", ".", "the place for data; it must not be in memory", os.path.abspath, "DIR")
     option("--json", "size.json", "gets all figures after each step", pathlib.Path, "FILE")
@@ -65,6 +65,7 @@ def read_arguments():
     option("--elements", "1e6", "collections: the number of elements")
     option("--kills", None, "kills: their number (default: 200, with --power 30)")
     parser.add_argument("--power", action="store_true", help="kills: simulates power failures on ext4; needs root")
+    parser.add_argument("--no-aims", action="store_true", help="accepts missed targets, but no failure of a part")
     option("--sample-ms", "1000", "the duration of a sample of gets; puts take twice as long")
     options = parser.parse_args()
 
@@ -81,12 +82,6 @@ def read_arguments():
     if options.plot and not importlib.util.find_spec("matplotlib"):
         parser.error(f"--plot needs matplotlib for {sys.executable}; on Debian, install python3-matplotlib")
     return options
-
-
-def build(target, path):
-    root = pathlib.Path(__file__).resolve().parent.parent
-    subprocess.run(["cargo", "build", "--quiet", "--release", *target], cwd=root, check=True)
-    return root / os.environ.get("CARGO_TARGET_DIR", "target") / "release" / path
 
 
 def progress(text):
@@ -123,8 +118,8 @@ def main():
     options = read_arguments()
     results = json.loads(options.merge.read_text()) if options.merge else {}
     if options.runs:
-        options.chinwag = options.chinwag or build(["--bin", "chinwag"], "chinwag")
-        options.load = options.load or build(["--example", "size_load"], "examples/size_load")
+        options.chinwag = programs.chinwag()
+        options.load = programs.size_load()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     # Each watch is a connection.
     resource.setrlimit(resource.RLIMIT_NOFILE, 2 * resource.getrlimit(resource.RLIMIT_NOFILE)[1:])
@@ -133,7 +128,8 @@ def main():
     is_met = report.print_table(results)
     if options.plot:
         report.draw(results, options.plot)
-    return 0 if is_met else 1
+    has_failed = any(parts.get("failures") for parts in results.values())
+    return 0 if is_met or (options.no_aims and not has_failed) else 1
 
 
 if __name__ == "__main__":

@@ -7,29 +7,33 @@ all members have each update exactly once, and a session from the beginning cont
 third of the absence must not exceed those before by more than a quarter. CHINWAG can name the program, SOAK_DIR the
 directory, and SOAK_SETTINGS further lines for the section [replica].
 
-    scripts/soak.py [SESSIONS [AWAY-FROM AWAY-UNTIL]]    10000000 500000 9500000
+    crates/bench/soak.py [--no-aims] [SESSIONS [AWAY-FROM AWAY-UNTIL]]    10000000 500000 9500000
+
+With --no-aims, memory and disk may grow, as they do in a short run.
 """
 import json, os, shutil, socket, subprocess, sys, tempfile, time
 
-SESSIONS, FROM, UNTIL = (int(n) for n in (sys.argv[1:4] + ["10000000", "500000", "9500000"][len(sys.argv) - 1:]))
-ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-BUILT = os.path.join(os.environ.get("CARGO_TARGET_DIR", os.path.join(ROOT, "target")), "release", "chinwag")
-CHINWAG = os.environ.get("CHINWAG", BUILT)
-PICTURE = os.environ.get("SOAK_DIR", os.path.join(ROOT, "target", "soak"))
+sys.dont_write_bytecode = True
+import programs
+
+HAS_AIMS = "--no-aims" not in sys.argv
+NUMBERS = [int(word) for word in sys.argv[1:] if word != "--no-aims"]
+SESSIONS, FROM, UNTIL = NUMBERS + [10_000_000, 500_000, 9_500_000][len(NUMBERS):]
+CHINWAG = programs.chinwag()
+PICTURE = os.environ.get("SOAK_DIR", programs.TARGET / "soak")
 CLIENTS, DRAIN_SECONDS, GROWTH_MAX = "256", 600, 1.25
 # The columns of the samples, after the time and the number of sessions.
 MEMORY, DISK, LOG = 2, 5, 8
 
 
 def main():
-    if CHINWAG == BUILT:
-        subprocess.run(["cargo", "build", "--quiet", "--release", "--bin", "chinwag"], cwd=ROOT, check=True)
     os.makedirs(PICTURE, exist_ok=True)
     work = tempfile.mkdtemp(dir=PICTURE)  # Avoid /tmp, because it may be in memory.
     replicas, loads = [], []
     try:
         write_configurations(work)
         replicas = [start(work, i) for i in range(3)]
+        wait_until_ready(work)
         call(work, "update", "--session", f"{work}/idle", "add", "1")
         rows = soak(work, replicas, loads)
         write_table(rows)
@@ -38,7 +42,8 @@ def main():
         sums = [int(call(work, "query", "--session", f"{work}/idle", "--replica", str(i), "value")) for i in range(3)]
         assert sums == [rows[-1][1] + 1] * 3, f"{rows[-1][1] + 1} updates, but the sums are {sums}"
         print(f"{rows[-1][1]:,} sessions in {rows[-1][0]:.0f} s; all sums are exact, and the idle session continues")
-        judge(rows)
+        if HAS_AIMS:
+            judge(rows)
     finally:
         for process in replicas + loads:
             if process.poll() is None:
@@ -64,6 +69,13 @@ def start(work, i):
                             stderr=open(f"{PICTURE}/rm{i}.log", "w" if new else "a"))
 
 
+def wait_until_ready(work):
+    end = time.time() + 60
+    while not all(ask(work)):
+        assert time.time() < end, f"the members did not start within a minute; their logs are in {PICTURE}"
+        time.sleep(0.1)
+
+
 def start_load(work):
     return subprocess.Popen([CHINWAG, "bench", "update", "--config", f"{work}/cluster.toml", "--replica", "0",
                              "--new-sessions", "--clients", CLIENTS, "--seconds", "3600"], stdout=subprocess.DEVNULL)
@@ -83,21 +95,21 @@ def soak(work, replicas, loads):
             loads.append(start_load(work))
         time.sleep(1)
         status = ask(work)
-        held = sum(status[0]["replica_ts"]) if status[0] else rows[-1][1]
+        held = sum(status[0]["replica_ts"]) if status[0] else rows[-1][1] if rows else 0
         now = time.time() - began
         rows.append([now, held] + [memory(p) for p in replicas] + [disk(f"{work}/rm{i}") for i in range(3)]
                     + [s["log"] if s else None for s in status])
         if os.environ.get("SOAK_VERBOSE"):
             print(*(x if isinstance(x, int) or x is None else round(x) for x in rows[-1]), file=sys.stderr)
-        if not away and FROM <= held < UNTIL:
+        if not away and held >= FROM:
             replicas[2].kill()
             replicas[2].wait()
             away = True
-        if away and held >= UNTIL and replicas[2].returncode == -9:
+        elif away and held >= UNTIL and replicas[2].returncode == -9:
             replicas[2] = start(work, 2)
         if not ended and loads[-1].poll():
             sys.exit("the load has failed")
-        if not ended and held >= SESSIONS:
+        if not ended and held >= SESSIONS and replicas[2].returncode != -9:
             loads[-1].kill()
             ended = now
         if ended and all(s and s["log"] == 0 for s in status) and len({str(s["value_ts"]) for s in status}) == 1:

@@ -6,8 +6,8 @@ The clients use a gateway that knows only the first member, which leaves. Exits 
 or if the longest wait is more than 100 ms longer. Use an idle machine. CHINWAG can name the program.
 """
 
+import argparse
 import http.client
-import os
 import pathlib
 import socket
 import subprocess
@@ -15,6 +15,9 @@ import sys
 import tempfile
 import threading
 import time
+
+sys.dont_write_bytecode = True
+import programs
 
 CLIENTS = 8
 PAUSE_S = 0.01
@@ -62,6 +65,7 @@ class Load:
 
     def __init__(self, port):
         self.port, self.waits, self.errors, self.is_over = port, [], [], False
+        threading.excepthook = lambda failure: self.errors.append(repr(failure.exc_value))
         self.threads = [threading.Thread(target=self.write, args=[n], daemon=True) for n in range(CLIENTS)]
         for thread in self.threads:
             thread.start()
@@ -99,7 +103,7 @@ class Load:
         return max(waits)
 
 
-def measure(cluster):
+def measure(cluster, options):
     first, *others = cluster.addresses
     port = free_port()
     cluster.start("ready", "serve", "--init", "--config", "cluster.toml", "--id", "0", "--data-dir", "0")
@@ -122,18 +126,18 @@ def measure(cluster):
     longest = load.describe("with changes", began, ended)
     usual = load.describe("without", ended, 2 * ended - began)
     print(f"errors: {len(load.errors)}", *load.errors[:3], sep="\n")
-    return not load.errors and longest <= usual + LONGER_MAX_MS
+    return not load.errors and (options.no_aims or longest <= usual + LONGER_MAX_MS)
 
 
 def main():
-    root = pathlib.Path(__file__).resolve().parent.parent
-    if not (program := os.environ.get("CHINWAG")):
-        subprocess.run(["cargo", "build", "--quiet", "--release", "--bin", "chinwag"], cwd=root, check=True)
-        program = root / os.environ.get("CARGO_TARGET_DIR", "target") / "release/chinwag"
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--no-aims", action="store_true", help="accepts any wait")
+    options = parser.parse_args()
+    program = programs.chinwag()
     with tempfile.TemporaryDirectory() as directory:
-        cluster = Cluster(os.path.abspath(program), pathlib.Path(directory))
+        cluster = Cluster(program, pathlib.Path(directory))
         try:
-            return measure(cluster)
+            return measure(cluster, options)
         finally:
             for process in cluster.processes:
                 process.kill()

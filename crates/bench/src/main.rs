@@ -1,5 +1,5 @@
 //! Sends the same requests to chinwag, Valkey or etcd, and prints their number and durations as JSON.
-//! `scripts/size.py` starts this program and the servers, and measures the servers' costs.
+//! `crates/bench/size.py` starts this program and the servers, and measures the servers' costs.
 //!
 //! Usage: `size_load SYSTEM ADDRESS WORK [NAME=NUMBER]...`. The system is `chinwag`, with a configuration
 //! file as its address, or `http` for chinwag's HTTP API, `valkey` or `etcd`. The numbers are fields of

@@ -6,14 +6,17 @@
 # etcd-server, wrk), or reports that they are missing. Debian has no load generator for small etcd values, so
 # wrk uses etcd's HTTP gateway, which adds overhead.
 #
-#   scripts/compare.sh [ROUNDS [SECONDS]]      3 rounds, 2 seconds for each case
-#   CHINWAG=PROGRAM scripts/compare.sh         measures another build
+#   crates/bench/compare.sh [ROUNDS [SECONDS]]      3 rounds, 2 seconds for each case
+#
+# CHINWAG can name the program, CLIENTS the numbers of clients ("1 16 64"), and REDIS_REQUESTS the number of
+# requests in the cases of Redis that do not wait for the disk (50000).
 set -euo pipefail
-cd "$(dirname "$0")/.."
-rounds=${1:-3} seconds=${2:-2}
+cd "$(dirname "$0")/../.."
+rounds=${1:-3} seconds=${2:-2} requests=${REDIS_REQUESTS:-50000}
 [[ -n ${CHINWAG:-} ]] || cargo build --quiet --release --bin chinwag
 chinwag=${CHINWAG:-${CARGO_TARGET_DIR:-target}/release/chinwag}
-work=$(mktemp -d "$PWD/compare.XXXXXX") # Avoid /tmp, because it may be in memory.
+mkdir -p target
+work=$(mktemp -d "$PWD/target/compare.XXXXXX") # Avoid /tmp, because it may be in memory.
 started=()
 finish() {
   for process in "${started[@]}"; do kill "$process" 2>/dev/null || true; done
@@ -23,6 +26,19 @@ finish() {
 trap finish EXIT
 
 port() { python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])'; }
+
+await() { # COMMAND: repeats it until it succeeds, for at most a minute
+  local end=$((SECONDS + 60))
+  until "$@" >"$work/await.out" 2>&1; do
+    ((SECONDS < end)) || { tail "$work"/*.log "$work/await.out"; echo "not ready after a minute: $*"; exit 1; } >&2
+    sleep 0.1
+  done
+}
+
+answers() { # URL [BODY]
+  python3 -c 'import sys, urllib.request as http
+http.build_opener(http.ProxyHandler({})).open(sys.argv[1], sys.argv[2].encode() or None, 10)' "$1" "${2:-}"
+}
 
 replica() { # NAME LEVEL: one replica at this level of durability
   cat >"$work/$1.toml" <<TOML
@@ -61,7 +77,7 @@ print(row["rps"], float(row["p50_latency_ms"]) * 1000)' |
 
 http() { # CASE CLIENTS URL METHOD BODY: one of three servers is asked
   local figures
-  figures=$(METHOD=$4 BODY=$5 wrk -t1 -c"$2" -d"${seconds}s" -s "$work/request.lua" "$3" 2>&1 >/dev/null)
+  figures=$(METHOD=$4 BODY=$5 wrk -t1 --timeout 30s -c"$2" -d"${seconds}s" -s "$work/request.lua" "$3" 2>&1 >/dev/null)
   read -r rate half failed <<<"$figures"
   [[ $failed == 0 ]] || { echo "$1: $failed requests failed" >&2; exit 1; }
   row "$1" "$2" "$rate" "$half"
@@ -115,13 +131,16 @@ fi
 for absent in redis-server redis-benchmark etcd wrk; do
   command -v "$absent" >/dev/null || echo "NOT COMPARED: $absent is not installed" >&2
 done
-sleep 4
+for name in durable volatile; do await "$chinwag" query --config "$work/$name.toml" get key; done
+for door in "$api" "$bank"; do await answers "http://127.0.0.1:$door/readyz"; done
+for door in ${always:-} ${everysec:-}; do await redis-cli -p "$door" ping; done
+[[ -z ${doors:-} ]] || await answers "${doors[0]}/v3/kv/put" "$etcd_text"
 
 for _ in $(seq "$rounds"); do
   ours "udp echo" 16 baseline-udp
   ours "query" 16 query --config "$work/durable.toml"
   ours "update, no sync" 16 update --config "$work/volatile.toml"
-  for clients in 1 16 64; do
+  for clients in ${CLIENTS:-1 16 64}; do
     ours "durable echo" "$clients" baseline-fsync --dir "$work"
     ours "update, fsync" "$clients" update --config "$work/durable.toml"
     [[ -z ${always:-} ]] || redis "redis set, always" "$clients" "$always" set $((clients * 300))
@@ -134,13 +153,16 @@ for _ in $(seq "$rounds"); do
     [[ -z ${doors:-} ]] || http "etcd put, three nodes" "$clients" "${doors[0]}/v3/kv/put" POST "$etcd_text"
   done
   if [[ -n ${everysec:-} ]]; then
-    redis "redis set, everysec" 16 "$everysec" set 50000
-    redis "redis get" 16 "$everysec" get 50000
+    redis "redis set, everysec" 16 "$everysec" set "$requests"
+    redis "redis get" 16 "$everysec" get "$requests"
   fi
 done
 
 python3 - "$work/rows" <<'PYTHON'
 import statistics, sys
+
+def ratio(a, b):
+    return f"{a / b:.2f}" if b else "-"
 
 found = {}
 for line in open(sys.argv[1]):
@@ -163,9 +185,8 @@ for a, b, aim in [("update, fsync", "durable echo", 0.75), ("update, fsync", "re
                   ("update, no sync", "redis set, everysec", None)]:
     for clients in [1, 16, 64]:
         if (a, clients) in middle and (b, clients) in middle:
-            ratio = middle[a, clients][0] / middle[b, clients][0]
-            print(f"| {a} / {b} | {clients} | {ratio:.2f} | {aim or '-'} |")
+            print(f"| {a} / {b} | {clients} | {ratio(middle[a, clients][0], middle[b, clients][0])} | {aim or '-'} |")
 forced, etcd = ("HTTP forced update, three replicas", 1), ("etcd put, three nodes", 1)
 if forced in middle and etcd in middle:
-    print(f"| median latency: forced update / etcd put | 1 | {middle[forced][1] / middle[etcd][1]:.2f} | at most 1.5 |")
+    print(f"| median latency: forced update / etcd put | 1 | {ratio(middle[forced][1], middle[etcd][1])} | at most 1.5 |")
 PYTHON

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
 """Measures how long requests wait while many keys expire, and before and after that in the same run.
 
-    scripts/expiry.py [--keys 1000000] [--replicas 3] [--program target/release/chinwag]
+    crates/bench/expiry.py [--keys 1000000] [--replicas 3] [--ttl 300] [--afterwards 60]
 
 All keys get the same time to live, and so expire as fast as the store allows. One client meanwhile sends a
-write and a read to the first replica, over HTTP, every 5 ms.
+write and a read to the first replica, over HTTP, every 5 ms. CHINWAG can name the program.
 """
 
 import argparse
@@ -13,8 +13,12 @@ import json
 import os
 import socket
 import subprocess
+import sys
 import tempfile
 import time
+
+sys.dont_write_bytecode = True
+import programs
 
 
 def free_port():
@@ -41,9 +45,9 @@ class Probe:
         return bool(self.ask("POST", "query", json.dumps({"read": [key]}))["answer"]["items"])
 
     def measure(self, phase, goes_on):
-        """Prints the waits of requests while `goes_on` holds."""
+        """Prints the waits of requests while `goes_on` holds, and of at least one write and read."""
         waits, began = [], time.monotonic()
-        while goes_on(time.monotonic() - began):
+        while not waits or goes_on(time.monotonic() - began):
             for request in (("PUT", "kv/probe", "x"), ("GET", "kv/probe")):
                 sent = time.monotonic()
                 self.ask(*request)
@@ -60,8 +64,9 @@ def main():
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--replicas", type=int, default=3)
     parser.add_argument("--ttl", type=int, default=300, help="in seconds; it must outlast the import")
-    parser.add_argument("--program", default="target/release/chinwag")
+    parser.add_argument("--afterwards", type=int, default=60, help="the seconds to measure after the last expiry")
     args = parser.parse_args()
+    program = programs.chinwag()
     with tempfile.TemporaryDirectory() as directory:
         lines = os.path.join(directory, "keys.jsonl")
         keys = [f"session/{number:09}" for number in (0, args.keys - 1)]
@@ -69,17 +74,18 @@ def main():
             for number in range(args.keys):
                 print(json.dumps({"key": f"session/{number:09}", "values": [{"text": "x" * 50}], "ttl_ms": args.ttl * 1000}), file=file)
         port = free_port()
-        command = [args.program, "cluster", "--json", "--dir", directory + "/cluster", "--replicas", str(args.replicas), "--api", str(port)]
+        command = [program, "cluster", "--json", "--dir", directory + "/cluster", "--replicas", str(args.replicas), "--api", str(port)]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as cluster:
             try:
                 config = json.loads(cluster.stdout.readline())["config"]
                 began = time.monotonic()
-                subprocess.run([args.program, "import", "--config", config, lines], check=True)
+                subprocess.run([program, "import", "--config", config, lines], check=True)
                 print(f"import: {time.monotonic() - began:.0f} s", flush=True)
                 probe = Probe(port)
                 probe.measure("ticks start the deadlines, and wait for them", lambda _: probe.has(keys[0]))
                 probe.measure("keys expire", lambda _: probe.has(keys[1]))
-                probe.measure("without deadlines", lambda seconds: seconds < 60)
+                probe.measure("without deadlines", lambda seconds: seconds < args.afterwards)
+                assert probe.has("probe"), "a key without a time to live is gone"
             finally:
                 cluster.terminate()
 

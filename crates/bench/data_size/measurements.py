@@ -124,7 +124,7 @@ def collections(bench, _, options):
     """changes and pages of a set, a map and a list, with a tenth of their elements and with all"""
     size = options.elements
     server = Chinwag.started(bench)
-    sample = 5_000
+    sample = min(5_000, size // 20)
     for step, first, end in [("small", 0, size // 10), ("large", size // 10, size)]:
         for work in ["insert", "set-field", "push"]:
             server.load(work, first=first, count=end - first - sample, **Chinwag.FILL)
@@ -145,7 +145,7 @@ def rates(bench, _, options):
         # The builds alternate, because the speed of a shared machine varies.
         for name in 3 * list(programs):
             words = [programs[name], "bench", work, "--config", servers[name].address, "--clients", "16",
-                     "--seconds", "1", "--json"]
+                     "--seconds", str(options.sample_ms / 1000), "--json"]
             found[name].append(json.loads(subprocess.check_output(words))["per_second"])
         yield 16, work, {name: statistics.median(values) for name, values in found.items()}
 
