@@ -66,6 +66,7 @@ def read_arguments():
     option("--kills", None, "kills: their number (default: 200, with --power 30)")
     parser.add_argument("--power", action="store_true", help="kills: simulates power failures on ext4; needs root")
     parser.add_argument("--no-aims", action="store_true", help="accepts missed targets, but no failure of a part")
+    option("--fill-clients", Chinwag.FILL["clients"], "the sessions that fill chinwag with small values")
     option("--sample-ms", "1000", "the duration of a sample of gets; puts take twice as long")
     options = parser.parse_args()
 
@@ -116,6 +117,7 @@ def measure(part, system, options, results):
 
 def main():
     options = read_arguments()
+    Chinwag.FILL = {"clients": options.fill_clients}
     results = json.loads(options.merge.read_text()) if options.merge else {}
     if options.runs:
         options.chinwag = programs.chinwag()

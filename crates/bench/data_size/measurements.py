@@ -172,7 +172,9 @@ def delete_all(server, size):
     before_mib = server.disk_mib()
     server.load("delete", count=large_count(size), clients=64)
     begun = time.monotonic()
-    server.wait_until(lambda: server.disk_mib() <= before_mib / 10 or time.monotonic() > begun + SPACE_RETURN_S, 0.2)
+    # With little data, the other files can keep more than a tenth of the space, so the wait is shorter.
+    end = begun + min(SPACE_RETURN_S, size)
+    server.wait_until(lambda: server.disk_mib() <= before_mib / 10 or time.monotonic() > end, 0.2)
     return {"returned_percent": 100 - 100 * server.disk_mib() / before_mib, "seconds": time.monotonic() - begun}
 
 

@@ -124,7 +124,7 @@ def large_rows(figures, _):
     yield figures.row(f"slowest start, {name}", "start", "slowest_s", "s", at_most=START_S_MAX)
     yield figures.row(f"bytes written, {name}", "fill", "written_mib", "MiB", "etcd", at_most=1)
     yield figures.row(f"disk, {name}", "fill", "disk_mib", "MiB", "etcd", at_most=1)
-    yield figures.row(f"disk returned 60 s after deleting {name}", "delete", "returned_percent", "%", at_least=90)
+    yield figures.row(f"disk returned within 60 s of deleting {name}", "delete", "returned_percent", "%", at_least=90)
 
 
 def limit_rows(figures, results):
@@ -190,4 +190,6 @@ def sizes_of(results, system, part):
 
 
 def number(value):
+    if value is None:
+        return "-"
     return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"

@@ -137,7 +137,9 @@ class Server:
         """Runs `size_load`, and returns its figures with the server's CPU time for each request."""
         before = self.cpu_s()
         figures = json.loads(self.finish_load(self.spawn_load(work, numbers, target))[-1])
-        return figures | {"cpu_us": (self.cpu_s() - before) * 1e6 / numbers.get("count", figures["requests"])}
+        # On a busy machine, a short sample can end before its first request.
+        requests = numbers.get("count", figures["requests"])
+        return figures | {"cpu_us": (self.cpu_s() - before) * 1e6 / requests if requests else None}
 
     @contextlib.contextmanager
     def observed(self):
