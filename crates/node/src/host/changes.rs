@@ -41,7 +41,8 @@ impl Departure {
             return None;
         }
         self.repeat_at.get_or_insert(now + LEAVE_REPEAT_INTERVAL);
-        self.repeat_at.take_if(|at| now >= *at).map(|_| leave.clone())
+        self.repeat_at.take_if(|at| now >= *at)?;
+        Some(leave.clone())
     }
 
     /// Handles the notice of one of this number of members, which has `kept` records of this replica and
@@ -50,7 +51,9 @@ impl Departure {
     pub fn on_notice<S: Service>(
         &mut self,
         from: ReplicaId,
-        (members, kept, changes): (u16, u64, u64),
+        members: u16,
+        kept: u64,
+        changes: u64,
         machine: &StateMachine<S>,
     ) -> Result<(), HostError> {
         self.told_by.insert(from);
@@ -80,15 +83,16 @@ pub(super) fn kept_of<S: Service>(
     packet: &Packet<S>,
     replica: &Replica<S>,
 ) -> Option<u64> {
-    let (Packet::Heartbeat { replica_ts: held }
+    let (Packet::Heartbeat { replica_ts: peer_ts }
     | Packet::Message(
-        Message::Pull { replica_ts: held }
-        | Message::Gossip(Gossip { ts: held, complete: true, .. }),
+        Message::Pull { replica_ts: peer_ts }
+        | Message::Gossip(Gossip { ts: peer_ts, complete: true, .. }),
     )) = packet
     else {
         return None;
     };
-    let gap = replica.gaps().iter().find(|gap| gap.origin == former && gap.end > held.get(former));
+    let gap =
+        replica.gaps().iter().find(|gap| gap.origin == former && gap.end > peer_ts.get(former));
     Some(gap.map_or(replica.replica_ts().get(former), |gap| gap.last))
 }
 
@@ -119,9 +123,8 @@ pub(super) fn objection<S: Service>(
         GroupAction::Leave { .. } if machine.replica().leave().is_some() => None,
         _ => group.risk(&command.action, ack_replicas, |id| id == node.id || answers(id)),
     };
-    let is_removed = node.is_removed(machine.replica());
-    is_removed
-        .then_some(Objection::Changed)
-        .or(group.objection(node.rules(), command))
-        .or_else(risk)
+    if node.is_removed(machine.replica()) {
+        return Some(Objection::Changed);
+    }
+    group.objection(node.rules(), command).or_else(risk)
 }

@@ -4,8 +4,9 @@
 //! To the protocol, a held reply is a delayed message. A dropped reply or request is a lost one, and its
 //! client repeats the request.
 
-use super::{Envelope, Observer, state_machine::StateMachine};
+use super::{Context, Envelope, Observer};
 use crate::{
+    storage::Storage,
     transport::Address,
     wire::{VERSION_AT, codec::service_version},
 };
@@ -110,18 +111,17 @@ impl Clients {
     /// false dependencies, and their requests would use up the limits.
     pub fn expire_blocked<S: Service>(
         &mut self,
-        now: Duration,
-        machine: &mut StateMachine<S>,
-        observer: &mut impl Observer<S>,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
     ) {
+        let now = cx.now;
         if now < self.check_at {
             return;
         }
-        let mut blocked: BTreeSet<_> = machine.state().waiting.keys().copied().collect();
-        blocked.extend(machine.node().stalled_requests(machine.state()));
+        let mut blocked: BTreeSet<_> = cx.machine.state().waiting.keys().copied().collect();
+        blocked.extend(cx.machine.node().stalled_requests(cx.machine.state()));
         let expired: Vec<_> = blocked.extract_if(.., |id| self.blocked.contains(id)).collect();
         if !expired.is_empty() {
-            machine.give_up(&expired, observer);
+            cx.machine.give_up(&expired, &mut cx.observer);
         }
         self.blocked = blocked;
         self.check_at = now + QUERY_TIMEOUT;
@@ -183,7 +183,8 @@ mod tests {
         );
 
         let waiting = [1, 2].map(|checks| {
-            clients.expire_blocked(checks * QUERY_TIMEOUT, &mut parts.machine, &mut parts.observer);
+            parts.now = checks * QUERY_TIMEOUT;
+            clients.expire_blocked(&mut parts);
             parts.machine.state().waiting.len()
         });
 

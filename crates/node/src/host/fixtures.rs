@@ -1,7 +1,8 @@
 //! The values and the neighbouring parts that the tests of a part need.
 
 use super::{
-    Counters, Envelope, HostConfig, journal::Journal, outbox::Outbox, state_machine::StateMachine,
+    Context, Counters, Envelope, HostConfig, journal::Journal, outbox::Outbox,
+    state_machine::StateMachine,
 };
 use crate::{
     storage::{Checkpoint, MemoryStorage, Saved, Storage, StorageError},
@@ -88,12 +89,7 @@ impl Storage for TestStorage {
 }
 
 /// The parts on which most other parts depend, for an empty replica.
-pub struct Parts {
-    pub machine: StateMachine<Counter>,
-    pub journal: Journal<Counter, TestStorage>,
-    pub outbox: Outbox<Counter>,
-    pub observer: Counters,
-}
+pub type Parts = Context<Counter, TestStorage, Counters>;
 
 impl Parts {
     pub fn new(config: &HostConfig) -> Self {
@@ -102,7 +98,7 @@ impl Parts {
             Journal::open(TestStorage::default(), config, Duration::ZERO).unwrap();
         let (machine, ..) =
             StateMachine::recover(config.node.clone(), saved, &mut observer).unwrap();
-        Self { machine, journal, outbox: Outbox::new(config, &[]), observer }
+        Self { now: Duration::ZERO, machine, journal, outbox: Outbox::new(config, &[]), observer }
     }
 
     /// Lets the protocol handle a message, and queues the changes.

@@ -363,7 +363,7 @@ impl<S: Service, D: Storage> Journal<S, D> {
         match end.expect("the checkpoint was awaited") {
             CheckpointEnd::Durable => Ok(()),
             CheckpointEnd::NoSpace(error) => Err(error.into()),
-            CheckpointEnd::Unencodable(why) => Err(why.into()),
+            CheckpointEnd::Unencodable(error) => Err(error.into()),
         }
     }
 
@@ -404,7 +404,7 @@ impl<S: Service, D: Storage> Journal<S, D> {
             Some(CheckpointEnd::NoSpace(_)) => {
                 self.checkpoint_from = now + CHECKPOINT_RETRY_INTERVAL
             }
-            Some(CheckpointEnd::Unencodable(why)) => self.on_unencodable(now, &why),
+            Some(CheckpointEnd::Unencodable(error)) => self.on_unencodable(now, &error),
         }
         Ok(())
     }
@@ -519,7 +519,7 @@ impl<S: Service, D: Storage> Journal<S, D> {
         self.forget_changes();
         match error {
             StorageError::NoSpace { .. } => Ok(CheckpointEnd::NoSpace(error)),
-            StorageError::State(why) => Ok(CheckpointEnd::Unencodable(why)),
+            StorageError::State(error) => Ok(CheckpointEnd::Unencodable(error)),
             error => Err(error.into()),
         }
     }
@@ -529,12 +529,14 @@ impl<S: Service, D: Storage> Journal<S, D> {
         if self.snapshot_failure.is_some() && now < self.checkpoint_from {
             return None;
         }
-        StreamWriter::new(replica, &self.rows).inspect_err(|why| self.on_unencodable(now, why)).ok()
+        StreamWriter::new(replica, &self.rows)
+            .inspect_err(|error| self.on_unencodable(now, error))
+            .ok()
     }
 
     /// Reports that the replica cannot be encoded, and postpones the next attempt.
-    pub fn on_unencodable(&mut self, now: Duration, why: &StateError) {
-        let text = format!("it makes no checkpoint or backup, and keeps its journal: {why}");
+    pub fn on_unencodable(&mut self, now: Duration, error: &StateError) {
+        let text = format!("it makes no checkpoint or backup, and keeps its journal: {error}");
         if self.snapshot_failure.is_none() {
             error!("this replica has a problem: {text}");
         }
@@ -617,7 +619,8 @@ mod tests {
         parts: &mut Parts,
         now: Duration,
         client: u64,
-        (tells_peers, has_subscribers): (bool, bool),
+        tells_peers: bool,
+        has_subscribers: bool,
     ) -> u32 {
         parts.record(update(client, 0));
         parts.journal.write(now, tells_peers, has_subscribers, &mut parts.observer).unwrap();
@@ -628,9 +631,9 @@ mod tests {
     fn weak_durability_syncs_for_peers_and_subscribers() {
         let mut parts = Parts::new(&HostConfig { durability: Durability::Os, ..config() });
 
-        assert_eq!(write(&mut parts, MS, 1, (false, false)), 0);
-        assert_eq!(write(&mut parts, MS, 2, (true, false)), 1);
-        assert_eq!(write(&mut parts, MS, 3, (false, true)), 2);
+        assert_eq!(write(&mut parts, MS, 1, false, false), 0);
+        assert_eq!(write(&mut parts, MS, 2, true, false), 1);
+        assert_eq!(write(&mut parts, MS, 3, false, true), 2);
     }
 
     #[test]
@@ -648,10 +651,10 @@ mod tests {
         let mut parts =
             Parts::new(&HostConfig { durability: Durability::Interval(SECOND), ..config() });
 
-        assert_eq!(write(&mut parts, Duration::ZERO, 1, (false, false)), 0);
-        assert_eq!(write(&mut parts, 999 * MS, 2, (false, false)), 0);
+        assert_eq!(write(&mut parts, Duration::ZERO, 1, false, false), 0);
+        assert_eq!(write(&mut parts, 999 * MS, 2, false, false), 0);
 
         assert_eq!(parts.journal.deadline(), Some(SECOND));
-        assert_eq!(write(&mut parts, SECOND, 3, (false, false)), 1);
+        assert_eq!(write(&mut parts, SECOND, 3, false, false), 1);
     }
 }

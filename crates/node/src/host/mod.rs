@@ -4,7 +4,8 @@
 //! of inputs. [`Host::commit`] writes all changes in one batch and then releases the messages. The weaker
 //! levels of `Durability` relax this for replies to clients, but never for messages to replicas.
 //!
-//! This file only connects the parts, each of which owns its state. A message takes this way:
+//! This file connects the parts, each of which owns its state. They share one `Context`, and `Role` holds
+//! those that only a member or only a reader has. A message takes this way:
 //!
 //! | Stage | Method here | Part |
 //! |---|---|---|
@@ -20,15 +21,17 @@
 
 mod admission;
 mod audit;
-mod catching_up;
+
 mod changes;
 mod clients;
 mod config;
+mod context;
 pub mod conversion;
 mod deferred;
 mod error;
 #[cfg(test)]
 mod fixtures;
+mod installer;
 mod journal;
 mod lifecycle;
 mod observer;
@@ -37,6 +40,7 @@ mod peers;
 mod readers;
 mod repair;
 mod retention;
+mod role;
 mod snapshots;
 mod state_machine;
 mod status;
@@ -74,30 +78,29 @@ use crate::{
     storage::{Storage, catch_read_failure},
     transport::{Address, Link},
     wire::{
-        AuditMessage, ChunkRequest, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, Evidence,
-        GROUP_BYTES_MAX, GroupReply, GroupRequest, InstanceId, LAGS_MAX, LinkError, NameProbe,
-        Packet, Readiness, Rejection, RepairProgress, RestoreOffer, Schema, Status, description,
-        payload,
+        AuditMessage, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, GROUP_BYTES_MAX,
+        GroupReply, GroupRequest, InstanceId, LAGS_MAX, LinkError, NameProbe, Packet, Readiness,
+        RestoreOffer, Schema, Status, description, payload,
     },
 };
 use admission::{Admission, Decision, Denial};
 use audit::Audits;
-use catching_up::CatchingUp;
-use changes::Departure;
+
 use chinwag_proto::{
     Change, Destination, Effects, Gossip, GossipWindow, Group, GroupCommand, Input as NodeInput,
-    ManagerState, Message, Phase, Refusal, Relation, ReplicaId, ReplicaManager, RequestId, Sender,
+    ManagerState, Message, Phase, Refusal, ReplicaId, ReplicaManager, RequestId, Sender,
     Sequencing, Service, Timer, Timestamp, Update,
 };
 use clients::Clients;
+use context::Context;
 use deferred::Deferred;
+use installer::{Reason, SnapshotInstaller, SnapshotProgress};
 use journal::Journal;
 use lifecycle::Lifecycle;
 use outbox::Outbox;
 use peers::Peers;
-use readers::{CopyProgress, Following, Joining, Readers};
-use repair::Repair;
-use retention::{Surroundings, Upkeep};
+use retention::{LogRetention, RetentionInputs};
+use role::{ReaderOutcome, Role};
 use snapshots::{Receiver, Snapshots};
 use state_machine::{InterruptedStep, StateMachine};
 use status::Statistics;
@@ -118,20 +121,12 @@ const LINK_REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// A replica with its storage and timers.
 #[derive(Debug)]
 pub struct Host<S: Service, D, O = ()> {
-    machine: StateMachine<S>,
+    cx: Context<S, D, (Statistics, O)>,
+    role: Role<S>,
     lifecycle: Lifecycle,
     peers: Peers,
-    readers: Readers<S>,
-    /// `Some` if this replica is a reader.
-    following: Option<Following<S>>,
-    /// `Some` if this reader wants to become a member.
-    joining: Option<Joining>,
-    /// The last probe whose name the driver has yet to look up. New replicas repeat theirs.
-    name_probe: Option<NameProbe>,
-    catching_up: CatchingUp<S>,
-    repair: Repair,
-    upkeep: Upkeep,
-    departure: Departure,
+    installer: SnapshotInstaller<S>,
+    retention: LogRetention,
     /// When to drop the command to change the members that the protocol keeps.
     drop_command_at: Duration,
     /// The newest group that this replica knows. A reader can know it before its data do.
@@ -139,13 +134,11 @@ pub struct Host<S: Service, D, O = ()> {
     clients: Clients,
     admission: Admission,
     deferred: Deferred,
-    journal: Journal<S, D>,
-    outbox: Outbox<S>,
+
     timers: Timers,
     snapshots: Snapshots,
     subscribers: Subscribers<S>,
     audits: Audits<S>,
-    observer: (Statistics, O),
     report_links_at: Duration,
     /// The settings that all processes of the cluster share, as the text of a configuration file.
     settings: String,
@@ -215,46 +208,42 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             StateMachine::recover(config.node.clone(), saved, &mut observer)?;
         let lifecycle = Lifecycle::start(&config, now, &machine);
         let directories = journal.storage().directories();
-        let own = machine.node().group(machine.replica()).into_owned();
-        let group = config.first_group.clone().filter(|_| config.node.is_reader()).unwrap_or(own);
+        let group = match &config.first_group {
+            Some(group) if config.node.is_reader() => group.clone(),
+            _ => machine.node().group(machine.replica()).into_owned(),
+        };
+        let outbox = Outbox::new(&config, &directories);
         let mut host = Self {
             peers: Peers::new(&config, &directories, now),
-            readers: Readers::new(&config),
-            following: Following::new(&config, &group, now, !lifecycle.awaits_data()),
-            joining: config.applicant.clone().map(|applicant| Joining::new(applicant, now)),
-            name_probe: None,
-            catching_up: CatchingUp::new(config.process_id),
-            repair: Repair::default(),
-            upkeep: Upkeep::new(config.retention, machine.replica().period(), now),
-            departure: Departure::default(),
+            role: Role::new(&config, &group, now, !lifecycle.awaits_data()),
+            installer: SnapshotInstaller::new(config.process_id),
+            retention: LogRetention::new(config.retention, machine.replica().period(), now),
             drop_command_at: now,
             group,
             settings: config.description.clone(),
             clients: Clients::new(config.node.id, config.ack_replicas, now),
             admission: Admission::new(&config),
             deferred: Deferred::default(),
-            outbox: Outbox::new(&config, &directories),
+
             timers: Timers::new(config.node.id, config.gossip_interval),
             snapshots: Snapshots::new(config.background),
             subscribers: Subscribers::new(feed, machine.replica(), config.codec),
             audits: Audits::new(&config, now),
             report_links_at: now,
             spare_effects: Effects::default(),
-            machine,
             lifecycle,
-            journal,
-            observer,
+            cx: Context { now, machine, journal, outbox, observer },
         };
         // A replica without peers completes its restore at once.
         host.advance_restore()?;
-        host.follow_group(now, false);
+        host.follow_group(false);
         host.warn_of_too_few_members();
         host.update_issuer();
         host.pull_from_all();
-        host.machine.trace(StepInput::Started, &Effects::default(), &mut host.observer);
+        host.cx.machine.trace(StepInput::Started, &Effects::default(), &mut host.cx.observer);
         // Send to each peer at once, because it may be waiting for this replica.
         host.timers.start_due(now, start_timers);
-        host.ask_peers(now);
+        host.ask_peers();
         Ok(host)
     }
 
@@ -266,98 +255,95 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Handles an input. [`Host::commit`] releases its outputs.
     pub fn handle_input(&mut self, now: Duration, input: Input<'_>) -> Result<(), HostError> {
-        self.admission.on_time(now);
-        self.upkeep.on_time(now);
+        self.set_time(now);
         catch_read_failure(|| match input {
-            Input::Message { from, bytes } => {
-                self.on_bytes(now, from, bytes, !self.deferred.is_empty())
-            }
-            Input::Tick => self.handle_timeout(now),
+            Input::Message { from, bytes } => self.on_bytes(from, bytes, !self.deferred.is_empty()),
+            Input::Tick => self.handle_timeout(),
         })?
     }
 
     /// Fires a timer before it expires. [`Host::commit`] releases the messages.
     pub fn fire_timer(&mut self, now: Duration, timer: Timer) -> Result<(), HostError> {
-        catch_read_failure(|| self.step(now, NodeInput::Timer(timer)))?
+        self.cx.now = now;
+        catch_read_failure(|| self.step(NodeInput::Timer(timer)))?
     }
 
     /// Makes all queued changes as durable as necessary, then releases the messages.
     pub fn commit(&mut self, now: Duration) -> Result<Output, HostError> {
-        catch_read_failure(|| self.write_and_send(now))?
+        self.set_time(now);
+        catch_read_failure(|| self.write_and_send())?
     }
 
-    fn write_and_send(&mut self, now: Duration) -> Result<Output, HostError> {
+    fn set_time(&mut self, now: Duration) {
+        self.cx.now = now;
         self.admission.on_time(now);
-        self.upkeep.on_time(now);
-        self.snapshots.advance(now, &mut self.journal, &mut self.outbox)?;
-        self.readers.answer(now, &self.machine, &mut self.outbox);
-        if let Some(following) = &mut self.following {
-            following.ask(now, &self.machine, &mut self.journal, &mut self.outbox);
-            following.report_lost(now, &mut self.observer);
-            if let Some(joining) = &mut self.joining {
-                joining.ask(now, &self.machine, following, &mut self.outbox)?;
-            }
+        self.retention.on_time(now);
+    }
+
+    fn write_and_send(&mut self) -> Result<Output, HostError> {
+        let now = self.cx.now;
+        self.snapshots.advance(&mut self.cx)?;
+        self.role.advance(&mut self.cx, &mut self.installer)?;
+        self.audits.advance(&mut self.cx, &self.lifecycle, &self.peers)?;
+        if self.role.is_member() {
+            self.installer.ask_peer(now, &mut self.cx.outbox);
         }
-        let Self { audits, machine, lifecycle, peers, outbox, observer, .. } = self;
-        audits.advance(now, machine, (lifecycle, peers), outbox, observer)?;
-        self.catching_up.ask(now, &mut self.outbox);
-        let replica = self.machine.replica();
-        let held = (replica.replica_ts(), replica.votes().view);
-        self.peers.pull_missing(now, held, self.outbox.messages_mut());
-        let tells_peers = self.outbox.addresses_peers();
+        let replica = self.cx.machine.replica();
+        self.peers.pull_missing(
+            now,
+            replica.replica_ts(),
+            replica.votes().view,
+            self.cx.outbox.messages_mut(),
+        );
+        let tells_peers = self.cx.outbox.addresses_peers();
         // If the write fails, these messages are dropped.
-        let mut messages = mem::take(self.outbox.messages_mut());
-        self.journal.write(
+        let mut messages = mem::take(self.cx.outbox.messages_mut());
+        self.cx.journal.write(
             now,
             tells_peers,
             self.subscribers.wait_for_sync(),
-            &mut self.observer,
+            &mut self.cx.observer,
         )?;
-        self.store_secret(now)?;
-        if let Some(name) = self.joining.as_ref().and_then(Joining::joined) {
-            self.journal.sync()?;
+        self.store_secret()?;
+        if let Some(name) = self.role.joined() {
+            self.cx.journal.sync()?;
             return Err(HostError::Joined(name));
         }
 
-        let released = self.send(now, &mut messages)?;
-        *self.outbox.messages_mut() = messages;
+        let released = self.send(&mut messages)?;
+        *self.cx.outbox.messages_mut() = messages;
 
-        let Self { catching_up, machine, journal, observer, .. } = self;
-        let progress = catching_up.install(now, machine, journal, observer)?;
-        self.on_copy_progress(now, progress);
-        if !self.catching_up.is_copying() {
-            self.repair.end(RepairProgress::Failed);
+        if self.role.is_member() {
+            self.install_snapshot()?;
         }
-        if !self.is_installing() {
-            self.journal.advance_checkpoint(now, self.machine.replica_mut(), &mut self.observer)?;
+        if !self.installer.is_installing() {
+            self.cx.journal.advance_checkpoint(
+                now,
+                self.cx.machine.replica_mut(),
+                &mut self.cx.observer,
+            )?;
         }
-        self.admission.measure_log(&self.machine, |peer| self.peers.is_silent(peer, now));
-        self.peers.report_lost(now, &mut self.observer);
+        self.admission.measure_log(&self.cx.machine, |peer| self.peers.is_silent(peer, now));
+        self.peers.report_lost(now, &mut self.cx.observer);
         let readiness = self.readiness();
-        self.observer.committed(self.machine.state(), readiness);
-        Ok(Output { messages: released, wake_at: self.next_deadline(now) })
+        self.cx.observer.committed(self.cx.machine.state(), readiness);
+        Ok(Output { messages: released, wake_at: self.next_deadline() })
     }
 
     /// Syncs the complete journal.
     pub fn sync(&mut self) -> Result<(), HostError> {
-        self.journal.sync()
+        self.cx.journal.sync()
     }
 
     /// Writes a checkpoint, and waits for its end. If the checkpoint cannot be read again, this fails and
     /// keeps the journal. Does nothing while the checkpoint of a copy is running.
     pub fn checkpoint(&mut self) -> Result<(), HostError> {
-        if self.is_installing() {
+        if self.installer.is_installing() {
             return Ok(());
         }
         catch_read_failure(|| {
-            self.journal.checkpoint(self.machine.replica_mut(), &mut self.observer)
+            self.cx.journal.checkpoint(self.cx.machine.replica_mut(), &mut self.cx.observer)
         })?
-    }
-
-    /// Returns whether the running checkpoint is that of a copy, which has not replaced the state yet.
-    fn is_installing(&self) -> bool {
-        self.following.as_ref().is_some_and(Following::is_installing)
-            || self.catching_up.is_installing()
     }
 
     // ---- reports of the event loop ----
@@ -365,20 +351,23 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Returns the request of a new replica with a host name. The driver looks the name up, and then calls
     /// [`Host::send_probe`].
     pub fn take_name_probe(&mut self) -> Option<NameProbe> {
-        self.name_probe.take()
+        match &mut self.role {
+            Role::Member(member) => member.name_probe.take(),
+            Role::Reader(_) => None,
+        }
     }
 
     /// Tells the new replica with this number of its directory that this member reaches it at this address.
     pub fn send_probe(&mut self, at: SocketAddr, directory: u32) {
         let reply = Packet::GroupReply(GroupReply::Reached { directory });
-        self.outbox.queue_addressed(at.into(), &reply);
+        self.cx.outbox.queue_addressed(at.into(), &reply);
     }
 
     /// Sets the address of a peer. Until then nothing is sent to it.
     pub fn set_peer(&mut self, peer: ReplicaId, address: SocketAddr) {
         self.peers.set_address(peer, address);
-        if let Some(following) = &mut self.following {
-            following.set_address(peer, address);
+        if let Role::Reader(reader) = &mut self.role {
+            reader.following.set_address(peer, address);
         }
     }
 
@@ -386,13 +375,13 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// follow from them. Without this call, the peers count as near.
     pub fn measure_links(&mut self, now: Duration, link: impl Fn(SocketAddr) -> Option<Link>) {
         self.peers.measure(now, &link);
-        if let Some(following) = &mut self.following {
-            following.measure(now, link);
+        if let Role::Reader(reader) = &mut self.role {
+            reader.following.measure(now, link);
         }
         let longest = self.peers.longest_round_trip();
         self.timers.set_round_trip(longest);
         self.lifecycle.set_round_trip(now, longest);
-        let state = self.machine.state();
+        let state = self.cx.machine.state();
         if state.sequencer.phase == Phase::Follower
             && self.peers.link(state.replica.votes().view.leader).is_busy()
         {
@@ -401,8 +390,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if now >= self.report_links_at {
             self.report_links_at = now + LINK_REPORT_INTERVAL;
             let links: Vec<_> = self.peers.links().collect();
-            let leader_changes = self.observer.0.leader_changes();
-            self.observer.links_measured(&links, leader_changes);
+            let leader_changes = self.cx.observer.0.leader_changes();
+            self.cx.observer.links_measured(&links, leader_changes);
         }
     }
 
@@ -413,19 +402,19 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Sets how many datagrams the transport has dropped by itself, for the status.
     pub fn set_transport_drops(&mut self, count: u64) {
-        self.observer.0.set_transport_drops(count);
+        self.cx.observer.0.set_transport_drops(count);
     }
 
     /// Counts a datagram that the transport lost.
-    pub fn record_drop(&mut self, why: DropReason) {
-        self.observer.dropped(why);
+    pub fn record_drop(&mut self, reason: DropReason) {
+        self.cx.observer.dropped(reason);
     }
 
     /// Records why a message from or to this address did not arrive. Only addresses of peers count.
     pub fn record_link_error(&mut self, now: Duration, address: SocketAddr, error: LinkError) {
         self.peers.on_link_error(now, address, error);
-        if let Some(following) = &mut self.following {
-            following.on_link_error(address, error);
+        if let Role::Reader(reader) = &mut self.role {
+            reader.following.on_link_error(address, error);
         }
     }
 
@@ -433,7 +422,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Returns the state of the replica.
     pub fn state(&self) -> &ManagerState<S> {
-        self.machine.state()
+        self.cx.machine.state()
     }
 
     /// Returns the newest group that the replica knows. The caller must look up the addresses of new members,
@@ -445,9 +434,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Returns the state of the replica for operators and clients. Whether it takes updates is as of the
     /// last commit.
     pub fn status(&self) -> Status {
-        let problem = self.peers.unreadable_data().or(self.journal.snapshot_failure());
-        let membership = self.machine.node().membership;
-        let mut status = self.observer.0.status(membership, self.machine.state());
+        let problem = self.peers.unreadable_data().or(self.cx.journal.snapshot_failure());
+        let membership = self.cx.machine.node().membership;
+        let mut status = self.cx.observer.0.status(membership, self.cx.machine.state());
         if self.lifecycle.is_restoring() {
             // The agreed start can be higher. A session that had caught up with this one would then be lost.
             status.replica_ts = membership.zero();
@@ -455,10 +444,10 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             status.discarded = membership.zero();
         }
         Status {
-            durability: self.journal.durability().level(),
+            durability: self.cx.journal.durability().level(),
             ack_replicas: self.clients.ack_replicas(),
-            full: self.journal.is_disk_full(),
-            was_full: self.journal.was_disk_full(),
+            full: self.cx.journal.is_disk_full(),
+            was_full: self.cx.journal.was_disk_full(),
             log_full: self.admission.is_log_full(),
             recovering: !self.lifecycle.is_serving(),
             data_problem: problem
@@ -478,12 +467,12 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Returns whether the answer to a query waits for the next commit.
     pub fn has_queued_answer(&self) -> bool {
-        self.outbox.messages().iter().any(|(_, sent)| matches!(sent, Message::QueryReply { .. }))
+        self.cx.outbox.messages().iter().any(|(_, sent)| matches!(sent, Message::QueryReply { .. }))
     }
 
     /// Returns whether further inputs should wait for the next commit, because the write would take long.
     pub fn has_full_batch(&self) -> bool {
-        self.journal.has_full_batch()
+        self.cx.journal.has_full_batch()
     }
 
     /// Returns a handle for subscribers inside this process. A new subscriber calls `waker`, and gets its
@@ -494,76 +483,75 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Returns the observer.
     pub fn observer(&self) -> &O {
-        &self.observer.1
+        &self.cx.observer.1
     }
 
     /// Returns the storage.
     pub fn storage(&self) -> &D {
-        self.journal.storage()
+        self.cx.journal.storage()
     }
 
     /// Returns the storage, to change its behaviour in tests.
     pub fn storage_mut(&mut self) -> &mut D {
-        self.journal.storage_mut()
+        self.cx.journal.storage_mut()
     }
 
     /// Ends the host, and returns its storage.
     pub fn into_storage(self) -> D {
-        self.journal.into_storage()
+        self.cx.journal.into_storage()
     }
 
     // ---- decode ----
 
     /// `overtakes` tells whether earlier messages are still deferred.
-    fn on_bytes(
-        &mut self,
-        now: Duration,
-        from: Address,
-        bytes: &[u8],
-        overtakes: bool,
-    ) -> Result<(), HostError> {
-        let dropped = match self.outbox.codec().decode(bytes) {
+    fn on_bytes(&mut self, from: Address, bytes: &[u8], overtakes: bool) -> Result<(), HostError> {
+        let now = self.cx.now;
+        let dropped = match self.cx.outbox.codec().decode(bytes) {
             Ok((_, Packet::Message(Message::Update(_) | Message::Gossip(_))))
-                if overtakes || self.journal.is_behind() =>
+                if overtakes || self.cx.journal.is_behind() =>
             {
                 (!self.deferred.push(from, bytes)).then_some(DropReason::Overloaded)
             }
             Ok((sender, packet)) => {
                 self.on_packet(Envelope { now, sender, from, bytes }, packet)?
             }
-            Err(error) => self.on_undecodable(now, from, bytes, error),
+            Err(error) => self.on_undecodable(from, bytes, error),
         };
-        if let Some(why) = dropped {
-            self.observer.dropped(why);
+        if let Some(reason) = dropped {
+            self.cx.observer.dropped(reason);
         }
         Ok(())
     }
 
     /// Handles one batch of the messages that have waited for a checkpoint.
-    fn handle_deferred(&mut self, now: Duration) -> Result<(), HostError> {
+    fn handle_deferred(&mut self) -> Result<(), HostError> {
         for _ in 0..BATCH_INPUTS_MAX {
-            if self.journal.is_behind() || self.has_full_batch() {
+            if self.cx.journal.is_behind() || self.has_full_batch() {
                 break;
             }
             let Some((from, bytes)) = self.deferred.pop() else { break };
-            self.on_bytes(now, from, &bytes, false)?;
+            self.on_bytes(from, &bytes, false)?;
         }
         Ok(())
     }
 
     fn on_undecodable(
         &mut self,
-        now: Duration,
         from: Address,
         bytes: &[u8],
         error: DecodeError,
     ) -> Option<DropReason> {
+        let now = self.cx.now;
         if description::is_request(bytes) {
-            self.outbox.queue_bytes(from, "description", description::reply(&self.description()));
+            self.cx.outbox.queue_bytes(
+                from,
+                "description",
+                description::reply(&self.description()),
+            );
             return None;
         }
         if error == DecodeError::Data
-            && let Some(packet) = self.outbox.codec().unreadable::<S>(bytes)
+            && let Some(packet) = self.cx.outbox.codec().unreadable::<S>(bytes)
         {
             match (packet.sender, packet.request) {
                 (Sender::Replica(peer), None) => {
@@ -577,7 +565,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 (Sender::Replica(_), Some(_)) | (Sender::FrontEnd(_), None) => {}
             }
         }
-        if let Some(error) = LinkError::of_decoding(error).filter(|_| from.channel == 0) {
+        if from.channel == 0
+            && let Some(error) = LinkError::of_decoding(error)
+        {
             self.record_link_error(now, from.socket, error);
         }
         Some(DropReason::Undecodable(error))
@@ -585,50 +575,79 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Verifies the sender of a packet, and passes the packet to the part that handles it.
     fn on_packet(&mut self, envelope: Envelope<'_>, packet: Packet<S>) -> Handled {
-        let Envelope { now, sender, from, bytes } = envelope;
-        // The sender can have the entry of this replica by now.
-        if let (Sender::Replica(peer), &Packet::Removed { to, members, kept, changes }) =
-            (sender, &packet)
-        {
-            let codec = self.outbox.codec();
-            if to != codec.instance || !codec.is_of_same_history(bytes) || self.following.is_some()
-            {
+        let Envelope { sender, bytes, .. } = envelope;
+        if let Sender::Replica(peer) = sender {
+            // The sender can have the entry of this replica by now.
+            if let Packet::Removed { to, members, kept, changes } = packet {
+                let codec = self.cx.outbox.codec();
+                if let Role::Member(member) = &mut self.role
+                    && to == codec.instance
+                    && codec.is_of_same_history(bytes)
+                {
+                    member.departure.on_notice(peer, members, kept, changes, &self.cx.machine)?;
+                    return Ok(None);
+                }
                 return Ok(Some(DropReason::Unexpected));
             }
-            return self
-                .departure
-                .on_notice(peer, (members, kept, changes), &self.machine)
-                .map(|()| None);
-        }
-        if let Sender::Replica(peer) = sender
-            && let Some(why) = self.verify_membership(envelope, peer, &packet)?
-        {
-            return Ok(Some(why));
-        }
-        if sender == Sender::Replica(self.machine.node().id) {
-            return Ok(Some(DropReason::OwnMessage));
-        }
-        self.observer.packet_received(payload::name(&packet), bytes.len());
-        match sender {
-            Sender::Replica(ReplicaId::READER) => {
-                return self.on_packet_of_reader(envelope, packet);
+            let arrival = peers::Arrival::new(envelope, peer, &packet);
+            if let Some(reason) = self.peers.verify_membership(
+                &mut self.cx,
+                &arrival,
+                &self.lifecycle,
+                &self.group,
+            )? {
+                return Ok(Some(reason));
             }
-            Sender::Replica(member) if self.following.is_some() => {
-                return self.on_packet_at_reader(envelope, member, packet);
+            if peer == self.cx.machine.node().id {
+                return Ok(Some(DropReason::OwnMessage));
             }
-            Sender::Replica(_) | Sender::FrontEnd(_) => {}
         }
+        self.cx.observer.packet_received(payload::name(&packet), bytes.len());
+        match (&mut self.role, sender) {
+            (Role::Reader(reader), Sender::Replica(member)) => {
+                match reader.on_packet(
+                    &mut self.cx,
+                    &mut self.installer,
+                    envelope,
+                    member,
+                    packet,
+                )? {
+                    ReaderOutcome::Done => Ok(None),
+                    ReaderOutcome::Gossip(gossip) => self.on_followed_gossip(envelope, gossip),
+                    ReaderOutcome::Snapshot(progress) => {
+                        self.on_snapshot_progress(progress);
+                        Ok(None)
+                    }
+                    ReaderOutcome::Unexpected => Ok(Some(DropReason::Unexpected)),
+                }
+            }
+            (Role::Member(_), Sender::Replica(ReplicaId::READER)) => {
+                self.on_packet_of_reader(envelope, packet)
+            }
+            (Role::Member(_), Sender::Replica(_)) | (_, Sender::FrontEnd(_)) => {
+                self.on_packet_of_peer_or_client(envelope, packet)
+            }
+        }
+    }
+
+    /// Handles the packet of a peer at a member, or of a client at any replica.
+    fn on_packet_of_peer_or_client(
+        &mut self,
+        envelope: Envelope<'_>,
+        packet: Packet<S>,
+    ) -> Handled {
+        let Envelope { now, sender, from, bytes } = envelope;
         // The agreement after a restore comes before the verification of peers, because it records them.
         if let Sender::Replica(peer) = sender
             && !matches!(packet, Packet::OfferRequest | Packet::Offer { .. })
-            && let Some(why) = self.verify_peer(envelope, peer, &packet)?
+            && let Some(reason) = self.verify_peer(envelope, peer, &packet)?
         {
-            return Ok(Some(why));
+            return Ok(Some(reason));
         }
         match (sender, packet) {
             (_, Packet::Message(message)) => return self.on_message(envelope, message),
             (Sender::Replica(peer), Packet::Heartbeat { replica_ts }) => {
-                self.peers.on_heartbeat(now, peer, &replica_ts, &self.machine, &mut self.outbox);
+                self.peers.on_heartbeat(&mut self.cx, peer, &replica_ts);
             }
             (Sender::Replica(peer), Packet::HeartbeatReply(report)) => {
                 self.peers.on_heartbeat_reply(now, peer);
@@ -636,41 +655,54 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             }
             // The request changes nothing, so every process gets an answer: also one that was restored alone.
             (_, Packet::OfferRequest) => {
-                let offer = lifecycle::offer_of(self.machine.replica());
-                self.outbox
+                let offer = lifecycle::offer_of(self.cx.machine.replica());
+                self.cx
+                    .outbox
                     .queue_addressed(from, &Packet::Offer { to: InstanceId::of(bytes), offer });
             }
             (Sender::Replica(peer), Packet::Offer { to, offer })
-                if self.lifecycle.is_restoring() && to == self.outbox.codec().instance =>
+                if self.lifecycle.is_restoring() && to == self.cx.outbox.codec().instance =>
             {
                 self.on_restore_offer(peer, InstanceId::of(bytes).directory, offer)?;
             }
             (_, Packet::RestoresRequest) => {
-                let restores = self.machine.replica().restores().to_vec();
-                self.outbox.queue_addressed(from, &Packet::Restores(restores));
+                let restores = self.cx.machine.replica().restores().to_vec();
+                self.cx.outbox.queue_addressed(from, &Packet::Restores(restores));
             }
             (Sender::FrontEnd(client), Packet::BackupRequest(request)) => {
                 if !self.lifecycle.accepts_updates(now) {
                     // The data may be old or incomplete.
                     return Ok(Some(DropReason::Starting));
                 }
-                return Ok(self.on_chunk_request(now, Receiver::Client(client, from), request));
+                return Ok(self.snapshots.on_request(
+                    &mut self.cx,
+                    Receiver::Client(client, from),
+                    request,
+                ));
             }
-            (Sender::Replica(peer), Packet::SnapshotRequest(request)) => {
-                if !self.lifecycle.is_serving() || self.is_installing() {
+            (Sender::Replica(peer), Packet::SnapshotRequest(request))
+                if let Role::Member(member) = &mut self.role =>
+            {
+                if !self.lifecycle.is_serving() || self.installer.is_installing() {
                     return Ok(Some(DropReason::Starting));
                 }
-                if self.audits.is_outvoted() && !self.repair.permits(now, peer) {
+                if self.audits.is_outvoted() && !member.repair.permits(now, peer) {
                     return Ok(Some(DropReason::Diverged));
                 }
-                let held = self.machine.replica().replica_ts();
-                self.upkeep.on_copy_request(now, peer, request.transfer, held);
-                return Ok(self.on_chunk_request(now, Receiver::Member(from), request));
+                let replica_ts = self.cx.machine.replica().replica_ts();
+                self.retention.on_copy_request(now, peer, request.transfer, replica_ts);
+                return Ok(self.snapshots.on_request(
+                    &mut self.cx,
+                    Receiver::Member(from),
+                    request,
+                ));
             }
             (Sender::Replica(peer), Packet::SnapshotChunk(chunk)) => {
-                let files = (&mut self.journal, &mut self.outbox);
-                let progress = self.catching_up.on_chunk((peer, now), &chunk, files)?;
-                self.on_copy_progress(now, progress);
+                let progress =
+                    self.installer.on_chunk(&mut self.cx, peer, &chunk, |packet, outbox| {
+                        outbox.queue_packet(peer, packet)
+                    })?;
+                self.on_snapshot_progress(progress);
             }
             (_, Packet::OtherVersion { id, types: client }) => {
                 self.clients.set_address(id.front_end, from, S::version());
@@ -678,11 +710,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.refuse(id, reason.into(), None);
             }
             (_, Packet::Poll(poll)) => {
-                let replica = self.machine.replica();
+                let replica = self.cx.machine.replica();
                 return Ok(self.subscribers.on_poll(
                     envelope,
                     &poll,
-                    self.outbox.codec(),
+                    self.cx.outbox.codec(),
                     replica,
                     &self.lifecycle,
                 ));
@@ -690,7 +722,8 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             (_, Packet::StatusRequest { round }) => {
                 self.clients.on_status_request(from, round);
                 // The client may ask its nearest replica for all that this status names.
-                let peers = self.peers.distant_and_behind(now, self.machine.replica().replica_ts());
+                let peers =
+                    self.peers.distant_and_behind(now, self.cx.machine.replica().replica_ts());
                 self.timers.start_due(now, peers.into_iter().map(|to| Timer::Gossip { to }));
             }
             (_, Packet::ValueRequest { round, at }) => {
@@ -733,7 +766,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Requests the missing updates up to the target of a comparison, because gossip can be too rare for it.
     fn pull_target(&mut self, target: Option<&Timestamp>) {
         if let Some(target) = target {
-            self.peers.on_dependencies(target, self.machine.replica().replica_ts());
+            self.peers.on_dependencies(target, self.cx.machine.replica().replica_ts());
         }
     }
 
@@ -749,78 +782,44 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 return self.on_group_request(envelope, request);
             }
             // The data may be old or incomplete.
-            _ if !self.lifecycle.is_serving() || self.is_installing() => Some(DropReason::Starting),
+            _ if !self.lifecycle.is_serving() || self.installer.is_installing() => {
+                Some(DropReason::Starting)
+            }
             Packet::GroupRequest(request) => return self.on_group_request(envelope, request),
             // Its records end here, so its readers must turn to a member.
-            _ if self.machine.node().is_removed(self.machine.replica()) => {
+            _ if self.cx.machine.node().is_removed(self.cx.machine.replica()) => {
                 Some(DropReason::NoMember)
             }
-            Packet::ReaderPoll(poll) => self.readers.on_poll(now, from.socket, poll),
+            Packet::ReaderPoll(poll) if let Role::Member(member) = &mut self.role => {
+                member.readers.on_poll(now, from.socket, poll)
+            }
             Packet::SnapshotRequest(_) if self.audits.is_outvoted() => Some(DropReason::Diverged),
             Packet::SnapshotRequest(request) => {
-                self.on_chunk_request(now, Receiver::Reader(from), request)
+                self.snapshots.on_request(&mut self.cx, Receiver::Reader(from), request)
             }
             _ => Some(DropReason::Unexpected),
         })
     }
 
-    /// Handles the packet of a member at a reader.
-    fn on_packet_at_reader(
-        &mut self,
-        envelope: Envelope<'_>,
-        member: ReplicaId,
-        packet: Packet<S>,
-    ) -> Handled {
-        let Self { following: Some(following), machine, journal, outbox, observer, .. } = self
-        else {
-            return Ok(Some(DropReason::Unexpected));
-        };
-        let now = envelope.now;
-        match packet {
-            Packet::ReaderAnswer(answer) => {
-                let gossip = following.on_answer((member, envelope), answer, machine, journal);
-                gossip.map_or(Ok(None), |gossip| self.on_followed_gossip(envelope, gossip))
-            }
-            Packet::SnapshotChunk(chunk) => {
-                let progress = following.on_chunk(
-                    (member, now),
-                    &chunk,
-                    machine,
-                    (journal, outbox),
-                    observer,
-                )?;
-                self.on_copy_progress(now, progress);
-                Ok(None)
-            }
-            Packet::GroupReply(reply) if let Some(joining) = &mut self.joining => {
-                joining.on_group_reply(now, member, reply);
-                Ok(None)
-            }
-            _ => Ok(Some(DropReason::Unexpected)),
-        }
-    }
-
     fn on_followed_gossip(&mut self, envelope: Envelope<'_>, gossip: Gossip<S>) -> Handled {
-        let before = self.machine.replica().replica_ts().clone();
+        let before = self.cx.machine.replica().replica_ts().clone();
         let reply = Gossip { log: Vec::new(), ..gossip.clone() };
         let handled = self.on_message(envelope, Message::Gossip(gossip));
-        if let Some(joining) = &mut self.joining {
-            joining.on_reply(&reply, &self.machine);
-        }
-        if let Some(following) = &mut self.following {
-            following.on_handled(envelope.now, *self.machine.replica().replica_ts() != before);
+        if let Role::Reader(reader) = &mut self.role {
+            let has_advanced = *self.cx.machine.replica().replica_ts() != before;
+            reader.on_gossip_handled(&self.cx, &reply, has_advanced);
         }
         handled
     }
 
     /// Handles one of the answers that a reader has received during the transfer of its copy.
-    fn handle_spooled(&mut self, now: Duration) -> Result<(), HostError> {
-        let Self { following: Some(following), machine, journal, outbox, .. } = self else {
-            return Ok(());
-        };
-        if let Some((from, bytes)) = following.take_spooled(journal)
-            && let Ok((sender, Packet::ReaderAnswer(answer))) = outbox.codec().decode(&bytes)
-            && let Some(gossip) = following.judge(now, answer, machine, journal)
+    fn handle_spooled(&mut self) -> Result<(), HostError> {
+        let now = self.cx.now;
+        let Role::Reader(reader) = &mut self.role else { return Ok(()) };
+        if let Some((from, bytes)) = reader.following.take_spooled(&mut self.cx, &self.installer)
+            && let Ok((sender, Packet::ReaderAnswer(answer))) =
+                self.cx.outbox.codec().decode(&bytes)
+            && let Some(gossip) = reader.following.judge(&mut self.cx, &mut self.installer, answer)
         {
             self.on_followed_gossip(Envelope { now, sender, from, bytes: &bytes }, gossip)?;
         }
@@ -832,105 +831,129 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Handles the request of an operator or of a new replica.
     fn on_group_request(&mut self, envelope: Envelope<'_>, request: GroupRequest) -> Handled {
         let Envelope { now, from, .. } = envelope;
+        let Role::Member(member) = &mut self.role else { return Ok(Some(DropReason::Unexpected)) };
         let command = match request {
             GroupRequest::Probe { at, directory } => {
                 self.send_probe(at, directory);
                 return Ok(None);
             }
             GroupRequest::ProbeName(probe) => {
-                self.name_probe = Some(probe);
+                member.name_probe = Some(probe);
                 return Ok(None);
             }
             GroupRequest::Repair(request) => {
-                let place = (self.machine.node().id, self.machine.node().membership);
-                let reply = self.repair.on_request(now, request, place, &mut self.catching_up);
-                self.outbox.queue_addressed(from, &Packet::GroupReply(reply));
+                let node = self.cx.machine.node();
+                let reply = member.repair.on_request(
+                    now,
+                    request,
+                    node.id,
+                    node.membership,
+                    &mut self.installer,
+                );
+                self.cx.outbox.queue_addressed(from, &Packet::GroupReply(reply));
                 return Ok(None);
             }
             GroupRequest::Submit(command) => command,
         };
         let answers = |peer| self.peers.answers(peer, now);
         let objection =
-            changes::objection(&command, &self.machine, self.clients.ack_replicas(), answers);
+            changes::objection(&command, &self.cx.machine, self.clients.ack_replicas(), answers);
         if objection.is_none() {
-            if !self.journal.reserve_for_step(now, self.machine.state(), 2 * GROUP_BYTES_MAX)? {
+            if !self.cx.journal.reserve_for_step(
+                now,
+                self.cx.machine.state(),
+                2 * GROUP_BYTES_MAX,
+            )? {
                 return Ok(Some(DropReason::DiskFull));
             }
-            self.submit(now, command)?;
+            self.submit(command)?;
         }
         let reply = objection.map_or(GroupReply::Submitted, GroupReply::Refused);
-        self.outbox.queue_addressed(from, &Packet::GroupReply(reply));
+        self.cx.outbox.queue_addressed(from, &Packet::GroupReply(reply));
         Ok(None)
     }
 
-    fn submit(&mut self, now: Duration, command: GroupCommand) -> Result<(), HostError> {
-        let me = Sender::Replica(self.machine.node().id);
-        self.step(now, NodeInput::Message(me, Message::Sequencing(Sequencing::Command(command))))
+    fn submit(&mut self, command: GroupCommand) -> Result<(), HostError> {
+        let me = Sender::Replica(self.cx.machine.node().id);
+        self.step(NodeInput::Message(me, Message::Sequencing(Sequencing::Command(command))))
     }
 
     /// Trims a long log by one step, and asks for a group record if there is a reason.
-    fn keep_up(&mut self, now: Duration) -> Result<(), HostError> {
-        let Self { upkeep, machine, peers, admission, .. } = self;
-        let is_present = |peer| peers.answers(peer, now) && !peers.is_silent(peer, now);
-        let around = Surroundings { log_room: admission.log_room(), is_present };
-        let trim = upkeep.next_trim(now, machine, &around);
-        let leave = self.departure.next_request(now, machine);
-        let command = leave.or_else(|| upkeep.next_renewal(now, machine, &around));
+    fn keep_up(&mut self) -> Result<(), HostError> {
+        let now = self.cx.now;
+        let is_present = |peer| self.peers.answers(peer, now) && !self.peers.is_silent(peer, now);
+        let inputs = RetentionInputs { log_room: self.admission.log_room(), is_present };
+        let trim = self.retention.next_trim(now, &self.cx.machine, &inputs);
+        let command = match &mut self.role {
+            Role::Member(member) => member
+                .departure
+                .next_request(now, &self.cx.machine)
+                .or_else(|| self.retention.next_renewal(now, &self.cx.machine, &inputs)),
+            Role::Reader(_) => None,
+        };
         if trim.is_none() && command.is_none() {
             return Ok(());
         }
-        if !self.journal.reserve_for_step(now, self.machine.state(), 2 * GROUP_BYTES_MAX)? {
-            self.upkeep.pause();
+        if !self.cx.journal.reserve_for_step(now, self.cx.machine.state(), 2 * GROUP_BYTES_MAX)? {
+            self.retention.pause();
             return Ok(());
         }
         if let Some(wanted) = trim {
-            self.step(now, NodeInput::Trim(wanted))?;
+            self.step(NodeInput::Trim(wanted))?;
         }
-        command.map_or(Ok(()), |command| self.submit(now, command))
+        if let Some(command) = command {
+            self.submit(command)?;
+        }
+        Ok(())
     }
 
     /// Lets all parts follow the group of the replica. After `is_copy`, its epoch can be an earlier one.
-    fn follow_group(&mut self, now: Duration, is_copy: bool) {
-        let node = self.machine.node();
-        let replica = self.machine.replica();
-        self.outbox.set_group(node.membership, replica);
+    fn follow_group(&mut self, is_copy: bool) {
+        let node = self.cx.machine.node();
+        let replica = self.cx.machine.replica();
+        self.cx.outbox.set_group(node.membership, replica);
         self.lifecycle.on_group(node.membership);
         self.audits.on_group(node.rules(), node.membership);
-        self.observer.started(node.membership);
+        self.cx.observer.started(node.membership);
         if let Some(group) = replica.group() {
-            self.peers.set_group(group, now);
+            self.peers.set_group(group, self.cx.now);
         }
         if is_copy || replica.epoch() > self.group.epoch {
             self.group = node.group(replica).into_owned();
-            if let Some(following) = &mut self.following {
-                following.set_group(&self.group, now, &mut self.journal);
+            if let Role::Reader(reader) = &mut self.role {
+                reader.following.set_group(&mut self.cx, &mut self.installer, &self.group);
             }
         }
     }
 
     /// Follows the changes of a step that concern the group.
-    fn on_group_changes(&mut self, now: Duration, changes: &[Change<S>]) {
+    fn on_group_changes(&mut self, changes: &[Change<S>]) {
+        let now = self.cx.now;
         for change in changes {
             match change {
                 Change::Enter { group, .. } => {
                     let is_change = group.changes != self.group.changes;
-                    info!("{:?}: has entered {group}", self.machine.node().id);
-                    self.follow_group(now, false);
+                    info!("{:?}: has entered {group}", self.cx.machine.node().id);
+                    self.follow_group(false);
                     if is_change {
                         self.subscribers.on_epoch(now);
                         self.warn_of_too_few_members();
                     }
                     let peers = self
+                        .cx
                         .machine
                         .node()
                         .membership
                         .members()
-                        .filter(|to| *to != self.machine.node().id);
+                        .filter(|to| *to != self.cx.machine.node().id);
                     self.timers.start_due(now, peers.map(|to| Timer::Gossip { to }));
                 }
-                Change::PassGap { .. } => self.subscribers.on_gap(self.machine.replica()),
+                Change::PassGap { .. } => self.subscribers.on_gap(self.cx.machine.replica()),
                 Change::Leave { .. } => {
-                    info!("{:?}: takes no more updates, because it leaves", self.machine.node().id)
+                    info!(
+                        "{:?}: takes no more updates, because it leaves",
+                        self.cx.machine.node().id
+                    )
                 }
                 Change::Log { .. }
                 | Change::Discard { .. }
@@ -945,105 +968,33 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn warn_of_too_few_members(&self) {
         let needed = self.clients.ack_replicas();
         let members = self.group.members().count();
-        if usize::from(needed) > members && self.following.is_none() {
+        if usize::from(needed) > members && self.role.is_member() {
             warn!(
                 "{:?}: acknowledges no update, because `ack_replicas` is {needed} and the cluster has \
                  {members} members. Add members, or lower the setting",
-                self.machine.node().id
+                self.cx.machine.node().id
             );
         }
     }
 
     fn description(&self) -> Description {
-        let node = self.machine.node();
-        let replica = self.machine.replica();
+        let node = self.cx.machine.node();
+        let replica = self.cx.machine.replica();
         Description {
             replica: node.id,
             settings: self.settings.clone(),
             timeline: replica.timeline(),
             group: self.group.clone(),
-            unconfirmed: node
-                .unconfirmed(self.machine.state())
-                .filter(|_| !node.is_reader())
-                .collect(),
+            unconfirmed: if node.is_reader() {
+                Default::default()
+            } else {
+                node.unconfirmed(self.cx.machine.state()).collect()
+            },
             is_leaving: replica.leave().is_some(),
         }
     }
 
     // ---- verify the peer ----
-
-    /// Drops the packet of a removed member, and tells it so.
-    fn verify_membership(
-        &mut self,
-        envelope: Envelope<'_>,
-        peer: ReplicaId,
-        packet: &Packet<S>,
-    ) -> Handled {
-        let Envelope { now, from, bytes, .. } = envelope;
-        let node = self.machine.node();
-        if peer == ReplicaId::READER || node.is_reader() {
-            return Ok(None);
-        }
-        let codec = *self.outbox.codec();
-        let Evidence { standing, timeline, .. } = codec.evidence_in(bytes);
-        match node.relation(self.machine.replica(), peer, standing) {
-            Relation::Member => {}
-            Relation::Newer | Relation::Removed
-                if standing.epoch > 0 && timeline < codec.timeline =>
-            {
-                if !matches!(packet, Packet::Rejected { .. }) {
-                    let why = Rejection::OtherDirectory;
-                    let rejected = Packet::Rejected {
-                        to: InstanceId::of(bytes),
-                        why,
-                        other: None,
-                        timeline: codec.timeline,
-                    };
-                    self.outbox.queue_addressed(from, &rejected);
-                }
-                return Ok(Some(DropReason::NoMember));
-            }
-            // A sole founder has no peer to ask whether its cluster exists already.
-            Relation::Newer
-                if codec.standing.epoch == 0
-                    && !codec.is_of_same_history(bytes)
-                    && !self.awaits_data() =>
-            {
-                if self.machine.replica().replica_ts().weight() == 0 {
-                    return Err(HostError::OtherDirectory {
-                        peer,
-                        from: from.socket,
-                        accepted: false,
-                    });
-                }
-                return Ok(Some(self.peers.on_other_cluster(
-                    now,
-                    peer,
-                    from.socket,
-                    &mut self.observer,
-                )));
-            }
-            Relation::Newer
-                if codec.is_of_same_history(bytes) && peer != node.id && !self.awaits_data() =>
-            {
-                self.peers.add_newer(peer, standing.generation, now);
-            }
-            Relation::Removed
-                if codec.standing.epoch > 0 && !node.is_removed(self.machine.replica()) =>
-            {
-                let members = node.membership.members().map(|_| 1).sum();
-                if let Some(kept) = changes::kept_of(peer, packet, self.machine.replica()) {
-                    let to = InstanceId::of(bytes);
-                    let changes = self.group.changes;
-                    self.outbox
-                        .queue_addressed(from, &Packet::Removed { to, members, kept, changes });
-                }
-                return Ok(Some(DropReason::NoMember));
-            }
-            Relation::Newer | Relation::Removed => return Ok(Some(DropReason::NoMember)),
-        }
-        Ok((!self.peers.knows(peer, standing.generation)).then_some(DropReason::NoMember))
-    }
 
     /// Drops the packet unless its sender is the known process of this peer, with the same history.
     fn verify_peer(
@@ -1052,25 +1003,28 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         peer: ReplicaId,
         packet: &Packet<S>,
     ) -> Handled {
-        let Self { peers, machine, lifecycle, journal, outbox, observer, .. } = self;
-        if matches!(packet, Packet::Rejected { to, .. } if *to != outbox.codec().instance) {
+        if matches!(packet, Packet::Rejected { to, .. } if *to != self.cx.outbox.codec().instance) {
             return Ok(Some(DropReason::Unexpected));
         }
         // The message can be from before the restore. If its directory were recorded, the restored peer
         // would be refused forever.
-        if lifecycle.is_restoring() {
+        if self.lifecycle.is_restoring() {
             return Ok(Some(DropReason::Starting));
         }
         let arrival = peers::Arrival::new(envelope, peer, packet);
-        match peers.verify_identity(&arrival, machine.state(), lifecycle, outbox, observer)? {
+        match self.peers.verify_identity(&mut self.cx, &arrival, &mut self.lifecycle)? {
             peers::Verdict::Accepted => {}
-            peers::Verdict::FirstContact { directory } => journal.pin(peer, directory)?,
-            peers::Verdict::Dropped(why) => return Ok(Some(why)),
+            peers::Verdict::FirstContact { directory } => self.cx.journal.pin(peer, directory)?,
+            peers::Verdict::Dropped(reason) => return Ok(Some(reason)),
         }
-        if let Some(why) = peers.verify_history(&arrival, machine, outbox, observer)? {
-            return Ok(Some(why));
+        if let Some(reason) = self.peers.verify_history(&mut self.cx, &arrival)? {
+            return Ok(Some(reason));
         }
-        peers.on_verified(&arrival, outbox.codec().flow_in(envelope.bytes), lifecycle);
+        self.peers.on_verified(
+            &arrival,
+            self.cx.outbox.codec().flow_in(envelope.bytes),
+            &self.lifecycle,
+        );
         Ok(None)
     }
 
@@ -1079,11 +1033,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Passes a message to the protocol if it is admitted.
     fn on_message(&mut self, envelope: Envelope<'_>, message: Message<S>) -> Handled {
         let Envelope { sender, bytes, .. } = envelope;
-        if self.repair.is_running() && matches!(sender, Sender::Replica(_)) {
+        if self.installer.is_repairing() && matches!(sender, Sender::Replica(_)) {
             return Ok(Some(DropReason::Repairing));
         }
         if let Message::Gossip(gossip) = &message {
-            if changes::may_be_for_successor(gossip, &self.machine) {
+            if changes::may_be_for_successor(gossip, &self.cx.machine) {
                 return Ok(Some(DropReason::NoMember));
             }
             // An empty replica takes no gossip until all peers have answered, and a removed one never will.
@@ -1093,16 +1047,15 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             }
         }
         self.clients.on_message::<S>(envelope);
-        let is_foreign =
-            matches!(sender, Sender::FrontEnd(_)) && self.outbox.codec().names_other_cluster(bytes);
-        let is_installing = self.catching_up.is_installing();
-        let Self { admission, machine, lifecycle, journal, observer, .. } = self;
+        let is_foreign = matches!(sender, Sender::FrontEnd(_))
+            && self.cx.outbox.codec().names_other_cluster(bytes);
+        let is_installing = self.role.is_member() && self.installer.is_installing();
         let candidate =
             admission::Candidate { envelope, message: &message, is_foreign, is_installing };
-        match admission.check(&candidate, machine, lifecycle, journal, observer)? {
+        match self.admission.check(&mut self.cx, &candidate, &self.lifecycle)? {
             Decision::Accept => self.accept(envelope, message)?,
             Decision::Refuse(id, denial) => self.refuse(id, denial, Some(&message)),
-            Decision::Drop(why) => return Ok(Some(why)),
+            Decision::Drop(reason) => return Ok(Some(reason)),
         }
         Ok(None)
     }
@@ -1110,32 +1063,39 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Passes an admitted message to the protocol, and notes which records it shows to be missing.
     fn accept(&mut self, envelope: Envelope<'_>, message: Message<S>) -> Result<(), HostError> {
         let Envelope { now, sender, .. } = envelope;
-        let held = self.machine.replica().replica_ts();
+        let replica_ts = self.cx.machine.replica().replica_ts();
         let mut gossip = None;
         let mut report = None;
         match (sender, &message) {
             (Sender::Replica(peer), Message::Gossip(Gossip { ts, complete, group, .. }))
-                if self.following.is_none() =>
+                if self.role.is_member() =>
             {
-                gossip = Some((peer, complete.then(|| ts.clone()), held.clone()));
+                gossip = Some((peer, complete.then(|| ts.clone()), replica_ts.clone()));
                 report =
                     (*complete && group.trimmed.is_some()).then(|| (ts.clone(), group.clone()));
             }
             (_, Message::Query { prev, .. } | Message::Update(Update { prev, .. })) => {
-                self.peers.on_dependencies(prev, held);
+                self.peers.on_dependencies(prev, replica_ts);
             }
             _ => {}
         }
-        self.step(now, NodeInput::Message(sender, message))?;
+        self.step(NodeInput::Message(sender, message))?;
         if let Some((peer, claim, before)) = gossip {
-            if let Some((theirs, report)) = report {
+            if let Some((peer_ts, report)) = report {
                 self.peers.on_trimmed(peer, report.trimmed.as_ref());
-                let time = (now, self.peers.longest_round_trip());
-                self.catching_up.on_gossip(time, (peer, &theirs, &report), &self.machine);
+                let round_trip = self.peers.longest_round_trip();
+                self.installer.on_gossip(
+                    now,
+                    round_trip,
+                    peer,
+                    &peer_ts,
+                    &report,
+                    &self.cx.machine,
+                );
             }
-            let held = self.machine.replica().replica_ts();
-            self.peers.on_gossip((peer, envelope), claim, (&before, held));
-            if let Some(at) = self.peers.report_at(peer, held) {
+            let replica_ts = self.cx.machine.replica().replica_ts();
+            self.peers.on_gossip(peer, envelope, claim, &before, replica_ts);
+            if let Some(at) = self.peers.report_at(peer, replica_ts) {
                 self.timers.bring_forward(Timer::Gossip { to: peer }, at.max(now));
             }
         }
@@ -1144,18 +1104,18 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Handles gossip again that has named records before they arrived. To the protocol, this is a delayed
     /// duplicate.
-    fn repeat_early_gossip(&mut self, now: Duration) -> Result<(), HostError> {
-        while let Some(early) = self.peers.take_early(self.machine.replica().replica_ts()) {
+    fn repeat_early_gossip(&mut self) -> Result<(), HostError> {
+        let now = self.cx.now;
+        while let Some(early) = self.peers.take_early(self.cx.machine.replica().replica_ts()) {
             let Ok((sender @ Sender::Replica(peer), packet)) =
-                self.outbox.codec().decode(&early.bytes)
+                self.cx.outbox.codec().decode(&early.bytes)
             else {
                 continue;
             };
             let envelope = Envelope { now, sender, from: early.from.into(), bytes: &early.bytes };
-            let Self { peers, machine, outbox, observer, .. } = self;
             // The digests of these records could not be compared before.
             let arrival = peers::Arrival::new(envelope, peer, &packet);
-            if peers.verify_history(&arrival, machine, outbox, observer)?.is_none()
+            if self.peers.verify_history(&mut self.cx, &arrival)?.is_none()
                 && let Packet::Message(message) = packet
             {
                 self.on_message(envelope, message)?;
@@ -1174,57 +1134,61 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         if let (Some(Message::Update(update)), Refusal::Overloaded | Refusal::LogFull) =
             (request, reason)
         {
-            self.machine.node().pull_for(self.machine.state(), &update.prev, &mut fx);
+            self.cx.machine.node().pull_for(self.cx.machine.state(), &update.prev, &mut fx);
         }
-        self.outbox.messages_mut().append(&mut fx.sends);
-        self.observer.dropped(counted_as);
+        self.cx.outbox.messages_mut().append(&mut fx.sends);
+        self.cx.observer.dropped(counted_as);
     }
 
     // ---- step ----
 
     /// Runs a handler of the protocol, and queues its effects.
-    fn step(&mut self, now: Duration, input: NodeInput<S>) -> Result<(), HostError> {
+    fn step(&mut self, input: NodeInput<S>) -> Result<(), HostError> {
+        let now = self.cx.now;
         let mut fx = mem::take(&mut self.spare_effects);
         if now >= self.drop_command_at {
-            self.machine.drop_command();
+            self.cx.machine.drop_command();
         }
         if let NodeInput::Message(_, Message::Sequencing(Sequencing::Command(command))) = &input
-            && !(command.action.is_renewal() && ReplicaManager::keeps_change(self.machine.state()))
+            && !(command.action.is_renewal()
+                && ReplicaManager::keeps_change(self.cx.machine.state()))
         {
             self.drop_command_at = now + COMMAND_KEPT_FOR;
         }
-        self.machine.set_deputies(self.audits.outvoted_by());
-        self.machine.set_window(self.window_for(now, &input));
-        let may_discard = self.upkeep.may_discard(now, &self.machine);
-        self.machine.allow_discarding(may_discard);
-        if let Some(interrupted) = self.machine.step(input, &mut fx, &mut self.observer)? {
-            return self.roll_back(now, interrupted);
+        self.cx.machine.set_deputies(self.audits.outvoted_by());
+        self.cx.machine.set_window(self.window_for(&input));
+        let may_discard = self.retention.may_discard(now, &self.cx.machine);
+        self.cx.machine.allow_discarding(may_discard);
+        if let Some(interrupted) = self.cx.machine.step(input, &mut fx, &mut self.cx.observer)? {
+            return self.roll_back(interrupted);
         }
-        self.timers.on_step(now, self.machine.state(), &mut fx);
-        self.send_dependencies(now, &fx);
-        self.readers.on_changes(&fx.journal);
-        self.on_group_changes(now, &fx.journal);
-        self.journal.queue(&mut fx.journal);
+        self.timers.on_step(now, self.cx.machine.state(), &mut fx);
+        self.send_dependencies(&fx);
+        if let Role::Member(member) = &mut self.role {
+            member.readers.on_changes(&fx.journal);
+        }
+        self.on_group_changes(&fx.journal);
+        self.cx.journal.queue(&mut fx.journal);
         self.audits.on_processed(&fx.processed);
         self.subscribers.on_processed(&mut fx.processed);
-        self.outbox.messages_mut().append(&mut fx.sends);
+        self.cx.outbox.messages_mut().append(&mut fx.sends);
         self.spare_effects = fx;
         Ok(())
     }
 
     /// Returns the limits for a step that sends gossip to one peer.
-    fn window_for(&self, now: Duration, input: &NodeInput<S>) -> Option<GossipWindow> {
+    fn window_for(&self, input: &NodeInput<S>) -> Option<GossipWindow> {
         let (NodeInput::Timer(Timer::Gossip { to })
         | NodeInput::Message(Sender::Replica(to), Message::Pull { .. })) = input
         else {
             return None;
         };
-        let held = self.machine.replica().replica_ts();
-        Some(self.peers.window(*to, now, held))
+        let replica_ts = self.cx.machine.replica().replica_ts();
+        Some(self.peers.window(*to, self.cx.now, replica_ts))
     }
 
     /// Lets gossip follow each proposal and forwarded update at once, because they depend on its records.
-    fn send_dependencies(&mut self, now: Duration, fx: &Effects<S>) {
+    fn send_dependencies(&mut self, fx: &Effects<S>) {
         for (to, message) in &fx.sends {
             if let (
                 &Destination::Replica(to),
@@ -1232,17 +1196,18 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             ) = (to, message)
             {
                 // The peer learns of the earlier ordered updates from the vote.
-                let causal = self.machine.replica().replica_ts().with(ReplicaId::SEQUENCER, 0);
+                let causal = self.cx.machine.replica().replica_ts().with(ReplicaId::SEQUENCER, 0);
                 if self.peers.has_unsent(to, &causal) {
-                    self.timers.start_due(now, [Timer::Gossip { to }]);
+                    self.timers.start_due(self.cx.now, [Timer::Gossip { to }]);
                 }
             }
         }
     }
 
     /// Returns to the state before a step in which the service has panicked.
-    fn roll_back(&mut self, now: Duration, interrupted: InterruptedStep) -> Result<(), HostError> {
-        let rollback = self.machine.roll_back(interrupted, &mut self.journal)?;
+    fn roll_back(&mut self, interrupted: InterruptedStep) -> Result<(), HostError> {
+        let now = self.cx.now;
+        let rollback = self.cx.machine.roll_back(interrupted, &mut self.cx.journal)?;
         if let Some(id) = rollback.failed_update {
             self.refuse(id, Refusal::ServiceFailed.into(), None);
             if let Some((address, _)) = self.clients.route(id.front_end) {
@@ -1256,35 +1221,35 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         Ok(())
     }
 
-    fn handle_timeout(&mut self, now: Duration) -> Result<(), HostError> {
-        self.finish_copy(now)?;
-        self.handle_spooled(now)?;
-        self.handle_deferred(now)?;
-        self.repeat_early_gossip(now)?;
+    fn handle_timeout(&mut self) -> Result<(), HostError> {
+        let now = self.cx.now;
+        if !self.role.is_member() {
+            self.install_snapshot()?;
+        }
+        self.handle_spooled()?;
+        self.handle_deferred()?;
+        self.repeat_early_gossip()?;
         // This replica may have an old copy of its data. Its messages would claim that it still has
         // everything.
         let is_recovering = !self.lifecycle.accepts_updates(now);
-        // The journal would replay these steps on the copy.
-        let is_copying = self.following.as_ref().is_some_and(Following::is_copying)
-            || self.is_installing()
-            || self.repair.is_running();
+        let is_copying = self.installer.suspends_timers();
         for timer in self.timers.due(now) {
             self.timers.cancel(timer);
             let is_throttled = match timer {
                 Timer::Gossip { to }
-                    if !self.machine.node().has_records_to_discard(self.machine.state()) =>
+                    if !self.cx.machine.node().has_records_to_discard(self.cx.machine.state()) =>
                 {
-                    self.peers.is_throttled(to, now, self.machine.replica().replica_ts())
+                    self.peers.is_throttled(to, now, self.cx.machine.replica().replica_ts())
                 }
                 // These steps write to the journal.
                 Timer::Gossip { .. } | Timer::Order | Timer::Retry { .. } => {
-                    !self.journal.reserve_for_step(now, self.machine.state(), 0)?
+                    !self.cx.journal.reserve_for_step(now, self.cx.machine.state(), 0)?
                 }
             };
             if is_recovering || is_copying || is_throttled {
                 self.timers.postpone(now, timer);
             } else {
-                self.step(now, NodeInput::Timer(timer))?;
+                self.step(NodeInput::Timer(timer))?;
             }
         }
         if now >= self.timers.clock_deadline() && self.needs_clock() {
@@ -1292,61 +1257,59 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             let elapsed_ms = self.timers.read_clock(now);
             if !is_recovering
                 && !is_copying
-                && self.journal.reserve_for_step(now, self.machine.state(), 0)?
+                && self.cx.journal.reserve_for_step(now, self.cx.machine.state(), 0)?
             {
-                self.step(now, NodeInput::Clock(elapsed_ms))?;
+                self.step(NodeInput::Clock(elapsed_ms))?;
             }
         }
-        if is_recovering || is_copying || self.journal.is_behind() {
-            self.upkeep.pause();
+        if is_recovering || is_copying || self.cx.journal.is_behind() {
+            self.retention.pause();
         } else {
-            self.keep_up(now)?;
+            self.keep_up()?;
         }
-        self.clients.expire_blocked(now, &mut self.machine, &mut self.observer);
+        self.clients.expire_blocked(&mut self.cx);
         self.peers.expire_problems(now);
-        self.journal.retry_full_disk(now)?;
+        self.cx.journal.retry_full_disk(now)?;
         self.advance_restore()?;
         self.snapshots.expire(now);
-        self.ask_peers(now);
+        self.ask_peers();
         Ok(())
     }
 
     fn needs_clock(&self) -> bool {
-        self.machine.node().needs_clock(self.machine.state())
+        self.cx.machine.node().needs_clock(self.cx.machine.state())
     }
 
     // ---- the start ----
 
     /// Queues the heartbeats that are due, and the questions of a replica that starts.
-    fn ask_peers(&mut self, now: Duration) {
-        let unconfirmed = self.lifecycle.ask(now, &mut self.outbox);
+    fn ask_peers(&mut self) {
+        let now = self.cx.now;
+        let unconfirmed = self.lifecycle.ask(now, &mut self.cx.outbox);
         self.peers.send_heartbeats(
             now,
             &unconfirmed,
-            self.machine.replica().replica_ts(),
-            &mut self.outbox,
+            self.cx.machine.replica().replica_ts(),
+            &mut self.cx.outbox,
         );
     }
 
     /// Requests missing updates from all peers, so that the replica catches up sooner.
     fn pull_from_all(&mut self) {
         if !self.lifecycle.awaits_data() {
-            self.peers
-                .pull_from_all(self.machine.replica().replica_ts(), self.outbox.messages_mut());
+            self.peers.pull_from_all(
+                self.cx.machine.replica().replica_ts(),
+                self.cx.outbox.messages_mut(),
+            );
         }
     }
 
     /// Stores the secret of the cluster as soon as it is known, and only then uses it.
-    fn store_secret(&mut self, now: Duration) -> Result<(), HostError> {
-        if self.lifecycle.store_secret(
-            now,
-            &mut self.machine,
-            &mut self.journal,
-            &mut self.observer,
-        )? {
+    fn store_secret(&mut self) -> Result<(), HostError> {
+        if self.lifecycle.store_secret(&mut self.cx)? {
             self.update_issuer();
             // Otherwise the peers would wait until their next question.
-            self.peers.report_to_all(&self.machine, &mut self.outbox);
+            self.peers.report_to_all(&self.cx.machine, &mut self.cx.outbox);
         }
         Ok(())
     }
@@ -1354,42 +1317,37 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Lets further replies and positions name the secret and the timeline that are stored now.
     fn update_issuer(&mut self) {
         // Without its data, a replica does not know the timeline yet.
-        let secret = self.machine.secret().filter(|_| !self.lifecycle.awaits_data());
-        self.outbox.set_issuer(secret, self.machine.replica().timeline());
-        self.subscribers.set_issuer(self.machine.replica());
+        let secret = if self.lifecycle.awaits_data() { None } else { self.cx.machine.secret() };
+        self.cx.outbox.set_issuer(secret, self.cx.machine.replica().timeline());
+        self.subscribers.set_issuer(self.cx.machine.replica());
     }
 
-    fn on_chunk_request(
-        &mut self,
-        now: Duration,
-        to: Receiver,
-        request: ChunkRequest,
-    ) -> Option<DropReason> {
-        let Self { snapshots, machine, journal, outbox, .. } = self;
-        snapshots.on_request(now, (to, request), machine.replica_mut(), journal, outbox)
-    }
+    // ---- snapshots and restores ----
 
-    fn finish_copy(&mut self, now: Duration) -> Result<(), HostError> {
-        let Self { following: Some(following), machine, journal, observer, .. } = self else {
-            return Ok(());
-        };
-        let progress = following.finish_copy(now, machine, journal, observer)?;
-        self.on_copy_progress(now, progress);
+    fn install_snapshot(&mut self) -> Result<(), HostError> {
+        let progress = self.installer.install(&mut self.cx)?;
+        self.on_snapshot_progress(progress);
         Ok(())
     }
 
-    fn on_copy_progress(&mut self, now: Duration, progress: CopyProgress) {
+    fn on_snapshot_progress(&mut self, progress: SnapshotProgress) {
+        let now = self.cx.now;
         match progress {
-            CopyProgress::Pending => {}
-            CopyProgress::Unreadable(peer, why) => self.peers.on_unreadable(now, peer, &why),
-            CopyProgress::Installed(timers) => {
-                if self.repair.is_running() || self.audits.divergence().is_some() {
+            SnapshotProgress::Pending => {}
+            SnapshotProgress::Unreadable(peer, error) => {
+                self.peers.on_unreadable(now, peer, &error)
+            }
+            SnapshotProgress::Installed { reason, timers } => {
+                if let Role::Reader(reader) = &mut self.role {
+                    reader.following.on_installed(now);
+                }
+                if matches!(reason, Reason::Repair { .. }) || self.audits.divergence().is_some() {
                     self.audits.on_repair(now);
                 }
-                self.repair.end(RepairProgress::Installed);
+
                 self.lifecycle.on_data();
-                self.follow_group(now, true);
-                self.subscribers.follow(self.machine.node().rules(), self.machine.replica());
+                self.follow_group(true);
+                self.subscribers.follow(self.cx.machine.node().rules(), self.cx.machine.replica());
                 self.update_issuer();
                 self.timers.cancel_all();
                 self.timers.start_due(now, timers);
@@ -1404,10 +1362,9 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         directory: u32,
         offer: RestoreOffer,
     ) -> Result<(), HostError> {
-        let Self { lifecycle, machine, journal, observer, .. } = self;
-        lifecycle.on_restore_offer(peer, offer, machine, journal, observer)?;
-        if offer.start == machine.replica().timeline() {
-            journal.pin(peer, directory)?;
+        self.lifecycle.on_restore_offer(&mut self.cx, peer, offer)?;
+        if offer.start == self.cx.machine.replica().timeline() {
+            self.cx.journal.pin(peer, directory)?;
             self.peers.set_directory(peer, directory);
         }
         self.advance_restore()
@@ -1415,12 +1372,11 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
 
     /// Ends a restore if that is possible now, and follows the start that is stored.
     fn advance_restore(&mut self) -> Result<(), HostError> {
-        let Self { lifecycle, machine, journal, observer, .. } = self;
-        if !lifecycle.is_restoring() {
+        if !self.lifecycle.is_restoring() {
             return Ok(());
         }
-        lifecycle.conclude_restore(machine, journal, observer)?;
-        self.subscribers.follow(self.machine.node().rules(), self.machine.replica());
+        self.lifecycle.conclude_restore(&mut self.cx)?;
+        self.subscribers.follow(self.cx.machine.node().rules(), self.cx.machine.replica());
         self.update_issuer();
         Ok(())
     }
@@ -1430,51 +1386,52 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     /// Releases all output. The journal has all changes, and is synced if any of the output is for a peer.
     fn send(
         &mut self,
-        now: Duration,
         messages: &mut Vec<(Destination, Message<S>)>,
     ) -> Result<Vec<(Address, Vec<u8>)>, HostError> {
+        let now = self.cx.now;
         for (to, message) in messages.drain(..) {
-            if self.is_due(now, to, &message) {
-                self.release(now, to, message);
+            if self.is_due(to, &message) {
+                self.release(to, message);
             }
         }
         // The gossip above can be older than the last discarded records.
-        self.machine.discard_digests();
-        for (to, reply) in self.clients.take_acknowledged(now, self.machine.state()) {
-            self.release(now, to, reply);
+        self.cx.machine.discard_digests();
+        for (to, reply) in self.clients.take_acknowledged(now, self.cx.machine.state()) {
+            self.release(to, reply);
         }
-        self.subscribers.set_isolated(self.is_isolated(now));
+        self.subscribers.set_isolated(self.is_isolated());
         if self.may_publish() {
-            let rules = self.machine.node().rules();
+            let rules = self.cx.machine.node().rules();
             self.subscribers.publish(
                 now,
                 rules,
-                *self.outbox.codec(),
-                self.machine.replica().value(),
+                *self.cx.outbox.codec(),
+                self.cx.machine.replica().value(),
             );
         }
-        self.subscribers.release(&mut self.outbox, &mut self.observer);
+        self.subscribers.release(&mut self.cx.outbox, &mut self.cx.observer);
         self.lifecycle.advance(now);
-        for (peer, packet) in self.outbox.take_packets() {
-            self.release_to_peer(now, peer, &packet);
+        for (peer, packet) in self.cx.outbox.take_packets() {
+            self.release_to_peer(peer, &packet);
         }
         let status_requests = self.clients.take_status_requests();
         if !status_requests.is_empty() {
             let status = self.status();
             for (to, round) in status_requests {
                 let packet = Packet::Status(round, status.clone());
-                self.outbox.release_to_client(to, &packet, &mut self.observer);
+                self.cx.outbox.release_to_client(to, &packet, &mut self.cx.observer);
             }
         }
-        Ok(self.outbox.take_released(&mut self.observer))
+        Ok(self.cx.outbox.take_released(&mut self.cx.observer))
     }
 
     /// Returns whether to send a message of the protocol now. To the protocol, the others are delayed or
     /// lost.
-    fn is_due(&mut self, now: Duration, to: Destination, message: &Message<S>) -> bool {
+    fn is_due(&mut self, to: Destination, message: &Message<S>) -> bool {
+        let now = self.cx.now;
         match (to, message) {
             (_, Message::UpdateReply { id, ts, .. }) => {
-                !self.clients.hold_reply(now, *id, ts, self.machine.state())
+                !self.clients.hold_reply(now, *id, ts, self.cx.machine.state())
             }
             (_, message) if !self.lifecycle.may_send(now, message) => false,
             // A full batch causes gossip without the timer.
@@ -1488,77 +1445,80 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         }
     }
 
-    fn release(&mut self, now: Duration, to: Destination, message: Message<S>) {
-        let Self { peers, clients, machine, outbox, observer, .. } = self;
+    fn release(&mut self, to: Destination, message: Message<S>) {
         match (to, message) {
             (Destination::Replica(peer), Message::Gossip(gossip)) => {
-                peers.release_gossip(now, (peer, gossip), machine, outbox, observer);
+                self.peers.release_gossip(&mut self.cx, peer, gossip);
             }
-            (Destination::Replica(peer), message) if peers.address(now, peer).is_some() => {
-                observer.sent(to, &message, 1);
-                self.release_to_peer(now, peer, &Packet::Message(message));
+            (Destination::Replica(peer), message)
+                if self.peers.address(self.cx.now, peer).is_some() =>
+            {
+                self.cx.observer.sent(to, &message, 1);
+                self.release_to_peer(peer, &Packet::Message(message));
             }
-            (Destination::FrontEnd(client), reply) if let Some(route) = clients.route(client) => {
-                observer.sent(to, &reply, 1);
-                outbox.release_reply(route, &reply, observer);
+            (Destination::FrontEnd(client), reply)
+                if let Some((address, version)) = self.clients.route(client) =>
+            {
+                self.cx.observer.sent(to, &reply, 1);
+                self.cx.outbox.release_reply(address, version, &reply, &mut self.cx.observer);
             }
-            _ => observer.dropped(DropReason::NoAddress),
+            _ => self.cx.observer.dropped(DropReason::NoAddress),
         }
     }
 
-    fn release_to_peer(&mut self, now: Duration, peer: ReplicaId, packet: &Packet<S>) {
-        if let Some(address) = self.peers.address(now, peer) {
-            let flow = || self.peers.flow(peer, self.machine.replica().replica_ts());
-            self.outbox.release_to_peer(address, packet, flow, &mut self.observer);
+    fn release_to_peer(&mut self, peer: ReplicaId, packet: &Packet<S>) {
+        if let Some(address) = self.peers.address(self.cx.now, peer) {
+            let flow = || self.peers.flow(peer, self.cx.machine.replica().replica_ts());
+            self.cx.outbox.release_to_peer(address, packet, flow, &mut self.cx.observer);
         }
     }
 
     /// Subscribers get only durable updates, at positions that the replica can sign.
     fn may_publish(&self) -> bool {
-        self.journal.is_synced()
+        self.cx.journal.is_synced()
             && !self.lifecycle.is_restoring()
-            && !self.lifecycle.cannot_sign(self.machine.replica())
+            && !self.lifecycle.cannot_sign(self.cx.machine.replica())
     }
 
     /// Returns whether a member has lost contact with a majority, or a reader with all members.
-    fn is_isolated(&self, now: Duration) -> bool {
-        if let Some(following) = &self.following {
-            return following.is_lost();
+    fn is_isolated(&self) -> bool {
+        if let Role::Reader(reader) = &self.role {
+            return reader.following.is_lost();
         }
-        let node = self.machine.node();
+        let node = self.cx.machine.node();
         let members = || node.membership.members();
-        let answering = members().filter(|id| *id == node.id || self.peers.answers(*id, now));
+        let answering =
+            members().filter(|id| *id == node.id || self.peers.answers(*id, self.cx.now));
         2 * answering.count() <= members().count()
     }
 
     fn readiness(&self) -> Readiness {
         Readiness::of(
-            !self.lifecycle.is_serving() || self.joining.is_some(),
+            !self.lifecycle.is_serving() || self.role.is_joining(),
             self.audits.is_outvoted(),
-            self.journal.is_disk_full(),
+            self.cx.journal.is_disk_full(),
             self.admission.is_log_full(),
         )
     }
 
     /// Returns the earliest time at which any part has work to do.
-    fn next_deadline(&self, now: Duration) -> Duration {
-        let is_busy = self.journal.is_checkpoint_running()
+    fn next_deadline(&self) -> Duration {
+        let now = self.cx.now;
+        let is_busy = self.cx.journal.is_checkpoint_running()
             || self.snapshots.is_busy()
             || self.audits.is_busy();
         let deadlines = [
             is_busy.then_some(now + BACKGROUND_POLL_INTERVAL),
-            (!self.deferred.is_empty() && !self.journal.is_behind()).then_some(now),
-            self.upkeep.deadline().map(|at| at.max(now)),
-            self.catching_up.deadline(),
+            (!self.deferred.is_empty() && !self.cx.journal.is_behind()).then_some(now),
+            self.retention.deadline().map(|at| at.max(now)),
+            self.installer.deadline(),
             self.timers.deadline(),
             self.needs_clock().then(|| self.timers.clock_deadline().max(now)),
-            self.journal.deadline(),
+            self.cx.journal.deadline(),
             self.peers.deadline(),
-            self.readers.deadline(now),
-            self.following.as_ref().map(|following| following.deadline(now, &self.journal)),
+            self.role.deadline(&self.cx, &self.installer),
             self.lifecycle.deadline(),
-            self.joining.as_ref().map(Joining::deadline),
-            self.subscribers.deadline(now).filter(|_| self.may_publish()),
+            if self.may_publish() { self.subscribers.deadline(now) } else { None },
             self.audits.deadline(),
         ];
         deadlines.into_iter().flatten().min().unwrap_or(now + self.timers.gossip_interval())
@@ -1571,7 +1531,7 @@ mod tests {
     use crate::{
         config::MissingDependencies,
         storage::Durability,
-        wire::{Codec, Since},
+        wire::{Codec, Rejection, Since},
     };
     use chinwag_proto::ClientId;
     use chinwag_services::Counter;
@@ -1692,7 +1652,7 @@ mod tests {
         let earlier = InstanceId { directory: 7, process: 1 };
         let offer = RestoreOffer { backup: 1, start: 2_000, agreed: false };
 
-        let states = [earlier, host.outbox.codec().instance].map(|to| {
+        let states = [earlier, host.cx.outbox.codec().instance].map(|to| {
             deliver(&mut host, Sender::Replica(PEER), &Packet::Offer { to, offer }).unwrap();
             (host.awaits_data(), host.status().value_ts.get(PEER))
         });
@@ -1803,7 +1763,7 @@ mod tests {
         let earlier = InstanceId { directory: 7, process: 1 };
         let why = Rejection::SecondProcess;
 
-        let stops = [earlier, host.outbox.codec().instance].map(|to| {
+        let stops = [earlier, host.cx.outbox.codec().instance].map(|to| {
             let rejected = Packet::Rejected { to, why, other: None, timeline: 0 };
             deliver(&mut host, Sender::Replica(PEER), &rejected).is_err()
         });

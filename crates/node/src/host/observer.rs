@@ -28,8 +28,8 @@ pub trait Observer<S: Service> {
     }
 
     /// A message was dropped.
-    fn dropped(&mut self, why: DropReason) {
-        let _ = why;
+    fn dropped(&mut self, reason: DropReason) {
+        let _ = reason;
     }
 
     /// Changes became durable in one batch of this size, in bytes.
@@ -142,9 +142,9 @@ impl<S: Service, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
         self.1.received(from, message);
     }
 
-    fn dropped(&mut self, why: DropReason) {
-        self.0.dropped(why);
-        self.1.dropped(why);
+    fn dropped(&mut self, reason: DropReason) {
+        self.0.dropped(reason);
+        self.1.dropped(reason);
     }
 
     fn journalled(&mut self, changes: &[Change<S>], bytes: usize) {
@@ -350,8 +350,8 @@ impl<S: Service> Observer<S> for Counters {
         *self.received.entry(message.kind()).or_default() += 1;
     }
 
-    fn dropped(&mut self, why: DropReason) {
-        *self.dropped.entry(why).or_default() += 1;
+    fn dropped(&mut self, reason: DropReason) {
+        *self.dropped.entry(reason).or_default() += 1;
     }
 
     fn journalled(&mut self, changes: &[Change<S>], bytes: usize) {

@@ -147,7 +147,8 @@ impl<S: Service> Outbox<S> {
     /// Releases a reply of the protocol for a client with this version of the service.
     pub fn release_reply(
         &mut self,
-        (to, version): (Address, u32),
+        to: Address,
+        version: u32,
         reply: &Message<S>,
         observer: &mut impl Observer<S>,
     ) {

@@ -1,11 +1,11 @@
 //! The requests of `chinwag repair`, at the member that gets another value and at the source of this value.
-//! `catching_up.rs` fetches and installs the copy.
+//! `installer/` fetches and installs the copy.
 //!
 //! A member refuses a copy that is older than its own discarded records or its own group. Under load, every
 //! copy would be too old when it has arrived. So the member ignores the protocol's messages of its peers
 //! during a repair, as if it were absent.
 
-use super::catching_up::CatchingUp;
+use super::installer::{Reason, SnapshotInstaller};
 use crate::wire::{GroupReply, RepairProgress, RepairRequest, SNAPSHOT_IDLE_TIMEOUT};
 use chinwag_proto::{Membership, Objection, ReplicaId, Service};
 use std::time::Duration;
@@ -14,8 +14,6 @@ use tracing::info;
 /// The part of a member in repairs.
 #[derive(Debug, Default)]
 pub(super) struct Repair {
-    /// The last repair of this member, with its ticket.
-    own: Option<(u64, RepairProgress)>,
     /// The member that the operator repairs with a copy of this one, and when this permission ends.
     permitted: Option<(ReplicaId, Duration)>,
 }
@@ -25,10 +23,12 @@ impl Repair {
     pub fn on_request<S: Service>(
         &mut self,
         now: Duration,
-        RepairRequest { member, source, ticket }: RepairRequest,
-        (me, membership): (ReplicaId, Membership),
-        catching_up: &mut CatchingUp<S>,
+        request: RepairRequest,
+        me: ReplicaId,
+        membership: Membership,
+        installer: &mut SnapshotInstaller<S>,
     ) -> GroupReply {
+        let RepairRequest { member, source, ticket } = request;
         let are_members =
             member != source && membership.is_member(member) && membership.is_member(source);
         if !are_members || ![member, source].contains(&me) {
@@ -38,29 +38,15 @@ impl Repair {
             self.permitted = Some((member, now + SNAPSHOT_IDLE_TIMEOUT));
             return GroupReply::Repair(RepairProgress::Waiting);
         }
-        let known = self.own.filter(|(own, _)| *own == ticket).map(|(_, progress)| progress);
-        GroupReply::Repair(known.unwrap_or_else(|| {
-            if catching_up.is_copying() {
-                return RepairProgress::Waiting;
-            }
-            info!(
-                "{me:?}: replaces its value with that of {source:?}, because an operator repairs it"
-            );
-            catching_up.begin(now, source);
-            self.own = Some((ticket, RepairProgress::Copying));
-            RepairProgress::Copying
-        }))
-    }
-
-    pub fn is_running(&self) -> bool {
-        matches!(self.own, Some((_, RepairProgress::Copying)))
-    }
-
-    /// Ends the running repair, if there is one.
-    pub fn end(&mut self, outcome: RepairProgress) {
-        if let Some((_, progress @ RepairProgress::Copying)) = &mut self.own {
-            *progress = outcome;
+        if let Some(progress) = installer.repair_progress(ticket) {
+            return GroupReply::Repair(progress);
         }
+        if installer.is_active() {
+            return GroupReply::Repair(RepairProgress::Waiting);
+        }
+        info!("{me:?}: replaces its value with that of {source:?}, because an operator repairs it");
+        installer.begin(now, source, Reason::Repair { ticket });
+        GroupReply::Repair(RepairProgress::Copying)
     }
 
     /// Returns whether the operator wants this peer to get a copy, and extends the permission if so.
@@ -84,9 +70,9 @@ mod tests {
         let [source, member, other] = [0, 1, 2].map(ReplicaId);
         let mut repair = Repair::default();
         let request = RepairRequest { member, source, ticket: 1 };
-        let place = (source, Membership::of(3));
+        let mut installer = SnapshotInstaller::<Counter>::new(0);
 
-        repair.on_request(Duration::ZERO, request, place, &mut CatchingUp::<Counter>::new(0));
+        repair.on_request(Duration::ZERO, request, source, Membership::of(3), &mut installer);
 
         let permits = |(halves, peer)| repair.permits(SNAPSHOT_IDLE_TIMEOUT / 2 * halves, peer);
         let requests = [(0, other), (1, member), (2, member), (4, member)];

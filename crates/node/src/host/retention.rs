@@ -58,8 +58,8 @@ impl Retention {
 
 /// The progress of trimming and of renewals at one replica.
 #[derive(Debug)]
-pub(super) struct Upkeep {
-    retention: Option<Retention>,
+pub(super) struct LogRetention {
+    settings: Option<Retention>,
     /// The newest period, and when this process has learnt of it.
     period: (Period, Duration),
     /// The records to trim, until they have left the log.
@@ -78,23 +78,23 @@ pub(super) struct Upkeep {
 struct SentCopy {
     id: TransferId,
     /// The copy has these records. Its receiver needs all later ones from the log.
-    held: Timestamp,
+    replica_ts: Timestamp,
     began_at: Duration,
     asked_at: Duration,
 }
 
 /// The facts about a replica that other parts of the host know.
-pub(super) struct Surroundings<F> {
+pub(super) struct RetentionInputs<F> {
     /// The length of the log at which updates are refused now.
     pub log_room: u64,
     /// Tells whether a peer answers.
     pub is_present: F,
 }
 
-impl Upkeep {
-    pub fn new(retention: Option<Retention>, period: Period, now: Duration) -> Self {
+impl LogRetention {
+    pub fn new(settings: Option<Retention>, period: Period, now: Duration) -> Self {
         Self {
-            retention,
+            settings,
             period: (period, now),
             target: None,
             work: None,
@@ -104,18 +104,19 @@ impl Upkeep {
         }
     }
 
-    /// Notes that a member has asked for a chunk. `held` are the records of this replica.
+    /// Notes that a member has asked for a chunk. `replica_ts` are the records of this replica.
     pub fn on_copy_request(
         &mut self,
         now: Duration,
         member: ReplicaId,
         id: TransferId,
-        held: &Timestamp,
+        replica_ts: &Timestamp,
     ) {
         match self.copies.get_mut(&member) {
             Some(copy) if copy.id == id => copy.asked_at = now,
             _ => {
-                let copy = SentCopy { id, held: held.clone(), began_at: now, asked_at: now };
+                let copy =
+                    SentCopy { id, replica_ts: replica_ts.clone(), began_at: now, asked_at: now };
                 self.copies.insert(member, copy);
             }
         }
@@ -142,12 +143,12 @@ impl Upkeep {
         is_rested
     }
 
-    /// Returns when to call [`Upkeep::next_trim`], while the replica trims its log.
+    /// Returns when to call [`LogRetention::next_trim`], while the replica trims its log.
     pub fn deadline(&self) -> Option<Duration> {
-        self.target.as_ref().map(|_| self.rests_until)
+        self.target.is_some().then_some(self.rests_until)
     }
 
-    /// Stops trimming until the next call of [`Upkeep::next_trim`], because no step is possible now.
+    /// Stops trimming until the next call of [`LogRetention::next_trim`], because no step is possible now.
     pub fn pause(&mut self) {
         self.target = None;
     }
@@ -157,13 +158,16 @@ impl Upkeep {
         &mut self,
         now: Duration,
         machine: &StateMachine<S>,
-        around: &Surroundings<impl Fn(ReplicaId) -> bool>,
+        inputs: &RetentionInputs<impl Fn(ReplicaId) -> bool>,
     ) -> Option<Timestamp> {
         let replica = machine.replica();
-        let target = self.target.take().or_else(|| self.needless(now, machine, around))?;
+        let target = self.target.take().or_else(|| self.needless(now, machine, inputs))?;
         let target = machine.node().trimmable(replica, &target);
         self.target = (!replica.discarded().covers(&target)).then_some(target);
-        let due = self.target.clone().filter(|_| now >= self.rests_until)?;
+        if now < self.rests_until {
+            return None;
+        }
+        let due = self.target.clone()?;
         self.work = Some((now, TRIM_REST_FACTOR));
         Some(due)
     }
@@ -173,9 +177,9 @@ impl Upkeep {
         &mut self,
         now: Duration,
         machine: &StateMachine<S>,
-        around: &Surroundings<impl Fn(ReplicaId) -> bool>,
+        inputs: &RetentionInputs<impl Fn(ReplicaId) -> bool>,
     ) -> Option<GroupCommand> {
-        let retention = self.retention?;
+        let retention = self.settings?;
         let node = machine.node();
         let replica = machine.replica();
         let epoch = replica.epoch();
@@ -190,7 +194,7 @@ impl Upkeep {
         let ends_period = now >= self.period.1.saturating_add(retention.retry_window)
             && replica.recently_executed_count() as u64 >= retention.period_updates_min;
         let needs_cut = self.target.is_none()
-            && self.needless(now, machine, around).is_some_and(|needless| {
+            && self.needless(now, machine, inputs).is_some_and(|needless| {
                 let all = replica.count_beyond(replica.discarded());
                 all.saturating_sub(replica.count_beyond(&needless)) * WORTH_A_CUT_ONE_IN > all
             });
@@ -200,7 +204,7 @@ impl Upkeep {
         self.asked = Some((epoch, now));
         let group = node.group(replica);
         let action = GroupAction::Renew { epoch, ends_period };
-        let risk = group.risk(&action, 1, |id| id == node.id || (around.is_present)(id));
+        let risk = group.risk(&action, 1, |id| id == node.id || (inputs.is_present)(id));
         risk.is_none().then_some(GroupCommand { changes: group.changes, action })
     }
 
@@ -209,9 +213,9 @@ impl Upkeep {
         &mut self,
         now: Duration,
         machine: &StateMachine<S>,
-        around: &Surroundings<impl Fn(ReplicaId) -> bool>,
+        inputs: &RetentionInputs<impl Fn(ReplicaId) -> bool>,
     ) -> Option<Timestamp> {
-        let backlog_max = self.retention?.backlog_records_max;
+        let backlog_max = self.settings?.backlog_records_max;
         let node = machine.node();
         let replica = machine.replica();
         let records = replica.log_len() as u64;
@@ -220,14 +224,14 @@ impl Upkeep {
             records >= backlog_max.saturating_mul(factor)
                 || bytes >= BACKLOG_BYTES_MAX as u64 * factor
         };
-        if !exceeds(1) && records < around.log_room / 2 {
+        if !exceeds(1) && records < inputs.log_room / 2 {
             return None;
         }
         let mut needless = replica.replica_ts().clone();
         if !exceeds(SLOW_FACTOR) && !node.is_reader() {
             let peers = node.membership.members().filter(|peer| *peer != node.id);
-            let is_nearly_full = records >= around.log_room - around.log_room / 4;
-            for peer in peers.filter(|peer| (around.is_present)(*peer)) {
+            let is_nearly_full = records >= inputs.log_room - inputs.log_room / 4;
+            for peer in peers.filter(|peer| (inputs.is_present)(*peer)) {
                 let known = &machine.state().known_by_peer[peer.index()];
                 // A member that needs a copy anyway must not stop the others, for example by its full disk.
                 if known.covers(replica.discarded()) || !is_nearly_full {
@@ -239,7 +243,7 @@ impl Upkeep {
             now < copy.asked_at + KEPT_AFTER_COPY_FOR + (copy.asked_at - copy.began_at) * 2
         });
         for copy in self.copies.values() {
-            needless.meet(&copy.held);
+            needless.meet(&copy.replica_ts);
         }
         Some(needless)
     }
@@ -259,28 +263,28 @@ mod tests {
     };
 
     /// Returns a replica with this number of records, all of which its peer lacks.
-    fn with_records(count: u64) -> (Upkeep, StateMachine<Counter>) {
+    fn with_records(count: u64) -> (LogRetention, StateMachine<Counter>) {
         let mut parts = Parts::new(&config());
         for client in 1..=count {
             parts.record(update(client, 0));
         }
-        (Upkeep::new(Some(RETENTION), 0, Duration::ZERO), parts.machine)
+        (LogRetention::new(Some(RETENTION), 0, Duration::ZERO), parts.machine)
     }
 
-    fn among(present: &[ReplicaId]) -> Surroundings<impl Fn(ReplicaId) -> bool> {
-        Surroundings { log_room: u64::MAX, is_present: move |peer| present.contains(&peer) }
+    fn among(present: &[ReplicaId]) -> RetentionInputs<impl Fn(ReplicaId) -> bool> {
+        RetentionInputs { log_room: u64::MAX, is_present: move |peer| present.contains(&peer) }
     }
 
     #[test]
     fn records_after_a_copy_stay_for_its_receiver() {
-        let (mut upkeep, machine) = with_records(3);
+        let (mut retention, machine) = with_records(3);
 
-        for (now, held) in [(Duration::ZERO, 1), (SECOND, 2)] {
-            upkeep.on_copy_request(now, PEER, [1; _], &MEMBERS.zero().with(ME, held));
+        for (now, replica_ts) in [(Duration::ZERO, 1), (SECOND, 2)] {
+            retention.on_copy_request(now, PEER, [1; _], &MEMBERS.zero().with(ME, replica_ts));
         }
 
         let end = KEPT_AFTER_COPY_FOR + 3 * SECOND;
-        let needless = |now| upkeep.needless(now, &machine, &among(&[])).unwrap().get(ME);
+        let needless = |now| retention.needless(now, &machine, &among(&[])).unwrap().get(ME);
         assert_eq!([end - MS, end].map(needless), [1, 3]);
     }
 
@@ -288,8 +292,8 @@ mod tests {
     fn lagging_member_gets_a_longer_backlog() {
         let limit = RETENTION.backlog_records_max * SLOW_FACTOR;
 
-        let needless = [limit - 1, limit].map(with_records).map(|(mut upkeep, machine)| {
-            upkeep.needless(MS, &machine, &among(&[PEER])).unwrap().get(ME)
+        let needless = [limit - 1, limit].map(with_records).map(|(mut retention, machine)| {
+            retention.needless(MS, &machine, &among(&[PEER])).unwrap().get(ME)
         });
 
         assert_eq!(needless, [0, limit]);
@@ -297,10 +301,10 @@ mod tests {
 
     #[test]
     fn period_lasts_for_the_retry_window() {
-        let (mut upkeep, machine) = with_records(RETENTION.period_updates_min);
+        let (mut retention, machine) = with_records(RETENTION.period_updates_min);
 
         let actions = [RETENTION.retry_window - MS, RETENTION.retry_window]
-            .map(|now| Some(upkeep.next_renewal(now, &machine, &among(&[PEER]))?.action));
+            .map(|now| Some(retention.next_renewal(now, &machine, &among(&[PEER]))?.action));
 
         assert_eq!(actions, [None, Some(GroupAction::Renew { epoch: 0, ends_period: true })]);
     }

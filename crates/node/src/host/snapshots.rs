@@ -1,13 +1,13 @@
 //! Sends the replica in chunks: to readers and members, and to a client as a backup.
-//! `storage/stream.rs` makes the bytes, and `readers/copy.rs` receives them.
+//! `storage/stream.rs` makes the bytes, and `installer/download.rs` receives them.
 
-use super::{DropReason, HostError, journal::Journal, outbox::Outbox};
+use super::{Context, DropReason, HostError, Observer, outbox::Outbox};
 use crate::{
     storage::{Background, Storage, StorageError, StreamWriter, background::Task},
     transport::Address,
     wire::{CHUNK_BYTES_MAX, Chunk, ChunkRequest, Packet, SNAPSHOT_IDLE_TIMEOUT, TransferId},
 };
-use chinwag_proto::{ClientId, Replica, Service};
+use chinwag_proto::{ClientId, Service};
 use std::{collections::VecDeque, time::Duration};
 
 /// Maximum number of readers that get a copy at once, and of members. The others repeat their requests.
@@ -69,12 +69,11 @@ impl Snapshots {
     /// for [`SNAPSHOT_IDLE_TIMEOUT`].
     pub fn on_request<S: Service>(
         &mut self,
-        now: Duration,
-        (to, request): (Receiver, ChunkRequest),
-        replica: &mut Replica<S>,
-        journal: &mut Journal<S, impl Storage>,
-        outbox: &mut Outbox<S>,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        to: Receiver,
+        request: ChunkRequest,
     ) -> Option<DropReason> {
+        let now = cx.now;
         self.expire(now);
         let place = match (to, self.backup.as_ref().map(|transfer| transfer.to)) {
             (Receiver::Client(client, _), Some(Receiver::Client(owner, _))) if owner != client => {
@@ -107,9 +106,9 @@ impl Snapshots {
                 transfer.on_request(now, to, request)
             }
             _ if request.length == 0 => {}
-            _ if request.offset > 0 => send(to, Chunk::gone(request), outbox),
+            _ if request.offset > 0 => send(to, Chunk::gone(request), &mut cx.outbox),
             _ => {
-                let Some(writer) = journal.stream(now, replica) else {
+                let Some(writer) = cx.journal.stream(now, cx.machine.replica_mut()) else {
                     return Some(DropReason::Unencodable);
                 };
                 *place = Some(Transfer::new(now, to, request, writer));
@@ -121,18 +120,16 @@ impl Snapshots {
     /// Queues the chunks that are ready, and begins to read the next ones. Errors: the tables are damaged.
     pub fn advance<S: Service>(
         &mut self,
-        now: Duration,
-        journal: &mut Journal<S, impl Storage>,
-        outbox: &mut Outbox<S>,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
     ) -> Result<(), HostError> {
         let background = self.background;
         for place in self.places() {
             let Some(transfer) = place else { continue };
             match transfer.advance(background) {
-                Ok(Some(chunk)) => send(transfer.to, chunk, outbox),
+                Ok(Some(chunk)) => send(transfer.to, chunk, &mut cx.outbox),
                 Ok(None) => {}
-                Err(StorageError::State(why)) => {
-                    journal.on_unencodable(now, &why);
+                Err(StorageError::State(error)) => {
+                    cx.journal.on_unencodable(cx.now, &error);
                     *place = None;
                 }
                 Err(error) => return Err(error.into()),
@@ -286,10 +283,9 @@ mod tests {
             let Self(snapshots, parts) = self;
             let request = ChunkRequest { transfer: [client; 16], offset, length: 8 };
             let to = Receiver::Client(ClientId(client.into()), address(9).into());
-            let Parts { machine, journal, outbox, .. } = parts;
-            let dropped =
-                snapshots.on_request(now, (to, request), machine.replica_mut(), journal, outbox);
-            snapshots.advance(now, journal, outbox).unwrap();
+            parts.now = now;
+            let dropped = snapshots.on_request(parts, to, request);
+            snapshots.advance(parts).unwrap();
             let chunk = parts.sent().pop().map(|(_, packet)| match packet {
                 Packet::BackupChunk(chunk) => chunk.bytes,
                 other => panic!("{other:?}"),

@@ -98,11 +98,11 @@ impl Statistics {
 }
 
 impl<S: Service> Observer<S> for Statistics {
-    fn dropped(&mut self, why: DropReason) {
+    fn dropped(&mut self, reason: DropReason) {
         self.dropped += 1;
         if let DropReason::Undecodable(
             DecodeError::Version | DecodeError::ServiceVersion | DecodeError::Types { .. },
-        ) = why
+        ) = reason
         {
             self.other_versions += 1;
         }

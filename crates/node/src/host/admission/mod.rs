@@ -14,7 +14,7 @@ mod waiting;
 pub use penalties::Penalties;
 
 use super::{
-    DropReason, Envelope, HostConfig, HostError, Observer, journal::Journal, lifecycle::Lifecycle,
+    Context, DropReason, Envelope, HostConfig, HostError, Observer, lifecycle::Lifecycle,
     state_machine::StateMachine,
 };
 use crate::{config::MissingDependencies, storage::Storage, transport::Address};
@@ -109,11 +109,9 @@ impl Admission {
     /// Decides about a message, and reserves memory and disk space for an accepted one.
     pub fn check<S: Service>(
         &mut self,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
         candidate: &Candidate<'_, S>,
-        machine: &StateMachine<S>,
         lifecycle: &Lifecycle,
-        journal: &mut Journal<S, impl Storage>,
-        observer: &mut impl Observer<S>,
     ) -> Result<Decision, HostError> {
         let Candidate { envelope, message, is_foreign, is_installing } = *candidate;
         let Envelope { now, sender, from, bytes } = envelope;
@@ -126,12 +124,12 @@ impl Admission {
             Ok(request.map_or(Decision::Drop(denial.counted_as), |id| Decision::Refuse(id, denial)))
         };
 
-        if !lifecycle.may_handle(now, sender, message, machine)
+        if !lifecycle.may_handle(now, sender, message, &cx.machine)
             || is_foreign && lifecycle.awaits_secret()
         {
             return Ok(Decision::Drop(DropReason::Starting));
         }
-        if is_impossible(sender, message, machine) {
+        if is_impossible(sender, message, &cx.machine) {
             return Ok(Decision::Drop(DropReason::Impossible));
         }
         if is_foreign {
@@ -139,37 +137,37 @@ impl Admission {
         }
         if is_installing && !matches!(message, Message::Query { .. }) {
             // A refusal would deny that a known update has taken effect.
-            let is_new = request.is_some_and(|id| machine.replica().timestamp_of(id).is_none());
+            let is_new = request.is_some_and(|id| cx.machine.replica().timestamp_of(id).is_none());
             return if is_new {
                 refuse(Refusal::Overloaded.into())
             } else {
                 Ok(Decision::Drop(DropReason::Starting))
             };
         }
-        observer.received(sender, message);
+        cx.observer.received(sender, message);
 
         let mut is_duplicate = false;
         let denial = match message {
             Message::Update(update) => {
-                let class = machine.node().classify(machine.replica(), update);
+                let class = cx.machine.node().classify(cx.machine.replica(), update);
                 is_duplicate = class == UpdateClass::Duplicate;
-                self.check_update(envelope, update, class, machine)
+                self.check_update(envelope, update, class, &cx.machine)
             }
             Message::Query { prev, .. } => {
-                machine.replica().has_lost(prev).then(|| Refusal::Restored.into())
+                cx.machine.replica().has_lost(prev).then(|| Refusal::Restored.into())
             }
             _ => self
-                .is_full_after_failure(message, machine.replica())
+                .is_full_after_failure(message, cx.machine.replica())
                 .then(|| Refusal::LogFull.into()),
         };
         if let Some(denial) = denial {
             return refuse(denial);
         }
-        if !self.waiting.try_reserve(now, machine.state(), from, message, bytes.len()) {
+        if !self.waiting.try_reserve(now, cx.machine.state(), from, message, bytes.len()) {
             return refuse(Refusal::Overloaded.into());
         }
         // A duplicate adds nothing to the journal.
-        if !journal.reserve(now, machine.state(), message, bytes.len())? && !is_duplicate {
+        if !cx.journal.reserve(now, cx.machine.state(), message, bytes.len())? && !is_duplicate {
             return refuse(Refusal::DiskFull.into());
         }
         Ok(Decision::Accept)
@@ -374,15 +372,11 @@ mod tests {
                 is_foreign: false,
                 is_installing: false,
             };
-            let Parts { machine, journal, observer, .. } = &mut self.parts;
-            match self
-                .admission
-                .check(&candidate, machine, &self.lifecycle, journal, observer)
-                .unwrap()
-            {
+
+            match self.admission.check(&mut self.parts, &candidate, &self.lifecycle).unwrap() {
                 Decision::Accept => None,
                 Decision::Refuse(_, denial) => Some(denial),
-                Decision::Drop(why) => panic!("the update was dropped: {why:?}"),
+                Decision::Drop(reason) => panic!("the update was dropped: {reason:?}"),
             }
         }
     }

@@ -117,14 +117,17 @@ impl Comparison {
         for id in self.ids().filter(|id| !compared.contains(id)) {
             by_reason.entry(self.reason(id)).or_default().push(id);
         }
-        verdicts.extend(by_reason.into_iter().map(|(why, ids)| Verdict::NotCompared(ids, why)));
+        verdicts
+            .extend(by_reason.into_iter().map(|(reason, ids)| Verdict::NotCompared(ids, reason)));
         verdicts
     }
 
     /// Returns the merged value timestamps of the replicas that can be compared with this one, if any can.
     fn target(&self, id: ReplicaId) -> Option<Timestamp> {
         let mut partners = self.partners(id).filter(|other| self.has_captured(*other)).peekable();
-        partners.peek().filter(|_| self.has_captured(id))?;
+        if partners.peek().is_none() || !self.has_captured(id) {
+            return None;
+        }
         let mut target = self.report(id)?.value_ts.clone();
         for report in partners.filter_map(|other| self.report(other)) {
             target.merge(&report.value_ts);
@@ -141,7 +144,9 @@ impl Comparison {
             Some(_) if has_others && self.partners(id).next().is_none() => {
                 "the versions of the service do not match"
             }
-            Some(Err(why)) if has_target || *why != NoDigest::Captured => return why.to_string(),
+            Some(Err(reason)) if has_target || *reason != NoDigest::Captured => {
+                return reason.to_string();
+            }
             Some(Ok(_)) if self.partners(id).any(|other| self.digest(other).is_some()) => {
                 "the values have the same elements in another order, and the collection can be a list or a \
                  set. Select the data in `Service::comparable`"
@@ -243,11 +248,11 @@ mod tests {
         ] {
             let found = verdicts(&[Some((1, Ok(50))), Some((1, Ok(50))), third]);
 
-            let [Verdict::Equal(equal), Verdict::NotCompared(rest, why)] = &found[..] else {
+            let [Verdict::Equal(equal), Verdict::NotCompared(rest, reason)] = &found[..] else {
                 panic!("{found:?}");
             };
             assert_eq!((&equal[..], &rest[..]), ALL.split_at(2));
-            assert!(why.contains(expected), "{why}");
+            assert!(reason.contains(expected), "{reason}");
         }
     }
 }

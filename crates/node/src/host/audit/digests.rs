@@ -77,7 +77,7 @@ impl<S: Service> ValueDigests<S> {
 
     /// Asks for a commit directly after a capture or a digest, so that no idle time counts as its duration.
     pub fn deadline(&self) -> Option<Duration> {
-        let ended = self.began_at.filter(|_| !self.is_busy());
+        let ended = if self.is_busy() { None } else { self.began_at };
         ended.or(self.captured.as_ref().map(Captured::expires_at))
     }
 
@@ -199,8 +199,8 @@ fn digest_at<S: Service>(capture: Capture<S>, rules: &Rules, target: &Timestamp)
     ValueDigest::of(&value, &applied).map_err(|error| failed(&error))?.ok_or(NoDigest::OptedOut)
 }
 
-fn failed(why: &impl ToString) -> NoDigest {
-    let mut text = why.to_string();
+fn failed(error: &impl ToString) -> NoDigest {
+    let mut text = error.to_string();
     text.truncate(text.floor_char_boundary(DATA_PROBLEM_BYTES_MAX));
     NoDigest::Failed(text)
 }

@@ -11,10 +11,11 @@ pub use comparison::{Comparison, Verdict};
 pub use digests::{CAPTURE_BYTES_MAX, CAPTURE_IDLE_TIMEOUT, VALUE_DIGEST_REST_FACTOR};
 
 use super::{
-    HostConfig, HostError, Observer, lifecycle::Lifecycle, outbox::Outbox, peers::Peers,
+    Context, HostConfig, HostError, Observer, lifecycle::Lifecycle, outbox::Outbox, peers::Peers,
     state_machine::StateMachine,
 };
 use crate::{
+    storage::Storage,
     transport::Address,
     wire::{AuditMessage, Divergence, Packet},
 };
@@ -65,7 +66,7 @@ pub(super) struct Audits<S: Service> {
 
 impl<S: Service> Audits<S> {
     pub fn new(config: &HostConfig, now: Duration) -> Self {
-        let interval = config.audit_interval.filter(|_| !config.node.is_reader());
+        let interval = if config.node.is_reader() { None } else { config.audit_interval };
         let mut audits = Self {
             me: config.node.id,
             for_clients: ValueDigests::new(config.background),
@@ -138,26 +139,25 @@ impl<S: Service> Audits<S> {
     /// Handles the inputs since the last commit, and queues the replies and the requests that are due.
     pub fn advance(
         &mut self,
-        now: Duration,
-        machine: &mut StateMachine<S>,
-        (lifecycle, peers): (&Lifecycle, &Peers),
-        outbox: &mut Outbox<S>,
-        observer: &mut impl Observer<S>,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        lifecycle: &Lifecycle,
+        peers: &Peers,
     ) -> Result<(), HostError> {
-        self.for_clients.advance(now, machine)?;
-        self.for_members.advance(now, machine)?;
+        let now = cx.now;
+        self.for_clients.advance(now, &mut cx.machine)?;
+        self.for_members.advance(now, &mut cx.machine)?;
         let awaits_data = lifecycle.awaits_data();
         for (to, round, at) in mem::take(&mut self.client_requests) {
-            let report = self.for_clients.answer(now, at.as_ref(), machine, awaits_data)?;
-            outbox.queue_addressed(to, &Packet::ValueReport(round, report));
+            let report = self.for_clients.answer(now, at.as_ref(), &mut cx.machine, awaits_data)?;
+            cx.outbox.queue_addressed(to, &Packet::ValueReport(round, report));
         }
-        self.handle_messages(now, machine, awaits_data, outbox, observer)?;
+        self.handle_messages(cx, awaits_data)?;
         if self.due_at.is_some_and(|due_at| now >= due_at) {
             if self.running.is_none() && lifecycle.is_serving() {
-                self.begin(now, machine.node().membership, peers);
+                self.begin(now, cx.machine.node().membership, peers);
             }
-            self.ask(now, outbox);
-            self.handle_messages(now, machine, awaits_data, outbox, observer)?;
+            self.ask(now, &mut cx.outbox);
+            self.handle_messages(cx, awaits_data)?;
         }
         Ok(())
     }
@@ -203,29 +203,30 @@ impl<S: Service> Audits<S> {
 
     fn handle_messages(
         &mut self,
-        now: Duration,
-        machine: &mut StateMachine<S>,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
         awaits_data: bool,
-        outbox: &mut Outbox<S>,
-        observer: &mut impl Observer<S>,
     ) -> Result<(), HostError> {
+        let now = cx.now;
         while !self.messages.is_empty() {
             match self.messages.remove(0) {
                 (from, AuditMessage::Request(round, at)) => {
-                    let report = self.for_members.answer(now, at.as_ref(), machine, awaits_data)?;
-                    self.send(from, AuditMessage::Report(round, report), outbox);
+                    let report =
+                        self.for_members.answer(now, at.as_ref(), &mut cx.machine, awaits_data)?;
+                    self.send(from, AuditMessage::Report(round, report), &mut cx.outbox);
                     if self.running.is_none() {
                         // A second audit would take the captures of this one.
                         self.due_at = self.due_at.max(self.turn(now, CAPTURE_IDLE_TIMEOUT));
                     }
                 }
                 (from, AuditMessage::Report(round, report)) => {
-                    if let Some(audit) = self.running.as_mut().filter(|_| round == self.round) {
+                    if round == self.round
+                        && let Some(audit) = &mut self.running
+                    {
                         audit.on_report(now, from, report);
                     }
                 }
                 (_, AuditMessage::Outcome(digests)) => {
-                    self.on_outcome(now, digests, machine, observer)
+                    self.on_outcome(now, digests, &mut cx.machine, &mut cx.observer)
                 }
             }
         }

@@ -14,7 +14,7 @@ mod restore;
 mod secret;
 
 use super::{
-    HostConfig, HostError, Observer, journal::Journal, outbox::Outbox, state_machine::StateMachine,
+    Context, HostConfig, HostError, Observer, outbox::Outbox, state_machine::StateMachine,
 };
 use crate::{storage::Storage, wire::RestoreOffer};
 use chinwag_proto::{
@@ -44,7 +44,7 @@ pub(super) struct Lifecycle {
 enum Phase {
     /// The replica does not know yet from which number on updates are counted.
     Restoring(Restoring),
-    /// The replica is a reader, and `readers/following.rs` fetches its first copy.
+    /// The replica is a reader, and waits for its first snapshot.
     NewReader,
     /// Peers may still report that the replica has lost data.
     Recovering,
@@ -72,7 +72,8 @@ impl Lifecycle {
         } else {
             Phase::Recovering
         };
-        let proposed = config.proposed_secret.filter(|_| machine.secret().is_none() && !is_reader);
+        let needs_secret = machine.secret().is_none() && !is_reader;
+        let proposed = if needs_secret { config.proposed_secret } else { None };
         let secret = proposed.map(|random| SecretCandidates::new(me, membership, random));
         let handshake = TimedHandshake::new(now, &peers, config.grace, is_empty);
         Self { phase, peers, rules: machine.node().rules(), handshake, secret }
@@ -219,17 +220,14 @@ impl Lifecycle {
     /// Stores the secret of the cluster as soon as it is known. Returns whether it has just become durable.
     pub fn store_secret<S: Service>(
         &mut self,
-        now: Duration,
-        machine: &mut StateMachine<S>,
-        journal: &mut Journal<S, impl Storage>,
-        observer: &mut impl Observer<S>,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
     ) -> Result<bool, HostError> {
         let Some(candidates) = &mut self.secret else { return Ok(false) };
-        let Some(secret) = candidates.due(now, self.handshake.unanswered()) else {
+        let Some(secret) = candidates.due(cx.now, self.handshake.unanswered()) else {
             return Ok(false);
         };
-        if !machine.store_secret(secret, journal, observer)? {
-            journal.set_disk_full(true);
+        if !cx.machine.store_secret(secret, &mut cx.journal, &mut cx.observer)? {
+            cx.journal.set_disk_full(true);
             return Ok(false);
         }
         self.secret = None;
@@ -248,25 +246,21 @@ impl Lifecycle {
     /// Handles the offer of a peer. Errors: the peer was not restored together with this replica.
     pub fn on_restore_offer<S: Service>(
         &mut self,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
         peer: ReplicaId,
-        theirs: RestoreOffer,
-        machine: &mut StateMachine<S>,
-        journal: &mut Journal<S, impl Storage>,
-        observer: &mut impl Observer<S>,
+        offer: RestoreOffer,
     ) -> Result<(), HostError> {
         let Phase::Restoring(restoring) = &mut self.phase else { return Ok(()) };
-        restoring.on_offer(peer, theirs, &self.peers, machine, journal, observer)
+        restoring.on_offer(cx, peer, offer, &self.peers)
     }
 
     /// Ends a restore if all replicas have agreed. If the disk is full, a later call tries again.
     pub fn conclude_restore<S: Service>(
         &mut self,
-        machine: &mut StateMachine<S>,
-        journal: &mut Journal<S, impl Storage>,
-        observer: &mut impl Observer<S>,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
     ) -> Result<(), HostError> {
         if let Phase::Restoring(restoring) = &self.phase
-            && restoring.conclude(machine, journal, observer)?
+            && restoring.conclude(cx)?
         {
             self.phase = Phase::Recovering;
         }

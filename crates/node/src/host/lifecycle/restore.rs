@@ -9,10 +9,7 @@
 //! can still arrive.
 
 use crate::{
-    host::{
-        DropReason, HostError, Observer, journal::Journal, outbox::Outbox,
-        state_machine::StateMachine,
-    },
+    host::{Context, DropReason, HostError, Observer, outbox::Outbox},
     storage::Storage,
     wire::{Packet, RestoreOffer},
 };
@@ -52,25 +49,20 @@ impl Restoring {
     /// Handles the offer of a peer. Errors: the peer was not restored together with this replica.
     pub fn on_offer<S: Service>(
         &mut self,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
         peer: ReplicaId,
-        theirs: RestoreOffer,
+        offer: RestoreOffer,
         peers: &[ReplicaId],
-        machine: &mut StateMachine<S>,
-        journal: &mut Journal<S, impl Storage>,
-        observer: &mut impl Observer<S>,
     ) -> Result<(), HostError> {
-        let own = offer_of(machine.replica());
-        if theirs.backup != own.backup || theirs.agreed && theirs.start != own.start {
-            return Err(HostError::RestoredApart {
-                peer,
-                same_backup: theirs.backup == own.backup,
-            });
+        let own = offer_of(cx.machine.replica());
+        if offer.backup != own.backup || offer.agreed && offer.start != own.start {
+            return Err(HostError::RestoredApart { peer, same_backup: offer.backup == own.backup });
         }
-        if theirs.start < own.start {
+        if offer.start < own.start {
             return Ok(());
         }
-        if theirs.start > own.start {
-            if !store(RestoreOffer { agreed: false, ..theirs }, machine, journal, observer)? {
+        if offer.start > own.start {
+            if !store(cx, RestoreOffer { agreed: false, ..offer })? {
                 return Ok(());
             }
             self.undecided = peers.to_vec();
@@ -82,12 +74,10 @@ impl Restoring {
     /// Stores the agreement if all peers have agreed. Returns whether the restore has ended.
     pub fn conclude<S: Service>(
         &self,
-        machine: &mut StateMachine<S>,
-        journal: &mut Journal<S, impl Storage>,
-        observer: &mut impl Observer<S>,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
     ) -> Result<bool, HostError> {
-        let agreed = RestoreOffer { agreed: true, ..offer_of(machine.replica()) };
-        Ok(self.undecided.is_empty() && store(agreed, machine, journal, observer)?)
+        let agreed = RestoreOffer { agreed: true, ..offer_of(cx.machine.replica()) };
+        Ok(self.undecided.is_empty() && store(cx, agreed)?)
     }
 }
 
@@ -102,16 +92,14 @@ pub fn offer_of<S: Service>(replica: &Replica<S>) -> RestoreOffer {
 
 /// Makes a start durable before anyone is told of it. Returns false if there is no space for it yet.
 fn store<S: Service>(
+    cx: &mut Context<S, impl Storage, impl Observer<S>>,
     offer: RestoreOffer,
-    machine: &mut StateMachine<S>,
-    journal: &mut Journal<S, impl Storage>,
-    observer: &mut impl Observer<S>,
 ) -> Result<bool, HostError> {
-    let mut replica = machine.replica().clone();
+    let mut replica = cx.machine.replica().clone();
     replica.agree(offer.start, offer.agreed);
-    let is_stored = machine.install(replica, journal, observer)?.is_some();
+    let is_stored = cx.machine.install(replica, &mut cx.journal, &mut cx.observer)?.is_some();
     if !is_stored {
-        observer.dropped(DropReason::DiskFull);
+        cx.observer.dropped(DropReason::DiskFull);
     }
     Ok(is_stored)
 }

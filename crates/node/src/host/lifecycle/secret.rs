@@ -30,7 +30,8 @@ impl SecretCandidates {
 
     /// Returns the secret to store now. If the disk is full, a later call returns it again.
     pub fn due(&mut self, now: Duration, silent_peers: usize) -> Option<ClusterSecret> {
-        let secret = self.of_peer.or(self.own.filter(|_| silent_peers == 0))?;
+        let own = if silent_peers == 0 { self.own } else { None };
+        let secret = self.of_peer.or(own)?;
         if now < self.retry_at {
             return None;
         }

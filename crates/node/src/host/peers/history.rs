@@ -24,12 +24,12 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Returns the conflict with the sender of a packet, if there is one. `theirs` are the digests that
+    /// Returns the conflict with the sender of a packet, if there is one. `peer_digests` are those that
     /// accompany gossip. Errors: this replica has lost state and must stop.
     pub fn check<S: Service>(
         &mut self,
         arrival: &Arrival<'_, S>,
-        theirs: &[u64],
+        peer_digests: &[u64],
         machine: &StateMachine<S>,
     ) -> Result<Option<Conflict>, HostError> {
         let Arrival { peer, instance, packet, .. } = *arrival;
@@ -37,7 +37,7 @@ impl History {
         let differences = match packet {
             Packet::Message(Message::Gossip(gossip)) => machine
                 .digests()
-                .differences(claims(gossip).zip(theirs.iter().copied()), &gossip.log),
+                .differences(claims(gossip).zip(peer_digests.iter().copied()), &gossip.log),
             Packet::HeartbeatReply(report) if is_foreign(machine.replica(), report) => {
                 self.diverged = Some((instance, Conflict::OtherCluster));
                 Vec::new()
@@ -73,16 +73,16 @@ impl History {
             .map(|(_, conflict)| conflict))
     }
 
-    /// Returns the report with which the peer, which has the records in `held`, checks its own state.
+    /// Returns the report with which the peer, which has the records in `peer_ts`, checks its own state.
     pub fn report<S: Service>(
         &self,
         peer: ReplicaId,
-        held: &Timestamp,
+        peer_ts: &Timestamp,
         machine: &StateMachine<S>,
     ) -> PeerReport {
         PeerReport {
             replica_ts: machine.state().expected_at(peer),
-            digests: machine.digests().shared_with(held),
+            digests: machine.digests().shared_with(peer_ts),
             promises: self.promises,
             secret: machine.secret(),
         }
@@ -90,7 +90,7 @@ impl History {
 }
 
 fn is_foreign<S: Service>(replica: &Replica<S>, report: &PeerReport) -> bool {
-    replica.lineage.secret.zip(report.secret).is_some_and(|(ours, theirs)| ours != theirs)
+    replica.lineage.secret.zip(report.secret).is_some_and(|(own, other)| own != other)
 }
 
 fn error_of<S: Service>(loss: Loss, peer: ReplicaId, replica: &Replica<S>) -> HostError {

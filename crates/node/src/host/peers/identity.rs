@@ -53,14 +53,14 @@ pub(super) struct PeerIdentity {
     /// The number of its data directory; zero before it took part.
     directory: u32,
     current: Option<(InstanceId, SocketAddr)>,
-    rival: Option<Rival>,
+    duplicate: Option<DuplicateProcess>,
     refused: VecDeque<InstanceId>,
     rejected_at: Option<Duration>,
 }
 
 /// A process that may be a restart of the current one, or a copy beside it.
 #[derive(Clone, Copy, Debug)]
-struct Rival {
+struct DuplicateProcess {
     instance: InstanceId,
     address: SocketAddr,
     since: Duration,
@@ -80,10 +80,14 @@ impl PeerIdentity {
 
     /// The fast path: returns whether the sender is the accepted process and nothing must be recorded.
     pub fn is_current(&mut self, instance: InstanceId, from: SocketAddr, takes_part: bool) -> bool {
-        let Self { current, directory, .. } = self;
-        let current = current.as_mut().filter(|(current, _)| *current == instance);
-        let is_recorded = !takes_part || *directory == instance.directory;
-        current.filter(|_| is_recorded).map(|(_, at)| *at = from).is_some()
+        let is_recorded = !takes_part || self.directory == instance.directory;
+        match &mut self.current {
+            Some((current, address)) if *current == instance && is_recorded => {
+                *address = from;
+                true
+            }
+            _ => false,
+        }
     }
 
     /// Whether a process of the recorded data directory may have written this.
@@ -119,17 +123,18 @@ impl PeerIdentity {
             Some((_, address)) => is_at(address) || holds_nothing && is_configured,
             None => is_configured,
         };
-        let rival = self.rival.filter(|rival| rival.instance == instance);
-        // Check a rival again after it was silent, because the current process is challenged only while the
-        // rival sends.
-        let rival = rival.filter(|rival| now < rival.heard_at + timeout);
-        let since = rival.map_or(now, |rival| rival.since);
+        let duplicate = self.duplicate.filter(|duplicate| duplicate.instance == instance);
+        // Check a duplicate again after it was silent, because the current process is challenged only while
+        // the duplicate sends.
+        let duplicate = duplicate.filter(|duplicate| now < duplicate.heard_at + timeout);
+        let since = duplicate.map_or(now, |duplicate| duplicate.since);
         if !succeeds && now < since + timeout {
-            self.rival = Some(Rival { instance, address: from, since, heard_at: now });
+            self.duplicate =
+                Some(DuplicateProcess { instance, address: from, since, heard_at: now });
             return IdentityCheck::Checking;
         }
         self.current = Some((instance, from));
-        self.rival = None;
+        self.duplicate = None;
         if !takes_part || self.directory == instance.directory {
             return IdentityCheck::Accepted;
         }
@@ -137,14 +142,14 @@ impl PeerIdentity {
         IdentityCheck::FirstContact
     }
 
-    /// The accepted process has answered, so its rival is a copy. Returns the rival and its address.
+    /// The accepted process has answered, so the other one is a copy. Returns the copy and its address.
     pub fn on_reply(&mut self) -> Option<(InstanceId, SocketAddr)> {
-        let rival = self.rival.take()?;
+        let duplicate = self.duplicate.take()?;
         if self.refused.len() == REFUSED_MAX {
             self.refused.pop_front();
         }
-        self.refused.push_back(rival.instance);
-        Some((rival.instance, rival.address))
+        self.refused.push_back(duplicate.instance);
+        Some((duplicate.instance, duplicate.address))
     }
 
     /// Returns whether to send a rejection now, and if so, records it.

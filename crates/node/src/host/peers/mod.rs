@@ -17,18 +17,20 @@ pub use pulls::{PULL_INTERVAL, PULLS_MAX};
 pub use replication::{QUIET_GOSSIP_INTERVAL, SILENT_AFTER, WINDOW_BYTES_MIN};
 
 use super::{
-    DropReason, Envelope, HostConfig, HostError, Observer, lifecycle::Lifecycle, outbox::Outbox,
-    state_machine::StateMachine,
+    Context, DropReason, Envelope, HostConfig, HostError, Observer, changes, lifecycle::Lifecycle,
+    outbox::Outbox, state_machine::StateMachine,
 };
 use crate::{
+    storage::Storage,
     transport::{Link, canonical},
     wire::{
-        Conflict, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink, Rejection,
+        Conflict, Evidence, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink,
+        Rejection,
     },
 };
 use chinwag_proto::{
-    Destination, Gossip, GossipWindow, Group, MEMBERS_MAX, ManagerState, Message, ReplicaId,
-    ReplicaManager, Sequencing, Service, Timestamp, View,
+    Destination, Gossip, GossipWindow, Group, MEMBERS_MAX, ManagerState, Message, Relation,
+    ReplicaId, ReplicaManager, Sequencing, Service, Timestamp, View,
 };
 use history::History;
 use identity::{IdentityCheck, IdentityClaim, PeerIdentity};
@@ -177,7 +179,9 @@ impl Peers {
 
     /// Follows a group record. Each member gets it with the next gossip.
     pub fn set_group(&mut self, group: &Group, now: Duration) {
-        self.report_lost_at = self.report_lost_at.map(|_| now);
+        if let Some(at) = &mut self.report_lost_at {
+            *at = now;
+        }
         let members = group.members().map(|_| 1).sum();
         for (id, member) in group.places() {
             if self.all[id.index()].is_newer && self.all[id.index()].generation > member.generation
@@ -195,26 +199,10 @@ impl Peers {
     }
 
     /// Begins to exchange messages with a member that this replica does not know yet.
-    pub fn add_newer(&mut self, id: ReplicaId, generation: u32, now: Duration) {
+    fn add_newer(&mut self, id: ReplicaId, generation: u32, now: Duration) {
         if self.all[id.index()].generation <= generation {
             self.renewed(id, generation, true, now).is_newer = true;
         }
-    }
-
-    /// Records that a replica of another cluster with the same name counts this one as its member.
-    pub fn on_other_cluster<S: Service>(
-        &mut self,
-        now: Duration,
-        id: ReplicaId,
-        from: SocketAddr,
-        observer: &mut impl Observer<S>,
-    ) -> DropReason {
-        self.all[id.index()].record_conflict(now, from, Conflict::OtherCluster, observer)
-    }
-
-    /// Returns whether the state for this entry is that for this member, and not for a later one.
-    pub fn knows(&self, id: ReplicaId, generation: u32) -> bool {
-        self.all[id.index()].generation == generation
     }
 
     /// Returns the state for an entry, which is new unless the same member stays.
@@ -274,16 +262,95 @@ impl Peers {
 
     // ---- verification ----
 
+    /// Returns a reason to drop the packet of a replica that is no member, and tells a removed one so.
+    /// `group` is the newest one that this replica knows. Errors: this replica is empty, and its cluster
+    /// exists already.
+    pub fn verify_membership<S: Service>(
+        &mut self,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        arrival: &Arrival<'_, S>,
+        lifecycle: &Lifecycle,
+        group: &Group,
+    ) -> Result<Option<DropReason>, HostError> {
+        let Arrival { envelope, peer, instance, packet } = *arrival;
+        let Envelope { now, from, bytes, .. } = envelope;
+        let node = cx.machine.node();
+        let replica = cx.machine.replica();
+        if peer == ReplicaId::READER || node.is_reader() {
+            return Ok(None);
+        }
+        let codec = *cx.outbox.codec();
+        let Evidence { standing, timeline, .. } = codec.evidence_in(bytes);
+        match node.relation(replica, peer, standing) {
+            Relation::Member => {}
+            Relation::Newer | Relation::Removed
+                if standing.epoch > 0 && timeline < codec.timeline =>
+            {
+                if !matches!(packet, Packet::Rejected { .. }) {
+                    let rejected = Packet::Rejected {
+                        to: instance,
+                        why: Rejection::OtherDirectory,
+                        other: None,
+                        timeline: codec.timeline,
+                    };
+                    cx.outbox.queue_addressed(from, &rejected);
+                }
+                return Ok(Some(DropReason::NoMember));
+            }
+            // A sole founder has no peer to ask whether its cluster exists already.
+            Relation::Newer
+                if codec.standing.epoch == 0
+                    && !codec.is_of_same_history(bytes)
+                    && !lifecycle.awaits_data() =>
+            {
+                if replica.replica_ts().weight() == 0 {
+                    return Err(HostError::OtherDirectory {
+                        peer,
+                        from: from.socket,
+                        accepted: false,
+                    });
+                }
+                // A replica of another cluster with the same name counts this one as its member.
+                let reason = self.all[peer.index()].record_conflict(
+                    now,
+                    from.socket,
+                    Conflict::OtherCluster,
+                    &mut cx.observer,
+                );
+                return Ok(Some(reason));
+            }
+            Relation::Newer
+                if codec.is_of_same_history(bytes)
+                    && peer != node.id
+                    && !lifecycle.awaits_data() =>
+            {
+                self.add_newer(peer, standing.generation, now);
+            }
+            Relation::Removed if codec.standing.epoch > 0 && !node.is_removed(replica) => {
+                let members = node.membership.members().map(|_| 1).sum();
+                if let Some(kept) = changes::kept_of(peer, packet, replica) {
+                    let notice =
+                        Packet::Removed { to: instance, members, kept, changes: group.changes };
+                    cx.outbox.queue_addressed(from, &notice);
+                }
+                return Ok(Some(DropReason::NoMember));
+            }
+            Relation::Newer | Relation::Removed => return Ok(Some(DropReason::NoMember)),
+        }
+        // The state for this entry can be that for a later member.
+        let is_known = self.all[peer.index()].generation == standing.generation;
+        Ok((!is_known).then_some(DropReason::NoMember))
+    }
+
     /// Checks the data directory and the process that sent a packet. Errors: a peer rejects this replica, and
     /// it must stop.
     pub fn verify_identity<S: Service>(
         &mut self,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
         arrival: &Arrival<'_, S>,
-        state: &ManagerState<S>,
         lifecycle: &mut Lifecycle,
-        outbox: &mut Outbox<S>,
-        observer: &mut impl Observer<S>,
     ) -> Result<Verdict, HostError> {
+        let state = cx.machine.state();
         let index = arrival.peer.index();
         let verdict = match *arrival.packet {
             _ if !self.verifies_identities => Verdict::Accepted,
@@ -292,19 +359,29 @@ impl Peers {
                 if timeline > state.replica.timeline()
                     && state.replica.replica_ts().weight() > 0 =>
             {
-                let (dropped, must_stop) =
-                    self.on_displaced(arrival, Conflict::RefusedDirectory, lifecycle, observer);
+                let (dropped, must_stop) = self.on_displaced(
+                    arrival,
+                    Conflict::RefusedDirectory,
+                    lifecycle,
+                    &mut cx.observer,
+                );
                 if must_stop {
                     return Err(HostError::Superseded { peer: arrival.peer });
                 }
                 Verdict::Dropped(dropped)
             }
-            Packet::Rejected { why, other, .. }
+            Packet::Rejected { why: rejection, other, .. }
                 if self.all[index].identity.may_be(arrival.instance) =>
             {
-                Verdict::Dropped(self.on_rejected(arrival, why, other, lifecycle, observer)?)
+                Verdict::Dropped(self.on_rejected(
+                    arrival,
+                    rejection,
+                    other,
+                    lifecycle,
+                    &mut cx.observer,
+                )?)
             }
-            _ => self.all[index].verify_identity(arrival, state, outbox, observer),
+            _ => self.all[index].verify_identity(arrival, state, &mut cx.outbox, &mut cx.observer),
         };
         let (now, from) = arrival.time_and_address();
         if let Verdict::Dropped(DropReason::Conflict(_)) = verdict {
@@ -319,27 +396,25 @@ impl Peers {
     /// replica has lost state and must stop.
     pub fn verify_history<S: Service>(
         &mut self,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
         arrival: &Arrival<'_, S>,
-        machine: &StateMachine<S>,
-        outbox: &mut Outbox<S>,
-        observer: &mut impl Observer<S>,
     ) -> Result<Option<DropReason>, HostError> {
         let (now, from) = arrival.time_and_address();
         let peer = &mut self.all[arrival.peer.index()];
-        let digests = outbox.codec().evidence_in(arrival.envelope.bytes).digests;
-        let Some(conflict) = peer.history.check(arrival, &digests, machine)? else {
+        let digests = cx.outbox.codec().evidence_in(arrival.envelope.bytes).digests;
+        let Some(conflict) = peer.history.check(arrival, &digests, &cx.machine)? else {
             return Ok(None);
         };
         // With this report, the peer finds the difference too.
         match arrival.packet {
-            Packet::Message(Message::Gossip(Gossip { ts: held, .. }))
-            | Packet::Heartbeat { replica_ts: held } => {
-                peer.send_report(held, machine, outbox);
+            Packet::Message(Message::Gossip(Gossip { ts: peer_ts, .. }))
+            | Packet::Heartbeat { replica_ts: peer_ts } => {
+                peer.send_report(peer_ts, &cx.machine, &mut cx.outbox);
             }
             Packet::HeartbeatReply(_) => peer.liveness.on_reply(now),
             _ => {}
         }
-        Ok(Some(peer.record_conflict(now, from, conflict, observer)))
+        Ok(Some(peer.record_conflict(now, from, conflict, &mut cx.observer)))
     }
 
     /// Records that a packet has passed both checks, and handles the state of the flow in it.
@@ -367,14 +442,14 @@ impl Peers {
     fn on_rejected<S: Service>(
         &mut self,
         arrival: &Arrival<'_, S>,
-        why: Rejection,
+        rejection: Rejection,
         other: Option<SocketAddr>,
         lifecycle: &mut Lifecycle,
         observer: &mut impl Observer<S>,
     ) -> Result<DropReason, HostError> {
         let (now, from) = arrival.time_and_address();
         let peer = &mut self.all[arrival.peer.index()];
-        match why {
+        match rejection {
             Rejection::Checking => {
                 lifecycle.on_identity_check(now);
                 Ok(DropReason::Unconfirmed)
@@ -416,27 +491,25 @@ impl Peers {
         &mut self,
         now: Duration,
         also: &[ReplicaId],
-        held: &Timestamp,
+        replica_ts: &Timestamp,
         outbox: &mut Outbox<S>,
     ) {
         for peer in self.active_mut() {
             if peer.liveness.probe(now) || also.contains(&peer.id) {
-                outbox.queue_packet(peer.id, Packet::Heartbeat { replica_ts: held.clone() });
+                outbox.queue_packet(peer.id, Packet::Heartbeat { replica_ts: replica_ts.clone() });
             }
         }
     }
 
-    /// Answers the heartbeat of a peer that has the records in `held`.
+    /// Answers the heartbeat of a peer that has the records in `peer_ts`.
     pub fn on_heartbeat<S: Service>(
         &mut self,
-        now: Duration,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
         peer: ReplicaId,
-        held: &Timestamp,
-        machine: &StateMachine<S>,
-        outbox: &mut Outbox<S>,
+        peer_ts: &Timestamp,
     ) {
-        self.all[peer.index()].send_report(held, machine, outbox);
-        self.all[peer.index()].liveness.on_heartbeat(now);
+        self.all[peer.index()].send_report(peer_ts, &cx.machine, &mut cx.outbox);
+        self.all[peer.index()].liveness.on_heartbeat(cx.now);
     }
 
     pub fn on_heartbeat_reply(&mut self, now: Duration, peer: ReplicaId) {
@@ -514,33 +587,33 @@ impl Peers {
         peer.replication.is_silent(now, &peer.link)
     }
 
-    /// Returns whether the timer for gossip to this peer should wait. `held` are the records of this replica.
-    pub fn is_throttled(&self, peer: ReplicaId, now: Duration, held: &Timestamp) -> bool {
+    /// Returns whether the timer for gossip to this peer should wait.
+    pub fn is_throttled(&self, peer: ReplicaId, now: Duration, replica_ts: &Timestamp) -> bool {
         let peer = &self.all[peer.index()];
-        peer.replication.is_throttled(now, held, &peer.link)
+        peer.replication.is_throttled(now, replica_ts, &peer.link)
     }
 
     /// See [`Replication::window`].
-    pub fn window(&self, peer: ReplicaId, now: Duration, held: &Timestamp) -> GossipWindow {
+    pub fn window(&self, peer: ReplicaId, now: Duration, replica_ts: &Timestamp) -> GossipWindow {
         let peer = &self.all[peer.index()];
-        peer.replication.window(now, held, &peer.link)
+        peer.replication.window(now, replica_ts, &peer.link)
     }
 
-    /// Returns whether this peer wants records among `held` that were not sent yet.
-    pub fn has_unsent(&self, peer: ReplicaId, held: &Timestamp) -> bool {
-        self.all[peer.index()].replication.has_unsent(held)
+    /// Returns whether this peer wants records among `replica_ts` that were not sent yet.
+    pub fn has_unsent(&self, peer: ReplicaId, replica_ts: &Timestamp) -> bool {
+        self.all[peer.index()].replication.has_unsent(replica_ts)
     }
 
     /// See [`Replication::report_at`].
-    pub fn report_at(&self, peer: ReplicaId, held: &Timestamp) -> Option<Duration> {
-        self.all[peer.index()].replication.report_at(held)
+    pub fn report_at(&self, peer: ReplicaId, replica_ts: &Timestamp) -> Option<Duration> {
+        self.all[peer.index()].replication.report_at(replica_ts)
     }
 
     /// Returns the distant peers that should get their gossip now, because a client may turn to them next.
-    pub fn distant_and_behind(&self, now: Duration, held: &Timestamp) -> Vec<ReplicaId> {
+    pub fn distant_and_behind(&self, now: Duration, replica_ts: &Timestamp) -> Vec<ReplicaId> {
         let is_due = |peer: &&Peer| {
             peer.link.round_trip >= HURRY_INTERVAL
-                && peer.replication.has_unsent(held)
+                && peer.replication.has_unsent(replica_ts)
                 && peer.replication.may_hurry(now, HURRY_INTERVAL)
         };
         self.active().filter(is_due).map(|peer| peer.id).collect()
@@ -549,23 +622,29 @@ impl Peers {
     /// Sends the part of this gossip that the peer needs now.
     pub fn release_gossip<S: Service>(
         &mut self,
-        now: Duration,
-        (to, mut gossip): (ReplicaId, Gossip<S>),
-        machine: &StateMachine<S>,
-        outbox: &mut Outbox<S>,
-        observer: &mut impl Observer<S>,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        to: ReplicaId,
+        mut gossip: Gossip<S>,
     ) {
-        let flow = self.flow(to, machine.replica().replica_ts());
+        let now = cx.now;
+        let flow = self.flow(to, cx.machine.replica().replica_ts());
         let peer = &mut self.all[to.index()];
-        let Some(address) = peer.route(now) else { return observer.dropped(DropReason::NoAddress) };
+        let Some(address) = peer.route(now) else {
+            return cx.observer.dropped(DropReason::NoAddress);
+        };
         peer.replication.select(now, &mut gossip, &peer.link);
-        let fragments = outbox.codec().fragments(gossip.clone());
-        observer.sent(Destination::Replica(to), &Message::Gossip(gossip), fragments.len());
+        let fragments = cx.outbox.codec().fragments(gossip.clone());
+        cx.observer.sent(Destination::Replica(to), &Message::Gossip(gossip), fragments.len());
         for fragment in fragments {
             let has_records = !fragment.log.is_empty();
             let flow = Flow { number: peer.replication.begin_fragment(&fragment), ..flow.clone() };
-            let bytes =
-                outbox.release_gossip(address, fragment, flow, &machine.digests(), observer);
+            let bytes = cx.outbox.release_gossip(
+                address,
+                fragment,
+                flow,
+                &cx.machine.digests(),
+                &mut cx.observer,
+            );
             peer.replication.end_fragment(now, if has_records { bytes as u64 } else { 0 });
         }
     }
@@ -583,31 +662,33 @@ impl Peers {
 
     // ---- receiving records ----
 
-    /// Returns the state of the flow for a message to this peer. `held` are the records of this replica.
-    pub fn flow(&self, to: ReplicaId, held: &Timestamp) -> Flow {
+    /// Returns the state of the flow for a message to this peer.
+    pub fn flow(&self, to: ReplicaId, replica_ts: &Timestamp) -> Flow {
         Flow {
             number: 0,
             seen: self.all[to.index()].replication.seen(),
-            held: held.clone(),
+            held: replica_ts.clone(),
             wanted: self.sources.wanted_from(to),
         }
     }
 
-    /// Notes that the protocol has handled gossip. `claim` is its timestamp if it is complete, and `held` are
-    /// the records of this replica before and after it.
+    /// Notes that the protocol has handled gossip. `claim` is its timestamp if it is complete, and `before`
+    /// and `replica_ts` are the records of this replica before and after it.
     pub fn on_gossip(
         &mut self,
-        (peer, envelope): (ReplicaId, Envelope<'_>),
+        peer: ReplicaId,
+        envelope: Envelope<'_>,
         claim: Option<Timestamp>,
-        (before, held): (&Timestamp, &Timestamp),
+        before: &Timestamp,
+        replica_ts: &Timestamp,
     ) {
         let peer = &mut self.all[peer.index()];
-        peer.pulls.on_gossip(before != held);
+        peer.pulls.on_gossip(before != replica_ts);
         let Some(ts) = claim else { return };
         peer.reported.merge(&ts);
         peer.reported_at = Some(envelope.now);
         self.sources.on_report(&ts);
-        if held.covers(&ts) {
+        if replica_ts.covers(&ts) {
             peer.early.take_if(|early| ts.covers(&early.ts));
         } else if peer.early.is_none() {
             let bytes = envelope.bytes.to_vec();
@@ -623,15 +704,17 @@ impl Peers {
     }
 
     /// Returns gossip that came too early, if this replica now has the records of its timestamp.
-    pub fn take_early(&mut self, held: &Timestamp) -> Option<EarlyGossip> {
-        self.all.iter_mut().find_map(|peer| peer.early.take_if(|early| held.covers(&early.ts)))
+    pub fn take_early(&mut self, replica_ts: &Timestamp) -> Option<EarlyGossip> {
+        self.all
+            .iter_mut()
+            .find_map(|peer| peer.early.take_if(|early| replica_ts.covers(&early.ts)))
     }
 
-    /// Notes the dependencies of a request that are not among the records in `held`.
-    pub fn on_dependencies(&mut self, prev: &Timestamp, held: &Timestamp) {
+    /// Notes the dependencies of a request that are not among the records in `replica_ts`.
+    pub fn on_dependencies(&mut self, prev: &Timestamp, replica_ts: &Timestamp) {
         for (origin, count) in prev.entries() {
             // The leader sends ordered updates without being asked.
-            if origin != ReplicaId::SEQUENCER && count > held.get(origin) {
+            if origin != ReplicaId::SEQUENCER && count > replica_ts.get(origin) {
                 self.all[origin.index()].pulls.on_dependency(count);
             }
         }
@@ -641,7 +724,8 @@ impl Peers {
     pub fn pull_missing<S: Service>(
         &mut self,
         now: Duration,
-        (held, view): (&Timestamp, View),
+        replica_ts: &Timestamp,
+        view: View,
         messages: &mut Vec<(Destination, Message<S>)>,
     ) {
         let mut requested = Vec::new();
@@ -653,17 +737,19 @@ impl Peers {
             _ => true,
         });
         self.sources.set_leader(view.has_leader().then_some(view.leader));
-        let changed = self.sources.update(now, held, &self.all);
+        let changed = self.sources.update(now, replica_ts, &self.all);
         for peer in self.all.iter_mut().filter(|peer| peer.is_active) {
-            let is_behind = !held.covers(&peer.reported) && {
+            let is_behind = !replica_ts.covers(&peer.reported) && {
                 let wanted = self.sources.wanted_from(peer.id);
                 let mut reported = peer.reported.entries();
-                reported.any(|(origin, count)| wanted.contains(origin) && count > held.get(origin))
+                reported.any(|(origin, count)| {
+                    wanted.contains(origin) && count > replica_ts.get(origin)
+                })
             };
             let is_requested = requested.contains(&peer.id);
-            let need = Need { is_behind, is_requested, held: held.get(peer.id) };
+            let need = Need { is_behind, is_requested, received: replica_ts.get(peer.id) };
             if peer.pulls.try_pull(now, need, peer.link.round_trip) || changed.contains(&peer.id) {
-                let pull = Message::Pull { replica_ts: held.clone() };
+                let pull = Message::Pull { replica_ts: replica_ts.clone() };
                 messages.push((Destination::Replica(peer.id), pull));
             }
         }
@@ -672,12 +758,14 @@ impl Peers {
     /// Adds a pull for every peer to these messages.
     pub fn pull_from_all<S: Service>(
         &self,
-        held: &Timestamp,
+        replica_ts: &Timestamp,
         messages: &mut Vec<(Destination, Message<S>)>,
     ) {
         for peer in self.active() {
-            messages
-                .push((Destination::Replica(peer.id), Message::Pull { replica_ts: held.clone() }));
+            messages.push((
+                Destination::Replica(peer.id),
+                Message::Pull { replica_ts: replica_ts.clone() },
+            ));
         }
     }
 
@@ -693,9 +781,9 @@ impl Peers {
     }
 
     /// Reports that this program cannot decode the data of a peer.
-    pub fn on_unreadable(&mut self, now: Duration, peer: ReplicaId, why: &dyn Display) {
+    pub fn on_unreadable(&mut self, now: Duration, peer: ReplicaId, error: &dyn Display) {
         let text =
-            format!("it cannot read data from {peer:?}, so both need the same program: {why}");
+            format!("it cannot read data from {peer:?}, so both need the same program: {error}");
         if self.unreadable.is_none() {
             error!("this replica has a problem: {text}");
         }
@@ -759,7 +847,10 @@ impl Peer {
     fn lost(&self, now: Duration) -> Option<LostPeer> {
         self.liveness.lost(now, self.id, self.address).or_else(|| {
             // A conflict is reported by itself, and explains why gossip has no effect.
-            let waited = self.replication.stalled_for(now).filter(|_| self.conflicts.is_empty())?;
+            if !self.conflicts.is_empty() {
+                return None;
+            }
+            let waited = self.replication.stalled_for(now)?;
             let seconds = u32::try_from(waited.as_secs()).unwrap_or(u32::MAX);
             Some(LostPeer { peer: self.id, seconds, link_error: LinkError::Stalled })
         })
@@ -777,9 +868,9 @@ impl Peer {
         let takes_part = matches!(packet, Packet::Message(_));
         if self.identity.is_current(instance, from, takes_part) {
             if matches!(packet, Packet::HeartbeatReply(_))
-                && let Some((rival, address)) = self.identity.on_reply()
+                && let Some((duplicate, address)) = self.identity.on_reply()
             {
-                self.reject(rival, address, Rejection::SecondProcess, outbox);
+                self.reject(duplicate, address, Rejection::SecondProcess, outbox);
                 self.record_conflict(now, address, Conflict::SecondProcess, observer);
             }
             return Verdict::Accepted;
@@ -790,7 +881,7 @@ impl Peer {
             && state.expected_at(self.id).weight() == 0;
         let claim =
             IdentityClaim { instance, from, configured: self.address, holds_nothing, takes_part };
-        let (rejection, why) = match self.identity.check(now, claim, self.link.round_trip) {
+        let (rejection, reason) = match self.identity.check(now, claim, self.link.round_trip) {
             IdentityCheck::Accepted => return Verdict::Accepted,
             IdentityCheck::FirstContact => {
                 return Verdict::FirstContact { directory: instance.directory };
@@ -813,15 +904,21 @@ impl Peer {
                 self.challenge(from, state.replica.replica_ts(), outbox);
             }
         }
-        Verdict::Dropped(why)
+        Verdict::Dropped(reason)
     }
 
     /// Asks the process that was heard earlier whether it still runs, wherever it may be.
-    fn challenge<S: Service>(&self, rival: SocketAddr, held: &Timestamp, outbox: &mut Outbox<S>) {
+    fn challenge<S: Service>(
+        &self,
+        duplicate: SocketAddr,
+        replica_ts: &Timestamp,
+        outbox: &mut Outbox<S>,
+    ) {
         let heard = self.identity.address();
         let configured = self.address.filter(|at| Some(*at) != heard);
-        for to in [heard, configured].into_iter().flatten().filter(|at| *at != rival) {
-            outbox.queue_addressed(to.into(), &Packet::Heartbeat { replica_ts: held.clone() });
+        for to in [heard, configured].into_iter().flatten().filter(|at| *at != duplicate) {
+            outbox
+                .queue_addressed(to.into(), &Packet::Heartbeat { replica_ts: replica_ts.clone() });
         }
     }
 
@@ -829,26 +926,26 @@ impl Peer {
         &self,
         to: InstanceId,
         address: SocketAddr,
-        why: Rejection,
+        rejection: Rejection,
         outbox: &mut Outbox<S>,
     ) {
         let rejected = Packet::Rejected {
             to,
-            why,
+            why: rejection,
             other: self.identity.address(),
             timeline: outbox.codec().timeline,
         };
         outbox.queue_addressed(address.into(), &rejected);
     }
 
-    /// Tells the peer, which has the records in `held`, which state it must have.
+    /// Tells the peer, which has the records in `peer_ts`, which state it must have.
     fn send_report<S: Service>(
         &self,
-        held: &Timestamp,
+        peer_ts: &Timestamp,
         machine: &StateMachine<S>,
         outbox: &mut Outbox<S>,
     ) {
-        let mut report = self.history.report(self.id, held, machine);
+        let mut report = self.history.report(self.id, peer_ts, machine);
         if self.is_newer {
             // The row in the timestamp table belongs to an earlier member.
             report.replica_ts = Timestamp::zero(1);
@@ -880,9 +977,8 @@ mod tests {
     /// original.
     #[test]
     fn known_process_is_challenged_throughout_the_check() {
-        let Parts { machine, observer, .. } = &mut Parts::new(&config());
-        let mut lifecycle = Lifecycle::start(&config(), Duration::ZERO, machine);
         let mut parts = Parts::new(&config());
+        let mut lifecycle = Lifecycle::start(&config(), Duration::ZERO, &parts.machine);
         let mut peers = Peers::new(&config(), &[1, 7], Duration::ZERO);
         peers.set_address(PEER, address(1));
         let packet = Packet::Heartbeat { replica_ts: MEMBERS.zero() };
@@ -896,13 +992,7 @@ mod tests {
                 bytes,
             };
             let arrival = Arrival::new(envelope, PEER, &packet);
-            let verdict = peers.verify_identity(
-                &arrival,
-                machine.state(),
-                &mut lifecycle,
-                &mut parts.outbox,
-                observer,
-            );
+            let verdict = peers.verify_identity(&mut parts, &arrival, &mut lifecycle);
             assert_eq!(verdict.unwrap(), Verdict::Dropped(DropReason::Unconfirmed));
         }
 

@@ -38,7 +38,7 @@ pub(super) struct Need {
     /// A handler of the protocol wants a pull.
     pub is_requested: bool,
     /// The number of the peer's own updates that this replica has.
-    pub held: u64,
+    pub received: u64,
 }
 
 impl Pulls {
@@ -62,7 +62,7 @@ impl Pulls {
 
     /// Returns whether to pull now, and if so, records the pull.
     pub fn try_pull(&mut self, now: Duration, need: Need, round_trip: Duration) -> bool {
-        let is_missing = need.is_behind || self.dependency > need.held;
+        let is_missing = need.is_behind || self.dependency > need.received;
         let is_wanted = is_missing && self.attempts < PULLS_MAX || need.is_requested;
         let is_due = is_wanted && self.earliest(round_trip) <= now;
         if is_due {

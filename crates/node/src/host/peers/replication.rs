@@ -28,6 +28,7 @@ pub const QUIET_GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
 /// The bytes of gossip in flight to a peer: this multiple of the window of congestion control, so that the
 /// link stays busy until the next report. It is at least and at most the two sizes below.
 const WINDOW_FACTOR: u64 = 4;
+/// The smallest window for the gossip in flight to a peer, in bytes.
 pub const WINDOW_BYTES_MIN: u64 = 256 << 10;
 const WINDOW_BYTES_MAX: u64 = 16 << 20;
 
@@ -64,10 +65,10 @@ pub(super) struct Replication {
     in_flight_bytes: u64,
     last_number: u64,
     /// The latest report of the peer. Before the first one, it wants the records of this replica.
-    held: Timestamp,
+    peer_ts: Timestamp,
     wanted: Origins,
     /// The records of the peer at the last loss, and whether it had the same ones at the loss before.
-    held_at_loss: Option<Timestamp>,
+    peer_ts_at_loss: Option<Timestamp>,
     is_probing: bool,
     /// No records are sent before this time, because the peer has dropped a probe too.
     paused_until: Duration,
@@ -110,9 +111,9 @@ impl Replication {
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             last_number: 0,
-            held: zero.clone(),
+            peer_ts: zero.clone(),
             wanted: [me].into_iter().collect(),
-            held_at_loss: None,
+            peer_ts_at_loss: None,
             is_probing: false,
             paused_until: Duration::ZERO,
             proposed: None,
@@ -141,7 +142,7 @@ impl Replication {
         } else if self.has_unsent(own) || self.owes_report || told.ordered() != own.ordered() {
             // The reply to an immediate update waits until all replicas have reported its position.
             Duration::ZERO
-        } else if told == own && self.held.covers(own) {
+        } else if told == own && self.peer_ts.covers(own) {
             QUIET_GOSSIP_INTERVAL
         } else {
             self.report_interval
@@ -262,7 +263,7 @@ impl Replication {
 
     /// Handles the report in a message of the peer. Returns whether the peer has seen further gossip.
     pub fn on_flow(&mut self, now: Duration, flow: Flow) -> bool {
-        let Flow { number, seen, held, wanted } = flow;
+        let Flow { number, seen, held: peer_ts, wanted } = flow;
         if number != 0 {
             self.seen = number;
         }
@@ -275,42 +276,42 @@ impl Replication {
             self.advanced_at = now;
             expected = Some(message.upto);
         }
-        if self.held_at_loss.as_ref().is_some_and(|before| !before.covers(&held)) {
-            self.held_at_loss = None;
+        if self.peer_ts_at_loss.as_ref().is_some_and(|before| !before.covers(&peer_ts)) {
+            self.peer_ts_at_loss = None;
             self.is_probing = false;
             self.paused_until = Duration::ZERO;
         }
-        if let Some(expected) = expected.filter(|expected| !held.covers(expected)) {
+        if let Some(expected) = expected.filter(|expected| !peer_ts.covers(expected)) {
             if self.is_probing {
                 // A probe has at least one record, which can be long enough to fill the link.
                 self.paused_until = now + QUIET_GOSSIP_INTERVAL;
             }
-            self.rewind(&expected, &held);
+            self.rewind(&expected, &peer_ts);
         }
         // Records that were lost here can arrive through a hub. Then no further gossip clears them.
         let is_quiet = self.told.as_ref().is_some_and(|(at, _)| now >= *at + FORGOTTEN_AFTER);
-        if is_quiet && held.covers(&self.sent) {
+        if is_quiet && peer_ts.covers(&self.sent) {
             self.in_flight.clear();
             self.in_flight_bytes = 0;
         }
-        self.sent.merge(&held);
-        self.held = held;
+        self.sent.merge(&peer_ts);
+        self.peer_ts = peer_ts;
         let is_news = seen > self.seen_by_peer;
         self.seen_by_peer = self.seen_by_peer.max(seen);
         is_news
     }
 
     /// Sends all records again of which the peer lacks some. It accepts none of them after the gap.
-    fn rewind(&mut self, expected: &Timestamp, held: &Timestamp) {
+    fn rewind(&mut self, expected: &Timestamp, peer_ts: &Timestamp) {
         for (origin, count) in expected.entries() {
-            if count > held.get(origin) {
+            if count > peer_ts.get(origin) {
                 let later = self.in_flight.iter_mut().map(|message| &mut message.upto);
                 for ts in later.chain([&mut self.sent]) {
-                    ts.set(origin, held.get(origin));
+                    ts.set(origin, peer_ts.get(origin));
                 }
             }
         }
-        self.is_probing = self.held_at_loss.replace(held.clone()).is_some();
+        self.is_probing = self.peer_ts_at_loss.replace(peer_ts.clone()).is_some();
     }
 
     // ---- measurements ----
@@ -367,9 +368,9 @@ mod tests {
         replication.end_fragment(MS, BYTES);
     }
 
-    fn report(seen: u64, held: u64) -> Flow {
-        let held = MEMBERS.zero().with(ME, held);
-        Flow { number: 0, seen, held, wanted: [ME].into_iter().collect() }
+    fn report(seen: u64, count: u64) -> Flow {
+        let peer_ts = MEMBERS.zero().with(ME, count);
+        Flow { number: 0, seen, held: peer_ts, wanted: [ME].into_iter().collect() }
     }
 
     #[test]

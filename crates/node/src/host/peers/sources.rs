@@ -61,18 +61,23 @@ impl Sources {
     }
 
     /// Changes the sources that are late, or not needed any more. Returns the peers that must hear of it.
-    pub fn update(&mut self, now: Duration, held: &Timestamp, peers: &[Peer]) -> Vec<ReplicaId> {
+    pub fn update(
+        &mut self,
+        now: Duration,
+        replica_ts: &Timestamp,
+        peers: &[Peer],
+    ) -> Vec<ReplicaId> {
         let mut changed = Vec::new();
-        if held.covers(&self.reported) && self.forwarders.is_empty() {
+        if replica_ts.covers(&self.reported) && self.forwarders.is_empty() {
             self.missing.clear();
             return changed;
         }
         for (origin, reported) in self.reported.clone().entries() {
             let before = self.source(origin);
-            let count = held.get(origin);
+            let count = replica_ts.get(origin);
             self.release_forwarder(origin, count, peers);
             if reported > count {
-                self.replace_if_late(now, (origin, count), peers);
+                self.replace_if_late(now, origin, count, peers);
             } else {
                 self.missing.remove(&origin);
             }
@@ -111,12 +116,7 @@ impl Sources {
         }
     }
 
-    fn replace_if_late(
-        &mut self,
-        now: Duration,
-        (origin, count): (ReplicaId, u64),
-        peers: &[Peer],
-    ) {
+    fn replace_if_late(&mut self, now: Duration, origin: ReplicaId, count: u64, peers: &[Peer]) {
         let source = self.source(origin).map(|source| &peers[source.index()]);
         let is_waiting = self.missing.get(&origin).filter(|(before, _)| *before == count);
         let is_late = match (is_waiting, source.filter(|source| source.is_active)) {

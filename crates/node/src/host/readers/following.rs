@@ -3,19 +3,17 @@
 //! The reader polls one member, its *source*. It also probes the others, so that they keep their latest
 //! records and can take over without a copy. During a copy, the reader serves its old state.
 
-use super::{
-    READER_POLL_HELD_FOR,
-    copy::{CopyProgress, Copying},
-    spool::Spool,
-};
+use super::{READER_POLL_HELD_FOR, spool::Spool};
 use crate::{
     host::{
-        Envelope, HostConfig, HostError, LOST_AFTER, Observer, journal::Journal, outbox::Outbox,
-        state_machine::StateMachine,
+        Context, Envelope, HostConfig, LOST_AFTER, Observer,
+        installer::{Reason, SnapshotInstaller},
+        journal::Journal,
+        outbox::Outbox,
     },
     storage::Storage,
     transport::{Address, Link, canonical},
-    wire::{Chunk, LinkError, LostPeer, Pace, Packet, ReaderAnswer, ReaderPoll},
+    wire::{LinkError, LostPeer, Pace, Packet, ReaderAnswer, ReaderPoll},
 };
 use chinwag_proto::{
     Gossip, Group, MemberName, ReaderProgress, ReaderReply, ReplicaId, Service, Timestamp,
@@ -38,7 +36,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// The state of a reader.
 #[derive(Debug)]
-pub(in crate::host) struct Following<S: Service> {
+pub(in crate::host) struct Following {
     members: Vec<Member>,
     /// The places in `members` of the member that the operator has named, and of the source.
     first_choice: usize,
@@ -58,9 +56,6 @@ pub(in crate::host) struct Following<S: Service> {
     /// How often the source has changed since a member has lacked the next records, if one has.
     changes_since_too_old: Option<usize>,
     has_data: bool,
-    copy: Option<Box<Copying<S>>>,
-    /// A number for the next copy that this process has not used.
-    next_copy: u64,
     spool: Option<Spool>,
     reported_lost: Option<LostPeer>,
 }
@@ -76,14 +71,13 @@ struct Member {
     probed: Option<(Timestamp, Timestamp)>,
 }
 
-impl<S: Service> Following<S> {
-    /// Returns `None` if the host is no reader.
-    pub fn new(config: &HostConfig, group: &Group, now: Duration, has_data: bool) -> Option<Self> {
+impl Following {
+    pub fn new(config: &HostConfig, group: &Group, now: Duration, has_data: bool) -> Self {
         let membership = config.node.membership;
         let members: Vec<_> = group.members().map(|(name, _)| Member::new(name)).collect();
         let first_choice =
             members.iter().position(|member| member.id == config.first_source).unwrap_or(0);
-        config.node.is_reader().then(|| Self {
+        Self {
             members,
             first_choice,
             source: first_choice,
@@ -97,19 +91,17 @@ impl<S: Service> Following<S> {
             expects_progress: false,
             changes_since_too_old: None,
             has_data,
-            copy: None,
-            next_copy: u64::from(config.process_id) << 32,
             spool: None,
             reported_lost: None,
-        })
+        }
     }
 
     /// Continues with the members of another group. A copy ends only if its source is gone.
-    pub fn set_group(
+    pub fn set_group<S: Service>(
         &mut self,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        installer: &mut SnapshotInstaller<S>,
         group: &Group,
-        now: Duration,
-        journal: &mut Journal<S, impl Storage>,
     ) {
         let [first_choice, source] =
             [self.first_choice, self.source].map(|place| self.members[place].name());
@@ -123,17 +115,17 @@ impl<S: Service> Following<S> {
         self.first_choice = place(first_choice).or(source).unwrap_or(0);
         match source {
             Some(source) => self.source = source,
-            None => self.turn_to(self.first_choice, now, journal),
+            None => self.turn_to(cx, installer, self.first_choice, cx.now),
         }
     }
 
     // ---- links ----
 
-    pub fn send_to_source(&self, packet: &Packet<S>, outbox: &mut Outbox<S>) {
+    pub fn send_to_source<S: Service>(&self, packet: &Packet<S>, outbox: &mut Outbox<S>) {
         self.members[self.source].send(packet, outbox);
     }
 
-    pub fn send_to_all(&self, packet: &Packet<S>, outbox: &mut Outbox<S>) {
+    pub fn send_to_all<S: Service>(&self, packet: &Packet<S>, outbox: &mut Outbox<S>) {
         for member in &self.members {
             member.send(packet, outbox);
         }
@@ -168,10 +160,14 @@ impl<S: Service> Following<S> {
     }
 
     /// Reports the first choice as lost while no member answers a poll.
-    pub fn report_lost(&mut self, now: Duration, observer: &mut impl Observer<S>) {
+    pub fn report_lost<S: Service>(
+        &mut self,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        installer: &SnapshotInstaller<S>,
+    ) {
         let Member { id, address, error, link, .. } = self.members[self.first_choice];
-        let waited = now.saturating_sub(self.answered_at);
-        let is_lost = waited >= LOST_AFTER + link.round_trip * 2 && !self.is_installing();
+        let waited = cx.now.saturating_sub(self.answered_at);
+        let is_lost = waited >= LOST_AFTER + link.round_trip * 2 && !installer.is_installing();
         let silence = if address.is_some() { LinkError::Silent } else { LinkError::NoAddress };
         let lost = is_lost.then(|| LostPeer {
             peer: id,
@@ -179,7 +175,7 @@ impl<S: Service> Following<S> {
             link_error: error.unwrap_or(silence),
         });
         if std::mem::replace(&mut self.reported_lost, lost) != lost {
-            observer.peers_lost(lost.as_slice());
+            cx.observer.peers_lost(lost.as_slice());
         }
     }
 
@@ -190,83 +186,86 @@ impl<S: Service> Following<S> {
 
     // ---- polls ----
 
-    /// Returns whether a member has answered lately, and had no records then that are not in `held`.
-    pub fn is_current(&self, now: Duration, held: &Timestamp) -> bool {
-        let is_settled = self.has_data && self.copy.is_none() && self.spool.is_none();
+    /// Returns whether a member has answered lately, and had no records then that are not in `replica_ts`.
+    pub fn is_current(&self, now: Duration, replica_ts: &Timestamp) -> bool {
+        let is_settled = self.has_data && self.spool.is_none();
         is_settled
             && self.has_answer
             && now < self.answered_at + LOST_AFTER
-            && held.covers(&self.target)
+            && replica_ts.covers(&self.target)
     }
 
     /// Queues the polls, probes and requests for chunks that are due.
-    pub fn ask(
+    pub fn ask<S: Service>(
         &mut self,
-        now: Duration,
-        machine: &StateMachine<S>,
-        journal: &mut Journal<S, impl Storage>,
-        outbox: &mut Outbox<S>,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        installer: &mut SnapshotInstaller<S>,
     ) {
-        let source = self.members[self.source].id;
-        if let Some(copy) = &mut self.copy {
-            if let Some((_, request)) = copy.ask(now, &[source]) {
-                self.members[self.source].send(&request, outbox);
-            }
-            if copy.has_failed() {
-                self.turn_to_next(now + PAUSE, journal);
-            }
+        let now = cx.now;
+        if let Some(request) = installer.next_request(now) {
+            self.send_to_source(&request, &mut cx.outbox);
+        }
+        if installer.has_failed() {
+            self.turn_to_next(cx, installer, now + PAUSE);
         }
         if self.answer_due_at().is_some_and(|at| now >= at) {
-            self.turn_to_next(now, journal);
+            self.turn_to_next(cx, installer, now);
         }
-        let own = ReaderProgress::of(machine.replica());
+        let own = ReaderProgress::of(cx.machine.replica());
         if now >= self.probe_at {
-            self.probe(now, &own, outbox);
+            self.probe(cx, installer, &own);
         }
         // Records would wait in memory for the running checkpoint.
-        if now < self.poll_from || !self.may_poll() || journal.is_behind() {
+        if now < self.poll_from || !self.may_poll(installer) || cx.journal.is_behind() {
             return;
         }
         let progress = self.spool.as_ref().map_or(own, |spool| spool.reached.clone());
-        let is_awaited = self.spool.is_none() && !machine.state().waiting.is_empty();
-        let pace = match () {
-            () if !self.has_data && self.copy.is_none() => Pace::Probe,
-            () if is_awaited || !progress.held.covers(&self.target) => Pace::Urgent,
-            () => Pace::Round,
+        let is_awaited = self.spool.is_none() && !cx.machine.state().waiting.is_empty();
+        let pace = if !self.has_data && !installer.is_active() {
+            Pace::Probe
+        } else if is_awaited || !progress.held.covers(&self.target) {
+            Pace::Urgent
+        } else {
+            Pace::Round
         };
         let must_hurry = |(asked, _): &(ReaderPoll, _)| asked.pace == Pace::Round && is_awaited;
         if self.asked.as_ref().is_none_or(must_hurry) {
             let poll = ReaderPoll { progress, pace };
-            self.members[self.source].send(&Packet::ReaderPoll(poll.clone()), outbox);
+            self.members[self.source].send(&Packet::ReaderPoll(poll.clone()), &mut cx.outbox);
             self.asked = Some((poll, self.asked.as_ref().map_or(now, |(_, since)| *since)));
         }
     }
 
     /// Returns when to call [`Following::ask`] and [`Following::take_spooled`].
-    pub fn deadline(&self, now: Duration, journal: &Journal<S, impl Storage>) -> Duration {
+    pub fn deadline<S: Service>(
+        &self,
+        cx: &Context<S, impl Storage, impl Observer<S>>,
+        installer: &SnapshotInstaller<S>,
+    ) -> Duration {
         // The host looks for the end of a running checkpoint by itself.
-        let has_room = !journal.is_behind();
+        let has_room = !cx.journal.is_behind();
         let deadlines = [
             self.answer_due_at(),
-            (self.asked.is_none() && self.may_poll() && has_room).then_some(self.poll_from),
-            self.copy.as_ref().and_then(|copy| copy.deadline()),
-            (self.copy.is_none() && self.spool.is_some() && has_room).then_some(now),
+            (self.asked.is_none() && self.may_poll(installer) && has_room)
+                .then_some(self.poll_from),
+            (!installer.is_active() && self.spool.is_some() && has_room).then_some(cx.now),
         ];
         deadlines.into_iter().flatten().fold(self.probe_at, Duration::min)
     }
 
     /// Handles the answer of a member. Returns the gossip for the protocol, unless it must wait for a copy.
-    pub fn on_answer(
+    pub fn on_answer<S: Service>(
         &mut self,
-        (from, envelope): (ReplicaId, Envelope<'_>),
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        installer: &mut SnapshotInstaller<S>,
+        from: ReplicaId,
+        envelope: Envelope<'_>,
         answer: ReaderAnswer<S>,
-        machine: &StateMachine<S>,
-        journal: &mut Journal<S, impl Storage>,
     ) -> Option<Gossip<S>> {
-        let now = envelope.now;
+        let now = cx.now;
         let place = self.members.iter().position(|member| member.id == from)?;
-        let is_same_cluster = answer.secret == machine.secret();
-        if !is_same_cluster || answer.timeline >= machine.replica().timeline() {
+        let is_same_cluster = answer.secret == cx.machine.secret();
+        if !is_same_cluster || answer.timeline >= cx.machine.replica().timeline() {
             self.timeline_heard_at = now;
         } else if now < self.timeline_heard_at + TIMELINE_KEPT_FOR {
             return None;
@@ -293,15 +292,15 @@ impl<S: Service> Following<S> {
                     spool.reached.held.set(record.origin, record.key().seq);
                 }
                 if spool
-                    .push(envelope.from, envelope.bytes, journal.storage_mut().scratch())
+                    .push(envelope.from, envelope.bytes, cx.journal.storage_mut().scratch())
                     .is_err()
                 {
-                    self.turn_to_next(now + PAUSE, journal);
+                    self.turn_to_next(cx, installer, now + PAUSE);
                 }
             }
-            (Some(ReaderReply::TooOld) | None, Some(_)) => self.turn_to_next(now, journal),
-            (None, None) => self.begin_copy(now, answer.member, "it has no data"),
-            (Some(_), None) => return self.judge(now, answer, machine, journal),
+            (Some(ReaderReply::TooOld) | None, Some(_)) => self.turn_to_next(cx, installer, now),
+            (None, None) => self.begin_copy(now, installer, answer.member, "it has no data"),
+            (Some(_), None) => return self.judge(cx, installer, answer),
         }
         None
     }
@@ -314,20 +313,20 @@ impl<S: Service> Following<S> {
     }
 
     /// Returns the gossip in an answer if it continues the history of this reader.
-    pub fn judge(
+    pub fn judge<S: Service>(
         &mut self,
-        now: Duration,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        installer: &mut SnapshotInstaller<S>,
         answer: ReaderAnswer<S>,
-        machine: &StateMachine<S>,
-        journal: &mut Journal<S, impl Storage>,
     ) -> Option<Gossip<S>> {
+        let now = cx.now;
         let ReaderAnswer { secret, timeline, member, digests, reply, .. } = answer;
         let reason = match reply? {
-            _ if secret != machine.secret() => "the cluster was created again",
-            _ if timeline > machine.replica().timeline() => "the cluster was restored",
-            _ if timeline < machine.replica().timeline() => "a restore was undone",
+            _ if secret != cx.machine.secret() => "the cluster was created again",
+            _ if timeline > cx.machine.replica().timeline() => "the cluster was restored",
+            _ if timeline < cx.machine.replica().timeline() => "a restore was undone",
             ReaderReply::Records(gossip)
-                if machine.digests().differences(digests, &gossip.log).is_empty() =>
+                if cx.machine.digests().differences(digests, &gossip.log).is_empty() =>
             {
                 self.changes_since_too_old = None;
                 self.expects_progress = !gossip.log.is_empty() && self.spool.is_none();
@@ -337,22 +336,22 @@ impl<S: Service> Following<S> {
             ReaderReply::TooOld
                 if *self.changes_since_too_old.get_or_insert(0) < self.members.len() =>
             {
-                self.turn_to_next(now, journal);
+                self.turn_to_next(cx, installer, now);
                 return None;
             }
             ReaderReply::TooOld => "no member has the updates that it lacks",
         };
         // An answer from the spool is too old to be the beginning of another one.
         if self.spool.is_some() {
-            self.turn_to(self.source, now, journal);
+            self.turn_to(cx, installer, self.source, now);
         } else {
-            self.begin_copy(now, member, reason);
+            self.begin_copy(now, installer, member, reason);
         }
         None
     }
 
-    fn may_poll(&self) -> bool {
-        self.copy.is_none() || self.spool.is_some()
+    fn may_poll<S: Service>(&self, installer: &SnapshotInstaller<S>) -> bool {
+        !installer.is_active() || self.spool.is_some()
     }
 
     fn answer_due_at(&self) -> Option<Duration> {
@@ -365,18 +364,24 @@ impl<S: Service> Following<S> {
 
     /// Changes to a member whose records of the last probe have still not arrived, because the source is cut
     /// off from it. Otherwise returns to the first choice if that is up to date. Then probes again.
-    fn probe(&mut self, now: Duration, own: &ReaderProgress, outbox: &mut Outbox<S>) {
-        self.probe_at = now + PROBE_MEMBERS_INTERVAL;
+    fn probe<S: Service>(
+        &mut self,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        installer: &SnapshotInstaller<S>,
+        own: &ReaderProgress,
+    ) {
+        self.probe_at = cx.now + PROBE_MEMBERS_INTERVAL;
         let probed: Vec<_> = self.members.iter_mut().map(|member| member.probed.take()).collect();
         let is_ahead = |probed: &Option<(Timestamp, _)>| {
-            probed.as_ref().is_some_and(|(theirs, _)| !own.held.covers(theirs))
+            probed.as_ref().is_some_and(|(member_ts, _)| !own.held.covers(member_ts))
         };
-        let is_back =
-            probed[self.first_choice].as_ref().is_some_and(|(theirs, ours)| theirs.covers(ours));
+        let is_back = probed[self.first_choice]
+            .as_ref()
+            .is_some_and(|(member_ts, reader_ts)| member_ts.covers(reader_ts));
         let better = probed.iter().position(is_ahead).or(is_back.then_some(self.first_choice));
         let is_settled =
-            self.copy.is_none() && self.spool.is_none() && own.held.covers(&self.target);
-        if let Some(better) = better.filter(|_| is_settled) {
+            !installer.is_active() && self.spool.is_none() && own.held.covers(&self.target);
+        if is_settled && let Some(better) = better {
             self.source = better;
             self.asked = None;
         }
@@ -384,103 +389,76 @@ impl<S: Service> Following<S> {
         for (_, member) in
             self.members.iter().enumerate().filter(|(place, _)| *place != self.source)
         {
-            member.send(&probe, outbox);
+            member.send(&probe, &mut cx.outbox);
         }
     }
 
-    fn turn_to_next(&mut self, from: Duration, journal: &mut Journal<S, impl Storage>) {
+    fn turn_to_next<S: Service>(
+        &mut self,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        installer: &mut SnapshotInstaller<S>,
+        from: Duration,
+    ) {
         self.changes_since_too_old = self.changes_since_too_old.map(|changes| changes + 1);
-        self.turn_to((self.source + 1) % self.members.len(), from, journal);
+        self.turn_to(cx, installer, (self.source + 1) % self.members.len(), from);
     }
 
     /// Polls this member from the given time on. A copy that is complete is still installed.
-    fn turn_to(&mut self, source: usize, from: Duration, journal: &mut Journal<S, impl Storage>) {
+    fn turn_to<S: Service>(
+        &mut self,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        installer: &mut SnapshotInstaller<S>,
+        source: usize,
+        from: Duration,
+    ) {
         self.source = source;
         self.asked = None;
         self.poll_from = from;
-        self.copy.take_if(|copy| copy.installing.is_none());
-        self.end_spool(journal);
+        installer.change_source(self.members[source].id);
+        self.end_spool(&mut cx.journal);
     }
 
     // ---- copies ----
 
-    /// Returns whether the state will be replaced, so that no change of it may enter the journal.
-    pub fn is_copying(&self) -> bool {
-        self.copy.is_some()
-    }
-
-    /// Returns whether the running checkpoint is that of a copy.
-    pub fn is_installing(&self) -> bool {
-        self.copy.as_ref().is_some_and(|copy| copy.installing.is_some())
-    }
-
     /// The source makes the copy after it had this progress, so the copy has at least these records.
-    fn begin_copy(&mut self, now: Duration, source: ReaderProgress, reason: &str) {
-        info!("reader: takes a copy of {:?}, because {reason}", self.members[self.source].id);
-        self.next_copy += 1;
-        self.copy = Some(Box::new(Copying::new(now, self.next_copy)));
-        self.spool = Some(Spool::new(source));
-    }
-
-    /// Handles a chunk, and begins the checkpoint of a complete copy.
-    pub fn on_chunk(
-        &mut self,
-        (from, now): (ReplicaId, Duration),
-        chunk: &Chunk,
-        machine: &mut StateMachine<S>,
-        (journal, outbox): (&mut Journal<S, impl Storage>, &mut Outbox<S>),
-        observer: &mut impl Observer<S>,
-    ) -> Result<CopyProgress, HostError> {
-        let Some(copy) = &mut self.copy else { return Ok(CopyProgress::Pending) };
-        let source = &self.members[self.source];
-        let end = Packet::SnapshotRequest(copy.end());
-        let Some(result) = copy.on_chunk(now, (from, &[source.id]), chunk, journal)? else {
-            return Ok(CopyProgress::Pending);
-        };
-        source.send(&end, outbox);
-        let mut replica = match result {
-            Ok(replica) => replica,
-            Err(why) => return Ok(CopyProgress::Unreadable(from, why)),
-        };
-        machine.node().adopt_copy(&mut replica);
-        copy.begin_install((from, now), replica, machine, journal, observer)
-    }
-
-    /// Continues with the copy as soon as it is durable.
-    pub fn finish_copy(
+    fn begin_copy<S: Service>(
         &mut self,
         now: Duration,
-        machine: &mut StateMachine<S>,
-        journal: &mut Journal<S, impl Storage>,
-        observer: &mut impl Observer<S>,
-    ) -> Result<CopyProgress, HostError> {
-        let Some(copy) = &mut self.copy else { return Ok(CopyProgress::Pending) };
-        let progress =
-            copy.finish(now, self.members[self.source].id, machine, journal, observer)?;
-        if matches!(progress, CopyProgress::Installed(_)) {
-            info!("reader: has its copy, with timestamp {:?}", machine.replica().replica_ts());
-            self.copy = None;
-            self.has_data = true;
-            self.changes_since_too_old = None;
-            self.answered_at = now;
-        }
-        Ok(progress)
+        installer: &mut SnapshotInstaller<S>,
+        progress: ReaderProgress,
+        reason: &str,
+    ) {
+        let source = self.members[self.source].id;
+        info!("reader: takes a copy of {source:?}, because {reason}");
+        installer.begin(now, source, Reason::Reader);
+        self.spool = Some(Spool::new(progress));
+    }
+
+    /// Notes that a snapshot has replaced the state.
+    pub fn on_installed(&mut self, now: Duration) {
+        self.has_data = true;
+        self.changes_since_too_old = None;
+        self.answered_at = now;
     }
 
     /// Returns the next answer that has waited for the copy, with its sender.
-    pub fn take_spooled(
+    pub fn take_spooled<S: Service>(
         &mut self,
-        journal: &mut Journal<S, impl Storage>,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        installer: &SnapshotInstaller<S>,
     ) -> Option<(Address, Vec<u8>)> {
-        let spool = self.spool.as_mut().filter(|_| self.copy.is_none() && !journal.is_behind())?;
-        let next = spool.pop(journal.storage_mut().scratch());
+        if installer.is_active() || cx.journal.is_behind() {
+            return None;
+        }
+        let spool = self.spool.as_mut()?;
+        let next = spool.pop(cx.journal.storage_mut().scratch());
         if next.is_none() {
-            self.end_spool(journal);
+            self.end_spool(&mut cx.journal);
         }
         next
     }
 
-    fn end_spool(&mut self, journal: &mut Journal<S, impl Storage>) {
+    fn end_spool<S: Service>(&mut self, journal: &mut Journal<S, impl Storage>) {
         if let Some(spool) = self.spool.take() {
             spool.remove(journal.storage_mut().scratch());
         }

@@ -6,7 +6,10 @@
 
 use super::Following;
 use crate::{
-    host::{HostError, outbox::Outbox, state_machine::StateMachine},
+    host::{
+        Context, HostError, Observer, installer::SnapshotInstaller, state_machine::StateMachine,
+    },
+    storage::Storage,
     wire::{GroupReply, GroupRequest, NameProbe, Packet},
 };
 use chinwag_proto::{
@@ -96,27 +99,27 @@ impl Joining {
     /// Queues the requests that are due. Errors: the join cannot succeed.
     pub fn ask<S: Service>(
         &mut self,
-        now: Duration,
-        machine: &StateMachine<S>,
-        following: &Following<S>,
-        outbox: &mut Outbox<S>,
+        cx: &mut Context<S, impl Storage, impl Observer<S>>,
+        following: &Following,
+        installer: &SnapshotInstaller<S>,
     ) -> Result<(), HostError> {
+        let now = cx.now;
         if now < self.ask_at {
             return Ok(());
         }
         self.ask_at = now + ASK_INTERVAL;
-        if !following.is_current(now, machine.replica().replica_ts()) {
+        if installer.is_active() || !following.is_current(now, cx.machine.replica().replica_ts()) {
             self.probed_at = None;
             return Ok(());
         }
-        let group = machine.node().group(machine.replica());
+        let group = cx.machine.node().group(cx.machine.replica());
         let Applicant { address, directory, .. } = self.applicant.clone();
         if group.owner_of(directory).is_some() {
             return Ok(());
         }
         let mut submit = |action| {
             let request = GroupRequest::Submit(GroupCommand { changes: group.changes, action });
-            following.send_to_source(&Packet::GroupRequest(request), outbox);
+            following.send_to_source(&Packet::GroupRequest(request), &mut cx.outbox);
         };
         if let Some(lost) = self.replaced_member(&group)? {
             // Otherwise a later restart of a healthy member would remove it.
@@ -136,7 +139,7 @@ impl Joining {
             submit(GroupAction::Join { address, directory });
         } else {
             let probe = self.next_probe(now, &group)?;
-            following.send_to_all(&Packet::GroupRequest(probe), outbox);
+            following.send_to_all(&Packet::GroupRequest(probe), &mut cx.outbox);
         }
         Ok(())
     }

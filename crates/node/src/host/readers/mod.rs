@@ -3,15 +3,14 @@
 //! | Part | Runs at | Owns |
 //! |---|---|---|
 //! | [`Readers`] | a member | the held polls, and the latest records |
-//! | [`Following`] | a reader | the choice of a member, its poll, and the copy |
+//! | [`Following`] | a reader | the choice of a member, its poll, and the answers that wait for a snapshot |
+//! | [`Joining`] | a reader | its request to become a member |
 
-mod copy;
 mod following;
 mod joining;
 mod serving;
 mod spool;
 
-pub(super) use copy::{CopyProgress, Copying};
 pub(super) use following::Following;
 pub use following::{PROBE_MEMBERS_INTERVAL, SOURCE_TIMEOUT};
 pub(super) use joining::Joining;

@@ -4,7 +4,8 @@
 //! them have the same records and share one encoded answer.
 
 use crate::{
-    host::{DropReason, HostConfig, outbox::Outbox, state_machine::StateMachine},
+    host::{Context, DropReason, HostConfig, Observer, state_machine::StateMachine},
+    storage::Storage,
     wire::{Pace, Packet, ReaderAnswer, ReaderPoll},
 };
 use chinwag_proto::{Change, ReaderProgress, RecentRecords, Service};
@@ -88,14 +89,15 @@ impl<S: Service> Readers<S> {
     }
 
     /// Queues the answers that are due.
-    pub fn answer(&mut self, now: Duration, machine: &StateMachine<S>, outbox: &mut Outbox<S>) {
+    pub fn answer(&mut self, cx: &mut Context<S, impl Storage, impl Observer<S>>) {
+        let now = cx.now;
         if self.held.is_empty() {
             self.recent.take_if(|(_, polled_at)| now >= *polled_at + RECENT_KEPT_FOR);
             self.wake_at = None;
             return;
         }
         if self.due.is_empty() {
-            self.scan(now, machine);
+            self.scan(now, &cx.machine);
         }
         let Some((recent, _)) = &self.recent else { return };
         let mut encoded = Vec::<(ReaderPoll, Vec<u8>)>::new();
@@ -106,12 +108,12 @@ impl<S: Service> Readers<S> {
                 self.due.pop_front().and_then(|reader| self.held.remove_entry(&reader))
         {
             if encoded.iter().all(|(same, _)| *same != poll) {
-                let answer = Packet::ReaderAnswer(answer_to(&poll, recent, machine));
-                encoded.extend(outbox.encode(&answer).map(|bytes| (poll.clone(), bytes)));
+                let answer = Packet::ReaderAnswer(answer_to(&poll, recent, &cx.machine));
+                encoded.extend(cx.outbox.encode(&answer).map(|bytes| (poll.clone(), bytes)));
             }
             if let Some((_, bytes)) = encoded.iter().find(|(same, _)| *same == poll) {
                 sent_bytes += bytes.len();
-                outbox.queue_bytes(to.into(), "reader answer", bytes.clone());
+                cx.outbox.queue_bytes(to.into(), "reader answer", bytes.clone());
             }
         }
     }

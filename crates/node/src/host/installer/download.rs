@@ -1,35 +1,22 @@
 //! How a replica receives the snapshot of a member. `host/snapshots.rs` sends it.
 
 use crate::{
-    host::{
-        HostError, Observer,
-        journal::{CheckpointEnd, Journal},
-        state_machine::StateMachine,
-    },
+    host::{HostError, journal::Journal},
     storage::{
         Disk, ReadAt, Storage, StorageError, StreamReader, disk::io_error, file_storage::COPY,
         migration::recover_rows,
     },
-    wire::{Chunk, ChunkRequest, IncomingSnapshot, Packet, StateError},
+    wire::{Chunk, ChunkRequest, IncomingSnapshot, StateError},
 };
-use chinwag_proto::{Replica, ReplicaId, Service, Timer};
+use chinwag_proto::{Replica, ReplicaId, Service};
 use std::{mem, sync::Arc, time::Duration};
 
 /// How long to wait after an invalid snapshot before the next member is asked.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
 
-/// The effect of a chunk of a snapshot.
-pub(in crate::host) enum CopyProgress {
-    Pending,
-    /// The snapshot of this member is complete, but this program cannot read it.
-    Unreadable(ReplicaId, StateError),
-    /// The snapshot is durable and has replaced the state. These timers replace all others.
-    Installed(Vec<Timer>),
-}
-
 /// The state of the transfer.
 #[derive(Debug)]
-pub(in crate::host) struct Copying<S: Service> {
+pub(super) struct Download {
     /// Selects the member to ask.
     turn: usize,
     /// The earliest time to ask the next member after an invalid snapshot.
@@ -41,11 +28,9 @@ pub(in crate::host) struct Copying<S: Service> {
     reader: StreamReader,
     /// The received bytes, if the storage has no place for them.
     in_memory: Vec<u8>,
-    /// The complete copy, while its checkpoint is written.
-    pub installing: Option<Replica<S>>,
 }
 
-impl<S: Service> Copying<S> {
+impl Download {
     pub fn new(now: Duration, process: u64) -> Self {
         Self {
             turn: 0,
@@ -55,28 +40,26 @@ impl<S: Service> Copying<S> {
             chunks: IncomingSnapshot::new(process, 0),
             reader: StreamReader::default(),
             in_memory: Vec::new(),
-            installing: None,
         }
     }
 
-    pub fn deadline(&self) -> Option<Duration> {
-        self.installing.is_none().then(|| self.chunks.ask_at().max(self.from))
+    pub fn deadline(&self) -> Duration {
+        self.chunks.ask_at().max(self.from)
     }
 
     /// Returns the next request, until none is due.
-    pub fn ask(&mut self, now: Duration, members: &[ReplicaId]) -> Option<(ReplicaId, Packet<S>)> {
-        if now < self.from || members.is_empty() || self.installing.is_some() {
+    pub fn ask(&mut self, now: Duration, members: &[ReplicaId]) -> Option<ChunkRequest> {
+        if now < self.from || members.is_empty() {
             return None;
         }
         if self.chunks.has_timed_out(now) {
             self.restart(now);
         }
-        let request = self.chunks.ask(now)?;
-        Some((self.source(members), Packet::SnapshotRequest(request)))
+        self.chunks.ask(now)
     }
 
     /// Returns the member that is asked. There is at least one.
-    pub fn source(&self, members: &[ReplicaId]) -> ReplicaId {
+    fn source(&self, members: &[ReplicaId]) -> ReplicaId {
         members[self.turn % members.len()]
     }
 
@@ -90,74 +73,22 @@ impl<S: Service> Copying<S> {
         self.attempts > 0
     }
 
-    /// Begins the checkpoint of the complete copy of `source`.
-    pub fn begin_install(
-        &mut self,
-        (source, now): (ReplicaId, Duration),
-        mut replica: Replica<S>,
-        machine: &mut StateMachine<S>,
-        journal: &mut Journal<S, impl Storage>,
-        observer: &mut impl Observer<S>,
-    ) -> Result<CopyProgress, HostError> {
-        journal.finish_checkpoint(machine.replica_mut(), true, observer)?;
-        if let Some(end) = journal.begin_checkpoint_of_copy(&mut replica)? {
-            return Ok(self.on_failed_checkpoint(now, source, end, journal));
-        }
-        self.installing = Some(replica);
-        Ok(CopyProgress::Pending)
-    }
-
-    /// Continues with the copy of `source` as soon as it is durable.
-    pub fn finish(
-        &mut self,
-        now: Duration,
-        source: ReplicaId,
-        machine: &mut StateMachine<S>,
-        journal: &mut Journal<S, impl Storage>,
-        observer: &mut impl Observer<S>,
-    ) -> Result<CopyProgress, HostError> {
-        let Some(replica) = &mut self.installing else { return Ok(CopyProgress::Pending) };
-        let Some(end) = journal.finish_checkpoint(replica, false, observer)? else {
-            return Ok(CopyProgress::Pending);
-        };
-        let replica = self.installing.take().expect("it was just used");
-        if !matches!(end, CheckpointEnd::Durable) {
-            return Ok(self.on_failed_checkpoint(now, source, end, journal));
-        }
-        Ok(CopyProgress::Installed(machine.restart(replica)))
-    }
-
-    /// Begins again, because the copy of `source` has not become durable.
-    fn on_failed_checkpoint(
-        &mut self,
-        now: Duration,
-        source: ReplicaId,
-        end: CheckpointEnd,
-        journal: &mut Journal<S, impl Storage>,
-    ) -> CopyProgress {
-        self.fail(now);
-        journal.set_disk_full(matches!(end, CheckpointEnd::NoSpace(_)));
-        match end {
-            CheckpointEnd::Unencodable(why) => CopyProgress::Unreadable(source, why),
-            CheckpointEnd::Durable | CheckpointEnd::NoSpace(_) => CopyProgress::Pending,
-        }
-    }
-
     /// Begins again after a pause, with the next member.
-    fn fail(&mut self, now: Duration) {
+    pub fn fail(&mut self, now: Duration) {
         self.restart(now + PAUSE_AFTER_FAILURE);
     }
 
     /// Handles a chunk. Decodes the root when the snapshot is complete. Errors: the disk has failed.
-    pub fn on_chunk(
+    pub fn on_chunk<S: Service>(
         &mut self,
         now: Duration,
-        (from, members): (ReplicaId, &[ReplicaId]),
+        from: ReplicaId,
+        members: &[ReplicaId],
         chunk: &Chunk,
         journal: &mut Journal<S, impl Storage>,
     ) -> Result<Option<Result<Replica<S>, StateError>>, HostError> {
         let is_asked = !members.is_empty() && from == self.source(members);
-        if !is_asked || self.installing.is_some() || !self.chunks.take(now, chunk) {
+        if !is_asked || !self.chunks.take(now, chunk) {
             return Ok(None);
         }
         if chunk.bytes.is_empty() || self.reader.push(&chunk.bytes).is_err() {
@@ -177,7 +108,7 @@ impl<S: Service> Copying<S> {
         match copy {
             Ok(replica) => Ok(replica.map(Ok)),
             Err(StorageError::NoSpace { .. }) => Ok(None),
-            Err(StorageError::State(why)) => Ok(Some(Err(why))),
+            Err(StorageError::State(error)) => Ok(Some(Err(error))),
             Err(error) => Err(error.into()),
         }
     }
@@ -262,10 +193,10 @@ mod tests {
     /// Lets the first member answer with this stream and the second one with that, until a copy is complete.
     /// Both answer every request.
     fn copy(streams: [&[u8]; 2]) -> Result<Replica<Counter>, StateError> {
-        let mut copying = Copying::<Counter>::new(Duration::ZERO, 7);
+        let mut download = Download::new(Duration::ZERO, 7);
         let mut journal = Parts::new(&config()).journal;
         for now in (0..100).map(|step| PAUSE_AFTER_FAILURE * step) {
-            let Some((_, Packet::SnapshotRequest(request))) = copying.ask(now, &MEMBERS) else {
+            let Some(request) = download.ask(now, &MEMBERS) else {
                 continue;
             };
             for (from, stream) in MEMBERS.into_iter().zip(streams).rev() {
@@ -273,7 +204,7 @@ mod tests {
                 let bytes = rest.take(request.length as usize).copied().collect();
                 let chunk = Chunk { bytes, ..Chunk::gone(request) };
                 if let Some(copy) =
-                    copying.on_chunk(now, (from, &MEMBERS), &chunk, &mut journal).unwrap()
+                    download.on_chunk(now, from, &MEMBERS, &chunk, &mut journal).unwrap()
                 {
                     return copy;
                 }
