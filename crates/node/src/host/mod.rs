@@ -10,7 +10,7 @@
 //! | Stage | Method here | Part |
 //! |---|---|---|
 //! | decode | `on_bytes` | [`Codec`](crate::wire::Codec) |
-//! | verify the peer | `verify_peer` | `peers` |
+//! | verify the peer | `on_packet`, `verify_peer` | `peers` |
 //! | admit or refuse | `on_message`, `refuse` | `admission` |
 //! | step | `step` | `state_machine` |
 //! | commit | [`Host::commit`] | `journal` |
@@ -21,7 +21,6 @@
 
 mod admission;
 mod audit;
-
 mod changes;
 mod clients;
 mod config;
@@ -85,7 +84,6 @@ use crate::{
 };
 use admission::{Admission, Decision, Denial};
 use audit::Audits;
-
 use chinwag_proto::{
     Change, Destination, Effects, Gossip, GossipWindow, Group, GroupCommand, Input as NodeInput,
     ManagerState, Message, Phase, Refusal, ReplicaId, ReplicaManager, RequestId, Sender,
@@ -134,7 +132,6 @@ pub struct Host<S: Service, D, O = ()> {
     clients: Clients,
     admission: Admission,
     deferred: Deferred,
-
     timers: Timers,
     snapshots: Snapshots,
     subscribers: Subscribers<S>,
@@ -224,7 +221,6 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             clients: Clients::new(config.node.id, config.ack_replicas, now),
             admission: Admission::new(&config),
             deferred: Deferred::default(),
-
             timers: Timers::new(config.node.id, config.gossip_interval),
             snapshots: Snapshots::new(config.background),
             subscribers: Subscribers::new(feed, machine.replica(), config.codec),

@@ -437,11 +437,12 @@ mod tests {
         let rejecting =
             HostConfig { missing_dependencies: MissingDependencies::Reject, ..config() };
         let node = ReplicaManager::new(ReplicaId::READER, MEMBERS);
-        let reader = HostConfig { node, ..rejecting.clone() };
+        let mut reader = Fixture::new(&HostConfig { node, ..rejecting.clone() });
+        reader.lifecycle.on_data();
         let implausible = Update { prev: MEMBERS.zero().with(ReplicaId(0), 1), ..update(1, 0) };
 
         assert_eq!(Fixture::new(&rejecting).denial(update(1, 1)), Some(Denial::BLOCKED));
         assert_eq!(Fixture::new(&rejecting).denial(implausible), None);
-        assert_eq!(Fixture::new(&reader).denial(update(1, 1)), None);
+        assert_eq!(reader.denial(update(1, 1)), None);
     }
 }
