@@ -5,8 +5,8 @@ use chinwag_node::{
     host::{Counters, Host, HostConfig, HostError, Input, QUERY_TIMEOUT},
     storage::MemoryStorage,
     wire::{
-        COUNT_MAX, Chunk, ClusterId, Codec, DecodeError, INSTANCE_ID_BYTES, MESSAGE_BYTES_MAX,
-        Packet, TRANSFER_ID_BYTES,
+        COUNT_MAX, Chunk, ClusterId, Codec, DecodeError, HEADER_BYTES, INSTANCE_ID_BYTES, KIND_AT,
+        MESSAGE_BYTES_MAX, Packet, TRANSFER_ID_BYTES,
     },
 };
 use chinwag_proto::{
@@ -31,8 +31,7 @@ fn damaged() -> impl Strategy<Value = Vec<u8>> {
             for (at, byte) in flips {
                 let at = at.index(bytes.len());
                 // Most of the damage is after the magic number, version and cluster, because the decoder
-                // rejects
-                // errors there at once.
+                // rejects errors there at once.
                 let at =
                     if at < 12 && bytes.len() > 12 { 12 + at % (bytes.len() - 12) } else { at };
                 bytes[at] = byte;
@@ -79,7 +78,7 @@ proptest! {
         )).unwrap();
         ours.truncate(12);
         ours.extend(&bytes[..bytes.len().min(1_188)]);
-        for (kind, version) in (0..=30).flat_map(|kind| [2, 3, 0x23, 0x32, 0x33].map(|v| (kind, v))) {
+        for (kind, version) in (0..=35).flat_map(|kind| [2, 7, 0x17, 0x27, 0x47].map(|v| (kind, v))) {
             ours[2] = version;
             ours[3] = kind;
             let _ = codec().decode::<Store>(&ours);
@@ -280,7 +279,7 @@ fn wire_format_is_unchanged() {
     let sender = Sender::FrontEnd(update.id.front_end);
     assert_eq!(
         hex(sender, &Packet::Message(Message::Update(update))),
-        "43574600de0aa6bab6df187001070001000100000000016b02767600000000"
+        "43574700de0aa6bab6df187001070001000100000000016b02767600000000"
     );
     let log = record_of_lengths(&[2, 0, 1]);
     let ts = Timestamp::from_iter([3, 0, 0]);
@@ -294,7 +293,7 @@ fn wire_format_is_unchanged() {
     };
     assert_eq!(
         hex(Sender::Replica(ReplicaId(1)), &Packet::Message(Message::Gossip(gossip))),
-        "43574605dd0aa6bab6df18700001010001030003400107000100000000016b027676f0000200016b00f000030001\
+        "43574705dd0aa6bab6df18700001010001030003400107000100000000016b027676f0000200016b00f000030001\
          6b017600000000000000000000"
     );
 }
@@ -360,4 +359,35 @@ fn chunks_outside_of_a_snapshot_are_rejected() {
     assert_eq!(read(1 << 40, (1 << 40) - 10), Ok(()));
     assert_eq!(read(20, 11), Err(DecodeError::Count), "its end is beyond");
     assert_eq!(read(20, 21), Err(DecodeError::Count), "its start is beyond");
+}
+
+#[test]
+fn client_cannot_disguise_a_packet_between_replicas() {
+    let client = Sender::FrontEnd(ClientId(7));
+    let mut bytes = codec().encode::<Store>(client, &Packet::RestoresRequest).unwrap();
+    let peer = Sender::Replica(ReplicaId(1));
+    let of_peer = codec().encode::<Store>(peer, &Packet::OfferRequest).unwrap();
+    assert_ne!(bytes[KIND_AT], of_peer[KIND_AT]);
+
+    // The variant follows the flags and the sender.
+    bytes[HEADER_BYTES + 2] = of_peer[HEADER_BYTES + 2];
+
+    assert_eq!(codec().decode::<Store>(&bytes), Err(DecodeError::Sender));
+}
+
+#[test]
+fn derived_timestamps_are_bounded_and_trimmed() {
+    let entries = |counts: &[u64]| {
+        let packet = Packet::<Store>::Heartbeat { replica_ts: counts.iter().copied().collect() };
+        let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
+        match codec().decode::<Store>(&bytes)?.1 {
+            Packet::Heartbeat { replica_ts } => Ok(replica_ts.len()),
+            other => panic!("{other:?}"),
+        }
+    };
+
+    assert_eq!(entries(&[1]), Ok(3));
+    assert_eq!(entries(&[1, 0, 0, 1, 0, 0]), Ok(4));
+    assert_eq!(entries(&[1; 17]), Err(DecodeError::Count));
+    assert_eq!(entries(&[COUNT_MAX + 1]), Err(DecodeError::Count));
 }

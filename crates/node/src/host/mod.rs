@@ -74,10 +74,10 @@ use crate::{
     storage::{Storage, catch_read_failure},
     transport::{Address, Link},
     wire::{
-        AuditMessage, ChunkRequest, DATA_PROBLEM_BYTES_MAX, DecodeError, Description, Evidence,
-        GROUP_BYTES_MAX, GroupReply, GroupRequest, InstanceId, LAGS_MAX, LinkError, NameProbe,
-        Packet, Readiness, Rejection, RepairProgress, RestoreOffer, Schema, Status, description,
-        payload,
+        AuditMessage, ChunkRequest, DATA_PROBLEM_BYTES_MAX, DecodeError, Description,
+        GROUP_BYTES_MAX, GroupReply, GroupRequest, HeaderExtensions, InstanceId, LAGS_MAX,
+        LinkError, NameProbe, Packet, Readiness, Rejection, RepairProgress, RestoreOffer, Schema,
+        Status, description, payload,
     },
 };
 use admission::{Admission, Decision, Denial};
@@ -985,7 +985,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
             return Ok(None);
         }
         let codec = *self.outbox.codec();
-        let Evidence { standing, timeline, .. } = codec.evidence_in(bytes);
+        let HeaderExtensions { standing, timeline, .. } = codec.evidence_in(bytes);
         match node.relation(self.machine.replica(), peer, standing) {
             Relation::Member => {}
             Relation::Newer | Relation::Removed

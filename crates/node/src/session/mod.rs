@@ -41,8 +41,8 @@ use crate::{
     config::RequestPolicy,
     transport::Link,
     wire::{
-        Codec, Evidence, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Readiness, SessionError,
-        SessionToken, Since, Status, SubscribeError, Unreadable, description,
+        Codec, HeaderExtensions, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Readiness,
+        SessionError, SessionToken, Since, Status, SubscribeError, Unreadable, description,
     },
 };
 use chinwag_proto::{
@@ -571,7 +571,7 @@ impl<S: Service> Session<S> {
         packet: Packet<S>,
         bytes: &[u8],
     ) {
-        let Evidence { secret, timeline, standing, period, .. } =
+        let HeaderExtensions { secret, timeline, standing, period, .. } =
             self.setup.codec.evidence_in(bytes);
         let name = MemberName { id, generation: standing.generation };
         let Some(sender) = self.replicas.roster().sender(name, from) else { return };

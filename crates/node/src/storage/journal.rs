@@ -1,6 +1,6 @@
 //! Encoding of journal batches.
 
-use crate::wire::{DecodeError, EncodeError, Reader, StateError, Writer, changes, sequencing};
+use crate::wire::{DecodeError, EncodeError, Reader, StateError, Writer, sequencing, validate};
 use chinwag_proto::{Change, Membership, Service, ServiceTypes};
 
 /// Maximum number of bytes by which journal changes exceed the message that caused them: the numbers of a
@@ -26,20 +26,17 @@ fn write<S: Service>(out: &mut Writer, change: &Change<S>, flags: u8) {
             for record in records {
                 out.record(record);
             }
+            out
         }
-        Change::Discard { upto } => {
-            out.put(&(1 | flags)).timestamp(upto);
-        }
-        Change::Join { view } => {
-            out.put(&(2 | flags)).put(&view.round).put(&view.leader.0);
-        }
+        Change::Discard { upto } => out.put(&(1 | flags)).timestamp(upto),
+        Change::Join { view } => out.put(&(2 | flags, view)),
         Change::Accept { proposal } => sequencing::write_proposal(out.put(&(3 | flags)), proposal),
-        Change::RaiseBarrier { position } => drop(out.put(&(4 | flags)).put(position)),
-        Change::PassGap { gap } => drop(out.put(&(5 | flags)).put(gap)),
-        Change::Enter { group, is_member } => drop(out.put(&(6 | flags)).put(group).put(is_member)),
-        Change::Leave { command } => drop(out.put(&(7 | flags)).put(command)),
-        Change::Trim { upto } => drop(out.put(&(8 | flags)).timestamp(upto)),
-    }
+        Change::RaiseBarrier { position } => out.put(&(4 | flags, position)),
+        Change::PassGap { gap } => out.put(&(5 | flags, gap)),
+        Change::Enter { group, is_member } => out.put(&(6 | flags, group, is_member)),
+        Change::Leave { command } => out.put(&(7 | flags, command)),
+        Change::Trim { upto } => out.put(&(8 | flags)).timestamp(upto),
+    };
 }
 
 /// Reads a batch back.
@@ -69,18 +66,20 @@ fn read<S: Service>(reader: &mut Reader<'_>) -> Result<Vec<Change<S>>, DecodeErr
     while !reader.is_empty() {
         let first: u8 = reader.take()?;
         reader.with_order(first & HAS_ORDER != 0);
-        changes.push(match first & !HAS_ORDER {
+        let change = match first & !HAS_ORDER {
             0 => Change::Log { replica_ts: reader.timestamp()?, records: reader.records()? },
             1 => Change::Discard { upto: reader.timestamp()? },
-            2 => Change::Join { view: sequencing::read_view(reader)? },
+            2 => Change::Join { view: reader.take()? },
             3 => Change::Accept { proposal: sequencing::read_proposal(reader)? },
-            4 => Change::RaiseBarrier { position: reader.count()? },
-            5 => Change::PassGap { gap: changes::read_gap(reader)? },
-            6 => Change::Enter { group: changes::read_group(reader)?, is_member: reader.take()? },
-            7 => Change::Leave { command: changes::read_command(reader)?.into() },
+            4 => Change::RaiseBarrier { position: reader.take()? },
+            5 => Change::PassGap { gap: reader.take()? },
+            6 => Change::Enter { group: reader.take()?, is_member: reader.take()? },
+            7 => Change::Leave { command: reader.take()? },
             8 => Change::Trim { upto: reader.timestamp()? },
             _ => return Err(DecodeError::Kind),
-        });
+        };
+        validate::change(&change)?;
+        changes.push(change);
     }
     Ok(changes)
 }

@@ -36,7 +36,7 @@ const SENDER_TIMEOUT: Duration = Duration::from_secs(20);
 pub type TransferId = [u8; TRANSFER_ID_BYTES];
 
 /// A part of a snapshot.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Chunk {
     /// The transfer to which the chunk belongs.
     pub transfer: TransferId,
@@ -45,6 +45,7 @@ pub struct Chunk {
     /// Where the part begins.
     pub offset: u64,
     /// The part. It is empty if the sender does not have the snapshot any more.
+    #[serde(with = "serde_bytes")]
     pub bytes: Vec<u8>,
 }
 

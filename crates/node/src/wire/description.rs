@@ -7,7 +7,7 @@ use super::{
     MAGIC, Writer,
     codec::version_byte,
     encoding::FROM_CLIENT,
-    payload::{KIND_DESCRIPTION, KIND_DESCRIPTION_REQUEST},
+    payload::{DESCRIPTION, DESCRIPTION_REQUEST},
 };
 use chinwag_proto::{ClientId, Group, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -32,25 +32,25 @@ pub struct Description {
 
 /// Encodes the request of a client.
 pub fn request(client: ClientId) -> Vec<u8> {
-    let mut out = header(KIND_DESCRIPTION_REQUEST);
+    let mut out = header(DESCRIPTION_REQUEST);
     out.put(&FROM_CLIENT).put(&client.0);
     finish(out)
 }
 
 pub(crate) fn is_request(bytes: &[u8]) -> bool {
-    bytes.starts_with(&finish(header(KIND_DESCRIPTION_REQUEST)))
+    bytes.starts_with(&finish(header(DESCRIPTION_REQUEST)))
 }
 
 /// Encodes the reply of a replica.
 pub(crate) fn reply(description: &Description) -> Vec<u8> {
-    let mut out = header(KIND_DESCRIPTION);
+    let mut out = header(DESCRIPTION);
     out.put(description);
     finish(out)
 }
 
 /// Returns the content of a reply, or `None` for any other message.
 pub fn read_reply(bytes: &[u8]) -> Option<Description> {
-    let content = bytes.strip_prefix(&finish(header(KIND_DESCRIPTION))[..])?;
+    let content = bytes.strip_prefix(&finish(header(DESCRIPTION))[..])?;
     postcard::from_bytes(content).ok().filter(|found: &Description| found.group.is_sound())
 }
 

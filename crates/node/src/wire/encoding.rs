@@ -1,18 +1,18 @@
 //! Encoding of messages. [`Codec::decode`] accepts only content that the protocol code can rely on.
 //!
-//! `"CW" | version u8 | kind u8 | cluster u64 little-endian | sender | evidence | payload`.
-//! `evidence.rs` has the optional fields before the payload. Each field of the payload
-//! is `postcard`; see `fields.rs`. Kinds are never renumbered. `codec.rs` explains the version. Messages to
-//! replicas end with the fingerprint of the sender's types, and those between replicas also with an
-//! [`InstanceId`](crate::wire::InstanceId).
+//! `"CW" | version u8 | kind u8 | cluster u64 little-endian | sender | extensions | payload`.
+//! `extensions.rs` has the optional fields before the payload, `payload.rs` the kinds and their payloads, and
+//! `codec.rs` explains the version. Kinds are never renumbered. Messages to replicas end with the fingerprint
+//! of the sender's types, and those between replicas also with an [`InstanceId`](crate::wire::InstanceId).
 
 use crate::wire::{
-    Codec, DecodeError, Direction, EncodeError, Evidence, Flow, HEADER_BYTES, INSTANCE_ID_BYTES,
-    KIND_AT, MAGIC, MESSAGE_BYTES_MAX, Packet, Reader, Writer,
+    Codec, DecodeError, Direction, EncodeError, Flow, HEADER_BYTES, HeaderExtensions,
+    INSTANCE_ID_BYTES, KIND_AT, MAGIC, MESSAGE_BYTES_MAX, Packet, Reader, Writer,
     codec::{service_version, version_byte},
     fields::record_bytes,
     limits::check_length,
     payload::{self, direction},
+    validate::ensure,
 };
 use chinwag_proto::{
     ClientId, Gossip, LogRecord, MEMBERS_MAX, Message, Refusal, ReplicaId, RequestId, Sender,
@@ -80,7 +80,7 @@ impl Codec {
         sender: Sender,
         packet: &Packet<S>,
     ) -> Result<Vec<u8>, EncodeError> {
-        self.encode_with(sender, packet, &self.evidence(payload::kind(packet)))
+        self.encode_with(sender, packet, &self.extensions(payload::kind(packet)))
     }
 
     /// Encodes a packet for a peer, with the state of the flow if its kind has one, and with the digests that
@@ -93,27 +93,28 @@ impl Codec {
         digests: Vec<u64>,
     ) -> Result<Vec<u8>, EncodeError> {
         let flow = payload::has_flow(payload::kind(packet)).then(flow);
-        let evidence = Evidence { flow, digests, ..self.evidence(payload::kind(packet)) };
-        self.encode_with(Sender::Replica(sender), packet, &evidence)
+        let extensions =
+            HeaderExtensions { flow, digests, ..self.extensions(payload::kind(packet)) };
+        self.encode_with(Sender::Replica(sender), packet, &extensions)
     }
 
-    fn evidence(&self, kind: u8) -> Evidence {
-        let secret = self.secret.filter(|_| payload::has_secret(kind));
+    fn extensions(&self, kind: u8) -> HeaderExtensions {
+        let secret = if payload::has_secret(kind) { self.secret } else { None };
         // A peer that does not know this member yet must see that both have the same history.
         let is_for_peer =
             self.standing.epoch > 0 && direction(kind) == Some(Direction::BetweenReplicas);
-        let own = self.secret.filter(|_| is_for_peer).map(|secret| secret.identity);
+        let own = if is_for_peer { self.secret.map(|secret| secret.identity) } else { None };
         let timeline = if secret.is_some() || is_for_peer { self.timeline } else { 0 };
         // A client would ask for the group, although its configuration has all members.
         let is_hidden = self.has_founders && direction(kind) == Some(Direction::ToClient);
         let standing = if is_hidden { Standing::default() } else { self.standing };
-        Evidence {
+        HeaderExtensions {
             identity: own.or(self.identity),
             secret,
             timeline,
             standing,
             period: self.period,
-            ..Evidence::default()
+            ..HeaderExtensions::default()
         }
     }
 
@@ -127,14 +128,15 @@ impl Codec {
         &self,
         sender: Sender,
         packet: &Packet<S>,
-        evidence: &Evidence,
+        extensions: &HeaderExtensions,
     ) -> Result<Vec<u8>, EncodeError> {
+        let kind = payload::kind(packet);
         let mut out = Writer::default();
-        out.with_order(|out, ordered| {
-            self.header(out, sender, (payload::kind(packet), ordered), S::version(), evidence);
+        out.with_order(|out, _| {
+            self.header(out, sender, kind, S::version(), extensions);
             payload::write(out, packet);
         });
-        let direction = direction(payload::kind(packet));
+        let direction = direction(kind);
         if direction != Some(Direction::ToClient) {
             out.raw(&self.types.to_le_bytes());
         }
@@ -145,23 +147,23 @@ impl Codec {
         check_length(bytes.len(), MESSAGE_BYTES_MAX).map(|()| bytes)
     }
 
-    /// Writes everything before the payload. `ordered`: timestamps have the number of ordered updates.
+    /// Writes everything before the payload.
     fn header(
         &self,
         out: &mut Writer,
         sender: Sender,
-        (kind, ordered): (u8, bool),
+        kind: u8,
         service_version: u32,
-        evidence: &Evidence,
+        extensions: &HeaderExtensions,
     ) {
         let version = version_byte(service_version);
         out.raw(&MAGIC).raw(&[version, kind]).raw(&self.cluster_in(kind).to_le_bytes());
-        let flags = evidence.flags() | if ordered { HAS_ORDER } else { 0 };
+        let flags = extensions.flags() | if out.has_order() { HAS_ORDER } else { 0 };
         match sender {
             Sender::Replica(ReplicaId(id)) => out.put(&flags).put(&id),
             Sender::FrontEnd(ClientId(id)) => out.put(&(FROM_CLIENT | flags)).put(&id),
         };
-        evidence.write(out);
+        extensions.write(out);
     }
 
     fn answer<S: Service>(
@@ -193,9 +195,9 @@ impl Codec {
     ) -> Result<Vec<u8>, EncodeError> {
         let version = self.written::<S>();
         let mut out = Writer::default();
-        out.with_order(|out, ordered| {
-            let kind = payload::KIND_ANSWER;
-            self.header(out, sender, (kind, ordered), version, &self.evidence(kind));
+        out.with_order(|out, _| {
+            let kind = payload::ANSWER;
+            self.header(out, sender, kind, version, &self.extensions(kind));
             out.request_id(id).timestamp(ts);
         });
         if version == S::version() {
@@ -277,25 +279,27 @@ impl Codec {
         Ok((sender, kind, reader))
     }
 
-    fn sender(&self, reader: &mut Reader<'_>) -> Result<(Sender, Evidence), DecodeError> {
+    fn sender(&self, reader: &mut Reader<'_>) -> Result<(Sender, HeaderExtensions), DecodeError> {
         let flags: u8 = reader.take()?;
         reader.with_order(flags & HAS_ORDER != 0);
-        let sender = match flags & !(HAS_ORDER | Evidence::FLAGS) {
+        let sender = match flags & !(HAS_ORDER | HeaderExtensions::FLAGS) {
             0 => {
                 let id: u16 = reader.take()?;
-                let known =
-                    id < self.membership.replicas.max(MEMBERS_MAX) || id == ReplicaId::READER.0;
-                known.then_some(Sender::Replica(ReplicaId(id))).ok_or(DecodeError::Sender)
+                let is_member = id < self.membership.replicas.max(MEMBERS_MAX);
+                ensure(is_member || id == ReplicaId::READER.0, DecodeError::Sender)?;
+                Sender::Replica(ReplicaId(id))
             }
-            FROM_CLIENT => Ok(Sender::FrontEnd(ClientId(reader.take()?))),
-            _ => Err(DecodeError::Sender),
+            FROM_CLIENT => Sender::FrontEnd(reader.take()?),
+            _ => return Err(DecodeError::Sender),
         };
-        Ok((sender?, Evidence::read(reader, flags)?))
+        Ok((sender, HeaderExtensions::read(reader, flags)?))
     }
 
-    /// Reads only the evidence of an encoded packet. A malformed packet has none.
-    pub(crate) fn evidence_in(&self, bytes: &[u8]) -> Evidence {
-        self.head(bytes).map(|(_, evidence)| evidence).unwrap_or_default()
+    /// Reads only the extensions of an encoded packet. A malformed packet has none.
+    pub(crate) fn evidence_in(&self, bytes: &[u8]) -> HeaderExtensions {
+        let mut reader =
+            Reader::new(bytes.get(HEADER_BYTES..).unwrap_or_default(), self.membership);
+        self.sender(&mut reader).map(|(_, extensions)| extensions).unwrap_or_default()
     }
 
     /// Reads only the state of the flow in an encoded packet.
@@ -313,17 +317,10 @@ impl Codec {
     /// Returns whether a replica with a group record has sent this message in the cluster and the timeline of
     /// this codec. A new data directory has no history yet, and believes any cluster.
     pub(crate) fn is_of_same_history(&self, message: &[u8]) -> bool {
-        let Evidence { identity, timeline, .. } = self.evidence_in(message);
+        let HeaderExtensions { identity, timeline, .. } = self.evidence_in(message);
         match self.secret {
             Some(own) => timeline == self.timeline && Some(own.identity) == identity,
             None => self.timeline == 0,
         }
-    }
-
-    fn head(&self, bytes: &[u8]) -> Result<(Sender, Evidence), DecodeError> {
-        self.sender(&mut Reader::new(
-            bytes.get(HEADER_BYTES..).unwrap_or_default(),
-            self.membership,
-        ))
     }
 }

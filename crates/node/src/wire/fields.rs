@@ -1,5 +1,5 @@
-//! Encoding of the protocol's data types. `encoding.rs` and `journal.rs` combine them into messages and
-//! files.
+//! The compact encoding of timestamps, updates and records. `payload.rs`, `token.rs` and `journal.rs` combine
+//! them into messages, tokens and files.
 //!
 //! `postcard` encodes each value, except for the data of the service: see [`encoding`].
 //!
@@ -48,7 +48,7 @@ fn number_bytes(number: impl Into<u128>) -> usize {
 }
 
 /// Returns the number of entries up to the last one that is not zero.
-fn written_entries(ts: &Timestamp) -> usize {
+pub(super) fn written_entries(ts: &Timestamp) -> usize {
     ts.counts()
         .enumerate()
         .fold(0, |length, (place, count)| if count > 0 { place + 1 } else { length })

@@ -1,10 +1,12 @@
 //! The identifier at the end of each message between replicas, which tells copies of a replica apart.
 
+use serde::{Deserialize, Serialize};
+
 /// Bytes of an [`InstanceId`] at the end of a message.
 pub const INSTANCE_ID_BYTES: usize = 6;
 
 /// The sender of a message between replicas. Zeros: the replica has no data directory, as in simulations.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct InstanceId {
     /// A random number of the data directory, drawn when it was made. A copy has the same.
     pub directory: u32,
@@ -21,10 +23,7 @@ impl InstanceId {
 
     /// Reads the end of a message between replicas.
     pub(crate) fn of(datagram: &[u8]) -> Self {
-        Self::from_bytes(datagram.last_chunk().copied().unwrap_or_default())
-    }
-
-    pub(super) fn from_bytes([a, b, c, d, e, f]: [u8; INSTANCE_ID_BYTES]) -> Self {
+        let [a, b, c, d, e, f] = datagram.last_chunk().copied().unwrap_or_default();
         Self { directory: u32::from_le_bytes([a, b, c, d]), process: u16::from_le_bytes([e, f]) }
     }
 }

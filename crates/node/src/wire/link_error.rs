@@ -126,7 +126,7 @@ impl fmt::Display for LinkError {
 }
 
 /// A peer without contact.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LostPeer {
     /// The peer.
     pub peer: ReplicaId,

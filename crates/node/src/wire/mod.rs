@@ -3,7 +3,7 @@
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
-pub(crate) mod changes;
+mod changes;
 pub(crate) mod chunks;
 mod cluster_id;
 pub(crate) mod codec;
@@ -13,7 +13,7 @@ mod conflict;
 pub mod description;
 mod encoding;
 pub(crate) mod error;
-mod evidence;
+mod extensions;
 pub(crate) mod fields;
 mod flow;
 mod instance;
@@ -29,10 +29,10 @@ mod schema;
 pub(crate) mod sequencing;
 pub(crate) mod signature;
 mod status;
-pub(crate) mod status_payload;
 #[cfg(test)]
 mod tests;
 mod token;
+pub(crate) mod validate;
 
 pub use changes::{
     GROUP_BYTES_MAX, GroupReply, GroupRequest, NameProbe, RepairProgress, RepairRequest,
@@ -67,7 +67,7 @@ pub use status::{
 pub use token::{SessionError, SessionToken};
 
 pub(crate) use encoding::Unreadable;
-pub(crate) use evidence::Evidence;
+pub(crate) use extensions::HeaderExtensions;
 pub(crate) use fields::{Reader, Writer};
 pub(crate) use notification::PROGRESS_INTERVAL_MIN;
 pub use packet::{HEADER_BYTES, KIND_AT, MAGIC, VERSION_AT};

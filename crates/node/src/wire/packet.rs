@@ -9,18 +9,22 @@ use chinwag_proto::{
     ServiceTypes, Timestamp,
 };
 use derive_where::derive_where;
+use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 /// Maximum number of replicas whose lag a status reports.
 pub const LAGS_MAX: u16 = 64;
 
+/// The first bytes of every message.
 pub const MAGIC: [u8; 2] = *b"CW";
 
 /// Bytes before the sender.
 pub const HEADER_BYTES: usize = 12;
 
-/// Where the kind is in the header; the versions are before it.
+/// The offset of the kind in the header.
 pub const KIND_AT: usize = 3;
+
+/// The offset of the byte with the versions in the header.
 pub const VERSION_AT: usize = 2;
 
 /// The sender and the receiver of a message. They decide which key may send it.
@@ -35,34 +39,19 @@ pub enum Direction {
 }
 
 /// The content of a message, for the protocol or for the runtime.
-#[derive(Clone, Debug, PartialEq)]
+///
+/// Encode packets with a [`Codec`](super::Codec), because serde alone covers only some of the variants.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[derive_where(Eq, Hash; S: Hashable)]
+#[serde(bound = "")]
 #[allow(clippy::large_enum_variant, reason = "a packet lives only while it is encoded or handled")]
 pub enum Packet<S: Service> {
-    /// A message of the protocol.
-    Message(Message<S>),
     /// An answer is longer than [`Codec::answer_bytes_max`](super::Codec::answer_bytes_max).
     AnswerTooLarge {
         /// The query.
         id: RequestId,
         /// The size of the answer, in bytes.
         bytes: u64,
-    },
-    /// A request of a client with data of another version of the service, or of changed types.
-    OtherVersion {
-        /// The request.
-        id: RequestId,
-        /// The types of the client.
-        types: ServiceTypes,
-    },
-    /// A subscriber asks for its next notification.
-    Poll(Poll),
-    /// The reply to a poll.
-    PollReply {
-        /// The poll.
-        id: RequestId,
-        /// The encoded notification or error.
-        result: Vec<u8>,
     },
     /// The reply to a declined ordered update, for a client of an earlier version of the service. Such a
     /// client cannot read the decided operation.
@@ -80,7 +69,7 @@ pub enum Packet<S: Service> {
         round: u32,
     },
     /// The status of a replica, after the `round` of its request.
-    Status(u32, Status),
+    Status(u32, #[serde(serialize_with = "Status::serialize_all_fields")] Status),
     /// A client asks a replica to capture its value, or for the digest of this value at a later timestamp.
     ValueRequest {
         /// A number that the reply repeats, so that the client recognises late replies.
@@ -100,8 +89,6 @@ pub enum Packet<S: Service> {
     },
     /// A reader asks a member for its next records.
     ReaderPoll(ReaderPoll),
-    /// The answer of a member to a reader.
-    ReaderAnswer(ReaderAnswer<S>),
     /// A reader asks for a chunk of a snapshot.
     SnapshotRequest(ChunkRequest),
     /// A chunk of a snapshot.
@@ -151,10 +138,38 @@ pub enum Packet<S: Service> {
     },
     /// The state that the receiver must have, according to its peer.
     HeartbeatReply(PeerReport),
+
+    // `payload.rs` encodes the remaining variants. They must be the last ones, because serde counts skipped
+    // variants when it writes, but not when it reads.
+    /// A message of the protocol.
+    #[serde(skip)]
+    Message(Message<S>),
+    /// A request of a client with data of another version of the service, or of changed types.
+    #[serde(skip)]
+    OtherVersion {
+        /// The request.
+        id: RequestId,
+        /// The types of the client.
+        types: ServiceTypes,
+    },
+    /// A subscriber asks for its next notification.
+    #[serde(skip)]
+    Poll(Poll),
+    /// The reply to a poll.
+    #[serde(skip)]
+    PollReply {
+        /// The poll.
+        id: RequestId,
+        /// The encoded notification or error.
+        result: Vec<u8>,
+    },
+    /// The answer of a member to a reader.
+    #[serde(skip)]
+    ReaderAnswer(ReaderAnswer<S>),
 }
 
 /// The knowledge of a peer, with which a replica checks that it has not lost state.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PeerReport {
     /// The receiver has lost data if it lacks any of these updates.
     pub replica_ts: Timestamp,
@@ -167,7 +182,7 @@ pub struct PeerReport {
 }
 
 /// After which number a replica of a restored cluster wants to count updates.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RestoreOffer {
     /// The identifier of the backup, or zero if the replica was never restored.
     pub backup: u64,

@@ -4,8 +4,8 @@
 //! A *poll* asks for the next notification after a position. Only the subscriber stores its position, so lost
 //! messages, repeated messages and crashes of replicas cannot lose or repeat an update.
 
-use crate::wire::{DecodeError, Reader, ResumePoint, Writer};
-use chinwag_proto::{ClientId, ClusterSecret, Refusal, RequestId, ServiceTypes, Timestamp};
+use crate::wire::ResumePoint;
+use chinwag_proto::{ClusterSecret, Refusal, RequestId, ServiceTypes, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -74,23 +74,5 @@ impl Poll {
             None => Cursor::Session(ts),
             Some(answer) => Cursor::ResumePoint(ResumePoint { ts, answer }),
         }
-    }
-
-    pub(crate) fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
-        let Self { id, types, ts, answer, proof, query } = self;
-        out.serial(id.serial).put(types).timestamp(ts).put(answer).put(proof).raw(query)
-    }
-
-    pub(crate) fn read(reader: &mut Reader<'_>, front_end: ClientId) -> Result<Self, DecodeError> {
-        let id = RequestId { front_end, serial: reader.serial()? };
-        let types = reader.take()?;
-        let ts = reader.timestamp()?;
-        let answer = reader.take()?;
-        let proof = reader.take()?;
-        let query = reader.remainder();
-        if query.len() > POLL_QUERY_BYTES_MAX {
-            return Err(DecodeError::TooLong);
-        }
-        Ok(Self { id, types, ts, answer, proof, query: query.to_vec() })
     }
 }

@@ -2,14 +2,14 @@
 
 use crate::wire::{Conflict, LostPeer};
 use chinwag_proto::{RecordKey, ReplicaId, ServicePanic, Timestamp};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use std::{fmt, time::Duration};
 
 /// Maximum length of [`Status::data_problem`], in bytes.
 pub const DATA_PROBLEM_BYTES_MAX: usize = 240;
 
 /// The status of a replica.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Status {
     /// The updates that the replica has received.
     pub replica_ts: Timestamp,
@@ -50,13 +50,6 @@ pub struct Status {
     /// How many of its updates each replica is not known to have, for the first
     /// [`LAGS_MAX`](crate::wire::LAGS_MAX) replicas.
     pub lag: Vec<u32>,
-    /// Why the replica cannot make a checkpoint or cannot read the data of a peer, in at most
-    /// [`DATA_PROBLEM_BYTES_MAX`] bytes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub data_problem: Option<String>,
-    /// The worst panic of the service since the start of the replica, or the last one among equals.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub panic: Option<Box<PanicReport>>,
     /// The version of the service's types.
     pub service_version: u32,
     /// The first [`LOST_PEERS_MAX`](crate::wire::LOST_PEERS_MAX) peers without contact.
@@ -68,6 +61,14 @@ pub struct Status {
     pub links: Vec<PeerLink>,
     /// How often the replica has followed or become another leader of the vote since its start.
     pub leader_changes: u64,
+    // The optional fields must be the last ones: see `Status::serialize_all_fields`.
+    /// Why the replica cannot make a checkpoint or cannot read the data of a peer, in at most
+    /// [`DATA_PROBLEM_BYTES_MAX`] bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_problem: Option<String>,
+    /// The worst panic of the service since the start of the replica, or the last one among equals.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub panic: Option<Box<PanicReport>>,
     /// The members whose values were different at the last audit that compared them with this replica.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub divergence: Option<Divergence>,
@@ -125,6 +126,13 @@ impl Status {
     pub fn readiness(&self) -> Readiness {
         let is_outvoted = self.divergence.as_ref().is_some_and(|found| found.is_outvoted);
         Readiness::of(self.recovering, is_outvoted, self.full, self.log_full)
+    }
+
+    /// Serializes the status for a message. JSON omits the optional fields that are `None`, but `postcard`
+    /// has no field names and needs all of them.
+    pub(super) fn serialize_all_fields<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        let required = Self { data_problem: None, panic: None, divergence: None, ..self.clone() };
+        (required, &self.data_problem, &self.panic, &self.divergence).serialize(out)
     }
 }
 
@@ -211,12 +219,16 @@ impl Readiness {
 
     /// Combines four conditions into one state.
     pub(crate) fn of(recovering: bool, outvoted: bool, disk_full: bool, log_full: bool) -> Self {
-        match (recovering, outvoted, disk_full, log_full) {
-            (true, _, _, _) => Self::Recovering,
-            (_, true, _, _) => Self::Diverged,
-            (_, _, true, _) => Self::Full,
-            (_, _, _, true) => Self::LogFull,
-            _ => Self::Ready,
+        if recovering {
+            Self::Recovering
+        } else if outvoted {
+            Self::Diverged
+        } else if disk_full {
+            Self::Full
+        } else if log_full {
+            Self::LogFull
+        } else {
+            Self::Ready
         }
     }
 

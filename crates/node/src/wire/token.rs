@@ -86,42 +86,50 @@ impl Claim {
     /// Returns the updates in all claims, as a timestamp with this number of entries.
     pub fn merged(claims: &[Self], entries: usize) -> Timestamp {
         let mut ts = Timestamp::zero(entries);
-        for claim in claims.iter() {
+        for claim in claims {
             ts.merge(&claim.ts);
         }
         ts
     }
 
+    /// Returns whether the claim has a signature or names a cluster.
     pub fn is_signed(&self) -> bool {
         self.signature != 0 || self.identity != [0; 8]
     }
 
+    /// Returns the random identity of the cluster that has signed the claim.
     pub fn identity(&self) -> [u8; 8] {
         self.identity
     }
 
+    /// Returns the signature of the timestamp, or zero without one.
     pub fn signature(&self) -> Signature {
         self.signature
     }
 
+    /// Returns the timeline in which the updates were seen.
     pub fn timeline(&self) -> u64 {
         self.timeline
     }
 
+    /// Returns the period of an update that has an idempotency key and this token.
     pub fn period(&self) -> Period {
         self.period
     }
 
+    /// Returns the time of an update that has an idempotency key and this token, in milliseconds.
     pub fn time_ms(&self) -> u64 {
         self.time_ms
     }
 
+    /// Returns the updates that the session has seen.
     pub fn ts(&self) -> &Timestamp {
         &self.ts
     }
 }
 
 impl SessionToken {
+    /// Returns the token with these claims of a cluster.
     pub fn of(cluster: ClusterId, claims: &[Claim]) -> Self {
         let mut out = Writer::default();
         for Claim { identity, signature, timeline, period, time_ms, ts } in claims {

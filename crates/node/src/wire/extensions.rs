@@ -15,9 +15,9 @@ const HAS_IDENTITY: u8 = 0x20;
 const HAS_SECRET: u8 = 0x40;
 const HAS_DIGESTS: u8 = 0x80;
 
-/// The evidence in one message.
+/// The optional fields in the header of one message.
 #[derive(Debug, Default)]
-pub(crate) struct Evidence {
+pub(crate) struct HeaderExtensions {
     /// In a request: the random identity of the cluster whose updates the session has seen. Between replicas
     /// after a change of the members: that of the sender, together with its timeline.
     pub identity: Option<[u8; 8]>,
@@ -36,20 +36,19 @@ pub(crate) struct Evidence {
     pub flow: Option<Flow>,
 }
 
-impl Evidence {
+impl HeaderExtensions {
     /// The flags before the sender that announce these fields.
     pub(super) const FLAGS: u8 =
         HAS_STANDING | HAS_FLOW | HAS_TIMELINE | HAS_IDENTITY | HAS_SECRET | HAS_DIGESTS;
 
     pub(super) fn flags(&self) -> u8 {
-        let digests = if self.digests.is_empty() { 0 } else { HAS_DIGESTS };
-        let timeline = if self.timeline == 0 { 0 } else { HAS_TIMELINE };
-        self.identity.map_or(0, |_| HAS_IDENTITY)
-            | self.secret.map_or(0, |_| HAS_SECRET)
-            | self.flow.as_ref().map_or(0, |_| HAS_FLOW)
-            | timeline
-            | if self.has_standing() { HAS_STANDING } else { 0 }
-            | digests
+        let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
+        flag(self.identity.is_some(), HAS_IDENTITY)
+            | flag(self.secret.is_some(), HAS_SECRET)
+            | flag(self.timeline != 0, HAS_TIMELINE)
+            | flag(self.has_standing(), HAS_STANDING)
+            | flag(!self.digests.is_empty(), HAS_DIGESTS)
+            | flag(self.flow.is_some(), HAS_FLOW)
     }
 
     fn has_standing(&self) -> bool {
@@ -61,13 +60,13 @@ impl Evidence {
             out.raw(identity);
         }
         if let Some(secret) = &self.secret {
-            out.raw(&secret.identity).raw(&secret.key);
+            out.put(secret);
         }
         if self.timeline != 0 {
             out.put(&self.timeline);
         }
         if self.has_standing() {
-            out.put(&self.standing.epoch).put(&self.standing.generation).put(&self.period);
+            out.put(&self.standing).put(&self.period);
         }
         if !self.digests.is_empty() {
             out.put(&self.digests.len());
@@ -81,28 +80,28 @@ impl Evidence {
     }
 
     pub(super) fn read(reader: &mut Reader<'_>, flags: u8) -> Result<Self, DecodeError> {
-        let mut evidence = Self::default();
+        let mut extensions = Self::default();
         if flags & HAS_IDENTITY != 0 {
-            evidence.identity = Some(reader.array()?);
+            extensions.identity = Some(reader.array()?);
         }
         if flags & HAS_SECRET != 0 {
-            evidence.secret = Some(ClusterSecret::new(reader.array()?));
+            extensions.secret = Some(ClusterSecret::new(reader.array()?));
         }
         if flags & HAS_TIMELINE != 0 {
-            evidence.timeline = reader.count()?;
+            extensions.timeline = reader.count()?;
         }
         if flags & HAS_STANDING != 0 {
-            evidence.standing = Standing { epoch: reader.count()?, generation: reader.take()? };
-            evidence.period = reader.take()?;
+            extensions.standing = Standing { epoch: reader.count()?, generation: reader.take()? };
+            extensions.period = reader.take()?;
         }
         if flags & HAS_DIGESTS != 0 {
             for _ in 0..reader.count()? {
-                evidence.digests.push(u64::from_le_bytes(reader.array()?));
+                extensions.digests.push(u64::from_le_bytes(reader.array()?));
             }
         }
         if flags & HAS_FLOW != 0 {
-            evidence.flow = Some(Flow::read(reader)?);
+            extensions.flow = Some(Flow::read(reader)?);
         }
-        Ok(evidence)
+        Ok(extensions)
     }
 }

@@ -1,0 +1,203 @@
+//! Checks that decoded packets and journal changes break no assumption of the handlers. The fields that
+//! `fields.rs` and `compact.rs` read are checked there: compact timestamps, updates and records.
+
+use crate::wire::{
+    AuditMessage, CHUNK_BYTES_MAX, COUNT_MAX, DecodeError, ENTRIES_MAX, GroupRequest, LAGS_MAX,
+    LOST_PEERS_MAX, POLL_QUERY_BYTES_MAX, Packet, PeerReport, ValueReport, fields::written_entries,
+};
+use chinwag_proto::{
+    ADDRESS_BYTES_MAX, Ballot, Change, GAP_NUMBERS, Gap, Gossip, Group, GroupAction, GroupCommand,
+    MEMBERS_MAX, Membership, Message, Proposal, ReaderProgress, ReaderReply, ReplicaId, Sequencing,
+    Service, Timestamp, View,
+};
+
+/// The highest number from which entries may continue, so that they stay far below [`COUNT_MAX`].
+const FLOOR_MAX: u64 = COUNT_MAX / 2;
+
+type Checked = Result<(), DecodeError>;
+
+/// Checks a packet, and gives its derived timestamps their usual number of entries.
+pub(super) fn packet<S: Service>(packet: &mut Packet<S>, members: Membership) -> Checked {
+    match packet {
+        Packet::Message(Message::Gossip(message)) => gossip(message),
+        Packet::Message(Message::Sequencing(message)) => sequencing(message),
+        Packet::Poll(poll) => {
+            ensure(poll.query.len() <= POLL_QUERY_BYTES_MAX, DecodeError::TooLong)
+        }
+        Packet::AnswerTooLarge { id, .. } => count(id.serial.number),
+        Packet::Declined { id, ts, .. } => count(id.serial.number).and(timestamp(ts, members)),
+        Packet::Status(_, status) => {
+            timestamp(&mut status.replica_ts, members)?;
+            timestamp(&mut status.value_ts, members)?;
+            timestamp(&mut status.discarded, members)?;
+            let longest = status.lag.len().max(status.conflicts.len()).max(status.links.len());
+            ensure(longest <= LAGS_MAX.into(), DecodeError::Count)?;
+            ensure(status.lost.len() <= LOST_PEERS_MAX.into(), DecodeError::Count)
+        }
+        Packet::ValueRequest { at, .. } | Packet::Audit(AuditMessage::Request(_, at)) => {
+            at.as_mut().map_or(Ok(()), |ts| timestamp(ts, members))
+        }
+        Packet::ValueReport(_, ValueReport { value_ts: ts, .. })
+        | Packet::Audit(AuditMessage::Report(_, ValueReport { value_ts: ts, .. }))
+        | Packet::Heartbeat { replica_ts: ts }
+        | Packet::HeartbeatReply(PeerReport { replica_ts: ts, .. }) => timestamp(ts, members),
+        Packet::Audit(AuditMessage::Outcome(digests)) => {
+            ensure(digests.is_sorted_by(|a, b| a.0 < b.0), DecodeError::Malformed)?;
+            ensure(digests.iter().all(|(id, _)| id.0 < MEMBERS_MAX), DecodeError::Malformed)
+        }
+        Packet::ReaderPoll(poll) => progress(&mut poll.progress, members),
+        Packet::ReaderAnswer(answer) => {
+            timestamp(&mut answer.asked, members)?;
+            count(answer.timeline)?;
+            progress(&mut answer.member, members)?;
+            match &answer.reply {
+                Some(ReaderReply::Records(records)) => gossip(records),
+                Some(ReaderReply::TooOld) | None => Ok(()),
+            }
+        }
+        Packet::SnapshotChunk(chunk) | Packet::BackupChunk(chunk) => {
+            let length = chunk.bytes.len() as u64;
+            ensure(length <= CHUNK_BYTES_MAX.into(), DecodeError::Malformed)?;
+            count(chunk.total)?;
+            ensure(chunk.offset.saturating_add(length) <= chunk.total, DecodeError::Count)
+        }
+        Packet::Offer { offer, .. } => count(offer.start),
+        Packet::Restores(restores) => restores.iter_mut().try_for_each(|restore| {
+            timestamp(&mut restore.kept, members).and(count(restore.start))
+        }),
+        Packet::GroupRequest(GroupRequest::Submit(submitted)) => command(submitted),
+        Packet::GroupRequest(GroupRequest::ProbeName(probe)) => {
+            ensure(probe.name.len() <= ADDRESS_BYTES_MAX, DecodeError::Record)
+        }
+        Packet::Rejected { timeline, .. } => count(*timeline),
+        Packet::Message(_)
+        | Packet::OtherVersion { .. }
+        | Packet::PollReply { .. }
+        | Packet::StatusRequest { .. }
+        | Packet::SnapshotRequest(_)
+        | Packet::BackupRequest(_)
+        | Packet::OfferRequest
+        | Packet::RestoresRequest
+        | Packet::GroupRequest(GroupRequest::Probe { .. } | GroupRequest::Repair(_))
+        | Packet::GroupReply(_)
+        | Packet::Removed { .. } => Ok(()),
+    }
+}
+
+/// Checks a change from the journal.
+pub(crate) fn change<S: Service>(change: &Change<S>) -> Checked {
+    match change {
+        Change::Join { view: joined } => view(*joined),
+        Change::Accept { proposal: accepted } => proposal(accepted),
+        Change::RaiseBarrier { position } => count(*position),
+        Change::PassGap { gap } => ensure(gap_fits(gap), DecodeError::Record),
+        Change::Enter { group: entered, .. } => group(entered),
+        Change::Leave { command: leave } => command(leave),
+        Change::Log { .. } | Change::Discard { .. } | Change::Trim { .. } => Ok(()),
+    }
+}
+
+/// Fails with `error` unless the condition holds.
+pub(super) fn ensure(condition: bool, error: DecodeError) -> Checked {
+    if condition { Ok(()) } else { Err(error) }
+}
+
+fn count(count: u64) -> Checked {
+    ensure(count <= COUNT_MAX, DecodeError::Count)
+}
+
+/// Checks a timestamp, and removes its zeros beyond the known members. Otherwise one client could make all
+/// timestamps of the cluster longer.
+fn timestamp(ts: &mut Timestamp, members: Membership) -> Checked {
+    let entries = written_entries(ts);
+    ensure(entries <= ENTRIES_MAX, DecodeError::Count)?;
+    *ts = ts.widened(entries.max(members.replicas.into()));
+    ts.entries().try_for_each(|(_, entry)| count(entry))
+}
+
+fn progress(progress: &mut ReaderProgress, members: Membership) -> Checked {
+    timestamp(&mut progress.held, members)?;
+    timestamp(&mut progress.discarded, members)?;
+    count(progress.epoch)
+}
+
+fn gossip<S: Service>(gossip: &Gossip<S>) -> Checked {
+    let Gossip { log, ts, table, group: report, .. } = gossip;
+    count(report.sender.epoch)?;
+    report.record.as_deref().map_or(Ok(()), group)?;
+    ensure(report.trimmed.as_ref().is_none_or(fits), DecodeError::Count)?;
+    // A sender never reports more of a peer than it holds itself, or sends more than it claims.
+    ensure(table.iter().all(|row| ts.covers(row)), DecodeError::Table)?;
+    ensure(log.iter().all(|record| record.key().seq <= ts.get(record.origin)), DecodeError::Record)
+}
+
+fn sequencing<S: Service>(message: &Sequencing<S>) -> Checked {
+    match message {
+        Sequencing::NewView { view: new } => view(*new),
+        Sequencing::Joined { view: joined, accepted } => {
+            view(*joined)?;
+            accepted.as_deref().map_or(Ok(()), proposal)
+        }
+        Sequencing::Propose(proposed) => proposal(proposed),
+        Sequencing::Accepted { ballot: of } | Sequencing::Chosen { ballot: of } => ballot(*of),
+        Sequencing::Command(forwarded) => command(forwarded),
+        Sequencing::Forward(_)
+        | Sequencing::RaiseBarrier { .. }
+        | Sequencing::BarrierRaised { .. } => Ok(()),
+    }
+}
+
+fn view(view: View) -> Checked {
+    count(view.round)?;
+    ensure(view.leader.0 < MEMBERS_MAX, DecodeError::Record)
+}
+
+fn ballot(ballot: Ballot) -> Checked {
+    view(ballot.view).and(count(ballot.count))
+}
+
+/// A proposal has records with successive positions, or else a group record.
+fn proposal<S: Service>(proposal: &Proposal<S>) -> Checked {
+    ballot(proposal.ballot)?;
+    proposal.group.as_deref().map_or(Ok(()), group)?;
+    ensure(proposal.records.is_empty() == proposal.group.is_some(), DecodeError::Record)?;
+    let first = proposal.records.first().map_or(0, |record| record.key().seq);
+    let are_successive = (first..).zip(&proposal.records).all(|(position, record)| {
+        record.origin == ReplicaId::SEQUENCER
+            && record.key().seq == position
+            && record.update.prev.ordered() + 1 == position
+    });
+    ensure(are_successive, DecodeError::Record)
+}
+
+fn group(group: &Group) -> Checked {
+    let is_sound = group.is_sound()
+        && group.floor <= FLOOR_MAX
+        && group.entries.iter().all(|member| member.start <= FLOOR_MAX)
+        && fits(&group.cut)
+        && group.gaps.iter().all(gap_fits);
+    ensure(is_sound, DecodeError::Record)
+}
+
+fn command(command: &GroupCommand) -> Checked {
+    let is_sound = match &command.action {
+        GroupAction::Join { address, directory } => {
+            address.len() <= ADDRESS_BYTES_MAX && *directory != 0
+        }
+        GroupAction::Leave { held, .. } => fits(held),
+        GroupAction::RemoveLost { .. } | GroupAction::Renew { .. } => true,
+        GroupAction::Recover { survivors, floor } => {
+            survivors.len() <= ENTRIES_MAX && *floor <= FLOOR_MAX
+        }
+    };
+    ensure(is_sound, DecodeError::Record)
+}
+
+/// Returns whether each entry of a timestamp has room for a gap after it.
+fn fits(ts: &Timestamp) -> bool {
+    ts.len() <= ENTRIES_MAX && ts.entries().all(|(_, count)| count <= COUNT_MAX - GAP_NUMBERS)
+}
+
+fn gap_fits(gap: &Gap) -> bool {
+    gap.is_sound() && gap.end <= COUNT_MAX
+}
