@@ -41,8 +41,8 @@ use crate::{
     config::RequestPolicy,
     transport::Link,
     wire::{
-        Codec, Evidence, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Readiness, SessionError,
-        SessionToken, Since, Status, SubscribeError, Unreadable, description,
+        Codec, HeaderExtensions, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Readiness,
+        SessionError, SessionToken, Since, Status, SubscribeError, Unreadable, description,
     },
 };
 use chinwag_proto::{
@@ -562,7 +562,7 @@ impl<S: Service> Session<S> {
         let (Sender::Replica(id), packet) = self.setup.codec.decode(bytes).ok()? else {
             return None;
         };
-        let generation = self.setup.codec.evidence_in(bytes).standing.generation;
+        let generation = self.setup.codec.extensions_in(bytes).standing.generation;
         let roster = self.replicas.roster();
         Some((roster.id_of(roster.sender(MemberName { id, generation }, Some(from))?)?, packet))
     }
@@ -575,8 +575,8 @@ impl<S: Service> Session<S> {
         packet: Packet<S>,
         bytes: &[u8],
     ) {
-        let Evidence { secret, timeline, standing, period, .. } =
-            self.setup.codec.evidence_in(bytes);
+        let HeaderExtensions { secret, timeline, standing, period, .. } =
+            self.setup.codec.extensions_in(bytes);
         let name = MemberName { id, generation: standing.generation };
         let Some(sender) = self.replicas.roster().sender(name, from) else { return };
         if let Packet::Restores(restores) = &packet {

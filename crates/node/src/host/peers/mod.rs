@@ -24,7 +24,7 @@ use crate::{
     storage::Storage,
     transport::{Link, canonical},
     wire::{
-        Conflict, Evidence, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink,
+        Conflict, HeaderExtensions, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink,
         Rejection,
     },
 };
@@ -280,7 +280,7 @@ impl Peers {
             return Ok(None);
         }
         let codec = *cx.outbox.codec();
-        let Evidence { standing, timeline, .. } = codec.evidence_in(bytes);
+        let HeaderExtensions { standing, timeline, .. } = codec.extensions_in(bytes);
         match node.relation(replica, peer, standing) {
             Relation::Member => {}
             Relation::Newer | Relation::Removed
@@ -401,7 +401,7 @@ impl Peers {
     ) -> Result<Option<DropReason>, HostError> {
         let (now, from) = arrival.time_and_address();
         let peer = &mut self.all[arrival.peer.index()];
-        let digests = cx.outbox.codec().evidence_in(arrival.envelope.bytes).digests;
+        let digests = cx.outbox.codec().extensions_in(arrival.envelope.bytes).digests;
         let Some(conflict) = peer.history.check(arrival, &digests, &cx.machine)? else {
             return Ok(None);
         };
