@@ -6,7 +6,7 @@
 
 use chinwag_proto::{
     Hashable, Membership, Request,
-    actor::{Actors, Answered, Parties, Party, equal_timestamps_equal_answers},
+    actor::{Actors, Answered, GossipActor, GossipModel, equal_timestamps_equal_answers},
 };
 use chinwag_services::Counter;
 use stateright::{
@@ -45,12 +45,12 @@ fn main() -> ExitCode {
 }
 
 /// Two replicas of a counter, and a client that adds 2 and then reads.
-fn parties() -> Vec<Party<Counter>> {
-    Parties::of(Membership::of(2), vec![vec![Request::Update(2), Request::Query(())]])
+fn parties() -> Vec<GossipActor<Counter>> {
+    Actors::of(Membership::of(2), vec![vec![Request::Update(2), Request::Query(())]])
 }
 
 /// The parties on a network that loses, repeats and reorders messages.
-fn model() -> Actors<Counter> {
+fn model() -> GossipModel<Counter> {
     ActorModel::new((), ())
         .actors(parties())
         .init_network(Network::new_unordered_duplicating([]))
@@ -66,8 +66,8 @@ fn model() -> Actors<Counter> {
 }
 
 /// Runs each party in a thread with its own socket, and returns the first answer that a client gets.
-fn spawn<S: Hashable>(parties: Vec<Party<S>>) -> Answered<S> {
-    let (actors, answers) = Parties::at(&free_addresses(parties.len()), parties);
+fn spawn<S: Hashable>(parties: Vec<GossipActor<S>>) -> Answered<S> {
+    let (actors, answers) = Actors::at(&free_addresses(parties.len()), parties);
     thread::spawn(|| {
         stateright::actor::spawn(
             postcard::to_allocvec,
@@ -109,7 +109,7 @@ mod tests {
         let updates = [BankOp::Deposit(10), BankOp::Withdraw(3)].map(Request::Update);
         let requests = updates.into_iter().chain([Request::Query(())]).collect();
 
-        let answered = spawn(Parties::<BankAccount>::of(Membership::of(2), vec![requests]));
+        let answered = spawn(Actors::<BankAccount>::of(Membership::of(2), vec![requests]));
 
         assert_eq!(answered.answer, 7);
     }

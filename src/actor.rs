@@ -1,8 +1,8 @@
 //! Replicas and clients as stateright actors, so that you can check, explore and run your own service with
 //! the deployed handlers. Ghost state, reductions and a search of its own are left to `chinwag-models`.
 //!
-//! [`Party`] is the actor. [`Parties::of`] makes a cluster for stateright's checker and explorer, and
-//! [`Parties::at`] gives the same actors addresses for `stateright::actor::spawn`. `examples/actors.rs` shows
+//! [`GossipActor`] is the actor. [`Actors::of`] makes a cluster for stateright's checker and explorer, and
+//! [`Actors::at`] gives the same actors addresses for `stateright::actor::spawn`. `examples/actors.rs` shows
 //! all three uses.
 //!
 //! ```
@@ -11,17 +11,17 @@
 //! #     pub use chinwag_services::{self as services, *};
 //! #     pub mod testing { pub use chinwag_proto::*; }
 //! # }
-//! use chinwag::testing::{Request, actor::{Actors, Parties, equal_timestamps_equal_answers}};
+//! use chinwag::testing::{Request, actor::{GossipModel, Actors, equal_timestamps_equal_answers}};
 //! use chinwag::{protocol::Membership, services::Counter};
 //! use stateright::{Checker, Expectation, Model, actor::{ActorModel, Network}};
 //!
 //! // Two replicas, and a client that adds 2 and asks.
 //! let clients = vec![vec![Request::Update(2), Request::Query(())]];
 //! let model = ActorModel::new((), ())
-//!     .actors(Parties::<Counter>::of(Membership::of(2), clients))
+//!     .actors(Actors::<Counter>::of(Membership::of(2), clients))
 //!     // Messages arrive in any order, any number of times, or never.
 //!     .init_network(Network::new_unordered_duplicating([]))
-//!     .property(Expectation::Always, "replicas agree", |_: &Actors<Counter>, state| {
+//!     .property(Expectation::Always, "replicas agree", |_: &GossipModel<Counter>, state| {
 //!         equal_timestamps_equal_answers(&state.actor_states, &[()])
 //!     })
 //!     .property(Expectation::Always, "a client reads its own write", |_, state| {
@@ -69,10 +69,10 @@ use std::{
 const TIMEOUT: Range<Duration> = Duration::from_millis(100)..Duration::from_millis(300);
 
 /// A stateright model whose actors are replicas and clients.
-pub type Actors<S> = ActorModel<Party<S>, (), ()>;
+pub type GossipModel<S> = ActorModel<GossipActor<S>, (), ()>;
 
 /// Actors with their addresses, as `stateright::actor::spawn` takes them.
-pub type Addressed<S> = Vec<(Id, Party<S>)>;
+pub type Addressed<S> = Vec<(Id, GossipActor<S>)>;
 
 /// A message with the total order that stateright requires. The order says nothing about causality.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -102,10 +102,10 @@ impl<S: Service> std::fmt::Debug for Sortable<S> {
 ///
 /// In a model, the actor with [`Id`] n is replica n, and the clients follow in the order of their numbers.
 #[derive(Clone, Debug)]
-pub struct Party<S: Service> {
+pub struct GossipActor<S: Service> {
     /// The settings of the replica or the client.
     pub role: Role<S>,
-    /// Only for an actor of [`Parties::at`].
+    /// Only for an actor of [`Actors::at`].
     deployment: Option<Deployment<S>>,
 }
 
@@ -117,7 +117,7 @@ struct Deployment<S: Service> {
     answers: mpsc::Sender<Answered<S>>,
 }
 
-/// The settings of a [`Party`].
+/// The settings of a [`GossipActor`].
 #[derive(Clone, Debug)]
 pub enum Role<S: Service> {
     /// A replica.
@@ -135,22 +135,22 @@ pub enum Role<S: Service> {
 
 /// Makes the actors of a cluster.
 #[derive(Debug)]
-pub struct Parties<S>(std::marker::PhantomData<S>);
+pub struct Actors<S>(std::marker::PhantomData<S>);
 
-impl<S: Hashable> Parties<S> {
+impl<S: Hashable> Actors<S> {
     /// Returns the replicas of a group, then a client for each list of requests. The clients can use any
     /// replica and never time out. Change the result if you need other settings.
-    pub fn of(membership: Membership, clients: Vec<Vec<Request<S>>>) -> Vec<Party<S>> {
+    pub fn of(membership: Membership, clients: Vec<Vec<Request<S>>>) -> Vec<GossipActor<S>> {
         let managers =
             membership.members().map(|id| Role::Manager(ReplicaManager::new(id, membership)));
         let clients = clients.into_iter().enumerate().map(|(n, requests)| {
             let front_end = FrontEnd::new(ClientId(n as u64), 0, membership, Routing::Any);
             Role::Client { front_end, requests, retries: 0 }
         });
-        managers.chain(clients).map(|role| Party { role, deployment: None }).collect()
+        managers.chain(clients).map(|role| GossipActor { role, deployment: None }).collect()
     }
 
-    /// Gives each party of [`Parties::of`] the address at the same index, for `stateright::actor::spawn`.
+    /// Gives each party of [`Actors::of`] the address at the same index, for `stateright::actor::spawn`.
     /// Also returns a channel with the answers that the clients get.
     ///
     /// The clients then repeat each request until it is answered. A client that can use any replica begins
@@ -161,19 +161,19 @@ impl<S: Hashable> Parties<S> {
     /// If the numbers of parties and addresses differ.
     pub fn at(
         addresses: &[SocketAddrV4],
-        parties: Vec<Party<S>>,
+        parties: Vec<GossipActor<S>>,
     ) -> (Addressed<S>, mpsc::Receiver<Answered<S>>) {
         assert_eq!(addresses.len(), parties.len(), "each party needs one address");
         let addresses: Arc<[Id]> = addresses.iter().copied().map(Id::from).collect();
         let (answers, receiver) = mpsc::channel();
         let deployment = Deployment { addresses: Arc::clone(&addresses), answers };
-        let deployed = parties.into_iter().map(|Party { mut role, .. }| {
+        let deployed = parties.into_iter().map(|GossipActor { mut role, .. }| {
             if let Role::Client { front_end, .. } = &mut role
                 && front_end.routing == Routing::Any
             {
                 front_end.routing = Routing::Home(ReplicaId(0));
             }
-            Party { role, deployment: Some(deployment.clone()) }
+            GossipActor { role, deployment: Some(deployment.clone()) }
         });
         (addresses.iter().copied().zip(deployed).collect(), receiver)
     }
@@ -267,7 +267,7 @@ pub fn equal_timestamps_equal_answers<S: Hashable>(
     replicas().all(|a| replicas().all(|b| a.value_ts() != b.value_ts() || alike(a, b)))
 }
 
-impl<S: Hashable> Party<S> {
+impl<S: Hashable> GossipActor<S> {
     fn membership(&self) -> Membership {
         match &self.role {
             Role::Manager(manager) => manager.membership,
@@ -377,13 +377,13 @@ impl<S: Hashable> Party<S> {
 ///
 /// The key names the message, so that choices that are open at the same time do not replace each other. A
 /// repetition of a request that was not even sent yet does replace it: as if the first one had been lost.
-fn choose<S: Hashable>(copy: usize, among: u16, message: Sortable<S>, o: &mut Out<Party<S>>) {
+fn choose<S: Hashable>(copy: usize, among: u16, message: Sortable<S>, o: &mut Out<GossipActor<S>>) {
     let key = format!("{message:?} {copy}");
     let choice = |to| Choice { to: ReplicaId(to), message: message.clone() };
     o.choose_random(key, (0..among).map(choice).collect());
 }
 
-impl<S: Hashable> Actor for Party<S> {
+impl<S: Hashable> Actor for GossipActor<S> {
     type Msg = Sortable<S>;
     type Timer = Timer;
     type State = PartyState<S>;

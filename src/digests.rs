@@ -27,10 +27,10 @@ impl<'a, S: Service> Digests<'a, S> {
         for change in changes {
             let Change::Log { records, .. } = change else { continue };
             for record in records {
-                let latest = &mut replica.lineage.digests;
+                let latest = &mut replica.history.digests;
                 let slot = slot(record.origin);
                 latest.resize(latest.len().max(slot + 1), 0);
-                replica.lineage.earlier_digests.insert(record.key(), latest[slot]);
+                replica.history.earlier_digests.insert(record.key(), latest[slot]);
                 latest[slot] = latest[slot].wrapping_add(hash(record));
             }
         }
@@ -38,16 +38,16 @@ impl<'a, S: Service> Digests<'a, S> {
 
     /// Forgets the digests before the last discarded record of each origin.
     pub fn discard(replica: &mut Replica<S>) {
-        if replica.lineage.earlier_digests.is_empty() {
+        if replica.history.earlier_digests.is_empty() {
             return;
         }
         for (origin, seq) in replica.discarded().clone().entries() {
             let key = |seq| RecordKey { origin, seq };
             // A search would pass all rows that were removed since the last checkpoint.
-            if !replica.lineage.earlier_digests.contains_key(&key(seq)) {
+            if !replica.history.earlier_digests.contains_key(&key(seq)) {
                 continue;
             }
-            replica.lineage.earlier_digests.extract_if(
+            replica.history.earlier_digests.extract_if(
                 key(0)..=key(seq),
                 Some(key(u64::MAX)),
                 |_| true,
@@ -57,12 +57,12 @@ impl<'a, S: Service> Digests<'a, S> {
 
     /// Returns the digest up to a record, unless the record has not arrived or a later one is discarded.
     pub fn get(&self, key: RecordKey) -> Option<u64> {
-        let lineage = &self.0.lineage;
+        let history = &self.0.history;
         if key.seq == self.0.replica_ts().get(key.origin) {
-            return Some(lineage.digests.get(slot(key.origin)).copied().unwrap_or_default());
+            return Some(history.digests.get(slot(key.origin)).copied().unwrap_or_default());
         }
         let next = RecordKey { seq: key.seq.checked_add(1)?, ..key };
-        lineage.earlier_digests.get(&next).as_deref().copied()
+        history.earlier_digests.get(&next).as_deref().copied()
     }
 
     /// Returns the digest up to the last record of each origin that a peer with this timestamp has too.
@@ -133,7 +133,7 @@ fn hash<S: Service>(record: &LogRecord<S>) -> u64 {
     let id = record.update.id;
     let prev = &record.update.prev;
     let mut hash = Sha256::new();
-    hash.update(id.front_end.0.to_le_bytes());
+    hash.update(id.client.0.to_le_bytes());
     hash.update(id.serial.incarnation.to_le_bytes());
     hash.update(id.serial.number.to_le_bytes());
     hash.update(prev.get(record.origin).to_le_bytes());

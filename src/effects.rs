@@ -136,7 +136,7 @@ impl<S: Service> Effects<S> {
     }
 
     pub(super) fn send_to_front_end(&mut self, id: RequestId, message: Message<S>) {
-        self.sends.push((Destination::FrontEnd(id.front_end), message));
+        self.sends.push((Destination::FrontEnd(id.client), message));
     }
 
     pub(super) fn refuse(&mut self, id: RequestId, reason: Refusal) {

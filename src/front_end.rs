@@ -144,11 +144,7 @@ impl FrontEnd {
                 state.outbox.remove(index);
             }
             Cancel::InFlight { number } => {
-                self.settle(
-                    state,
-                    RequestId { front_end: self.id, serial: self.serial(number) },
-                    fx,
-                );
+                self.settle(state, RequestId { client: self.id, serial: self.serial(number) }, fx);
             }
         }
         self.send_next(state, fx);
@@ -215,7 +211,7 @@ impl FrontEnd {
     fn message<S: Service>(&self, state: &FrontEndState<S>, number: u64, under: u64) -> Message<S> {
         let InFlight { request, prev, acknowledged, period, time_ms } =
             state.in_flight[&number].clone();
-        let id = RequestId { front_end: self.id, serial: self.serial(under) };
+        let id = RequestId { client: self.id, serial: self.serial(under) };
         match request {
             Request::Update(op) | Request::Independent(op) => {
                 let period = self.rules.repeat_in(period, state.period);
@@ -372,7 +368,7 @@ impl FrontEnd {
     }
 
     fn is_mine(&self, id: RequestId) -> bool {
-        id.front_end == self.id && id.serial.incarnation == self.incarnation
+        id.client == self.id && id.serial.incarnation == self.incarnation
     }
 
     fn serial(&self, number: u64) -> Serial {

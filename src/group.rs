@@ -148,7 +148,7 @@ pub enum GroupAction {
 
 /// The reason why a member refuses a [`GroupCommand`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Objection {
+pub enum ChangeRefusal {
     /// The members have changed since the sender saw them, or this replica does not know the change yet.
     Changed,
     /// The replica to remove is no member.
@@ -175,7 +175,7 @@ pub enum Objection {
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
-pub struct Standing {
+pub struct MemberEpoch {
     /// The epoch of its newest group record, or 0 without one.
     pub epoch: u64,
     /// The number of earlier members with its entry.
@@ -186,7 +186,7 @@ pub struct Standing {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct GroupReport {
     /// The standing of the sender.
-    pub sender: Standing,
+    pub sender: MemberEpoch,
     /// The newest group record of the sender, unless the receiver is known to have it.
     pub record: Option<Arc<Group>>,
     /// The records that have left the log of the sender, if a member may lack some of them.
@@ -276,32 +276,31 @@ impl Group {
     }
 
     /// Returns the reason why this group cannot carry out a command.
-    pub fn objection(&self, rules: &Rules, command: &GroupCommand) -> Option<Objection> {
+    pub fn objection(&self, rules: &Rules, command: &GroupCommand) -> Option<ChangeRefusal> {
         if !rules.is_command_current(command.changes, self.changes) {
-            return Some(Objection::Changed);
+            return Some(ChangeRefusal::Changed);
         }
         match &command.action {
             GroupAction::Join { address, directory } => {
                 let is_rival =
                     |member: &Member| member.address == *address || member.directory == *directory;
                 match self.members().find(|(_, member)| is_rival(member)) {
-                    Some((rival, _)) => Some(Objection::InUse(rival.id)),
-                    None => {
-                        (self.free_entry() >= MEMBERS_MAX.into()).then_some(Objection::NoFreeEntry)
-                    }
+                    Some((rival, _)) => Some(ChangeRefusal::InUse(rival.id)),
+                    None => (self.free_entry() >= MEMBERS_MAX.into())
+                        .then_some(ChangeRefusal::NoFreeEntry),
                 }
             }
             GroupAction::Recover { survivors, .. } => {
                 let are_members = survivors.iter().all(|id| self.name_of(*id).is_some());
-                (survivors.is_empty() || !are_members).then_some(Objection::NoMember)
+                (survivors.is_empty() || !are_members).then_some(ChangeRefusal::NoMember)
             }
             GroupAction::Renew { epoch, .. } => {
-                (*epoch != self.epoch).then_some(Objection::Changed)
+                (*epoch != self.epoch).then_some(ChangeRefusal::Changed)
             }
             GroupAction::Leave { id, .. } | GroupAction::RemoveLost { id } => {
                 match self.name_of(*id) {
-                    None => Some(Objection::NoMember),
-                    Some(_) => (self.members().count() == 1).then_some(Objection::LastMember),
+                    None => Some(ChangeRefusal::NoMember),
+                    Some(_) => (self.members().count() == 1).then_some(ChangeRefusal::LastMember),
                 }
             }
         }
@@ -315,34 +314,34 @@ impl Group {
         action: &GroupAction,
         ack_replicas: u16,
         answers: impl Fn(ReplicaId) -> bool,
-    ) -> Option<Objection> {
+    ) -> Option<ChangeRefusal> {
         let lacks_majority = |without: Option<ReplicaId>| {
             let voters = || self.members().filter(|(name, _)| Some(name.id) != without);
             2 * voters().filter(|(name, _)| answers(name.id)).count() <= voters().count()
         };
         let removed = match *action {
             GroupAction::Recover { .. } if !lacks_majority(None) => {
-                return Some(Objection::HasMajority);
+                return Some(ChangeRefusal::HasMajority);
             }
             GroupAction::Recover { ref survivors, .. } => {
                 let is_listed = |name: MemberName| answers(name.id) == survivors.contains(&name.id);
                 return (!self.members().all(|(name, _)| is_listed(name)))
-                    .then_some(Objection::OtherSurvivors);
+                    .then_some(ChangeRefusal::OtherSurvivors);
             }
             GroupAction::Join { .. } | GroupAction::Renew { .. } => None,
-            GroupAction::RemoveLost { id } if answers(id) => return Some(Objection::NotLost),
+            GroupAction::RemoveLost { id } if answers(id) => return Some(ChangeRefusal::NotLost),
             GroupAction::RemoveLost { id } | GroupAction::Leave { id, .. } => Some(id),
         };
         if lacks_majority(None) || lacks_majority(removed) {
-            return Some(Objection::NoMajority);
+            return Some(ChangeRefusal::NoMajority);
         }
         // A lost member acknowledges nothing anyway, and its successor may need its address.
         let is_leave = matches!(action, GroupAction::Leave { .. });
         (is_leave && self.members().count() <= ack_replicas.into())
-            .then_some(Objection::TooFew(ack_replicas))
+            .then_some(ChangeRefusal::TooFew(ack_replicas))
     }
 
-    /// Returns the next group, in which an action without an [`Objection`] is carried out. `timeline` is
+    /// Returns the next group, in which an action without an [`ChangeRefusal`] is carried out. `timeline` is
     /// the start of the latest restore. `has_confirmed` tells whether the cut has all records that a member
     /// made before this epoch.
     pub(super) fn after(
@@ -550,7 +549,7 @@ impl fmt::Display for Group {
 }
 
 /// A clause that can follow "because".
-impl fmt::Display for Objection {
+impl fmt::Display for ChangeRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Changed => f.write_str("the members have changed meanwhile"),

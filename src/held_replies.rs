@@ -59,7 +59,7 @@ impl<Note> HeldReplies<Note> {
             // The client has finished a forgotten update, and its decision is no longer known.
             if is_ready && state.replica.timestamp_of(*id).is_some() {
                 let reply = Message::reply_to_update(&state.replica, *id, ts.clone());
-                released.push((Destination::FrontEnd(id.front_end), reply));
+                released.push((Destination::FrontEnd(id.client), reply));
             }
             !is_ready && stays(note)
         });

@@ -98,10 +98,10 @@ impl Pending {
     }
 
     /// Returns the identifiers of the blocked records of one client.
-    pub fn of_front_end(&self, front_end: ClientId) -> impl Iterator<Item = RequestId> + '_ {
-        let first = RequestId { front_end, serial: Serial::default() };
+    pub fn of_front_end(&self, client: ClientId) -> impl Iterator<Item = RequestId> + '_ {
+        let first = RequestId { client, serial: Serial::default() };
         let ours = self.ids.range((first, FIRST)..).map(|(id, _)| *id);
-        ours.take_while(move |id| id.front_end == front_end)
+        ours.take_while(move |id| id.client == client)
     }
 
     pub fn keys(&self) -> impl Iterator<Item = RecordKey> + '_ {

@@ -3,20 +3,20 @@
 //! The runtime writes each [`Change`] to the journal. Replaying the changes with [`Replica::commit`] restores
 //! the state.
 
-mod belonging;
 mod capture;
 mod converting;
 mod copying;
 mod deduplication;
 mod failures;
-mod lineage;
+mod history;
+mod membership_state;
 mod restoring;
 mod retired;
 
-pub use belonging::GAPS_MAX;
 pub use capture::{Capture, Reach};
 pub use copying::CopyRefusal;
-pub use lineage::ClusterSecret;
+pub use history::ClusterSecret;
+pub use membership_state::GAPS_MAX;
 pub use restoring::{RESTORES_MAX, Restore};
 
 use super::{
@@ -131,9 +131,9 @@ pub struct Replica<S: Service, V = S> {
     /// The entries of larger clusters from which this one was restored. Only the service sees them.
     retired: retired::RetiredEntries,
     /// Evidence for the runtime, which no handler uses.
-    pub lineage: lineage::Lineage,
+    pub history: history::ClusterHistory,
     /// The group, and the place of this replica in it.
-    belonging: belonging::Belonging,
+    membership_state: membership_state::MembershipState,
     /// Promises in the vote on ordered updates.
     votes: Votes<S>,
     /// The calls of the service that have panicked in this process, and are not repeated.
@@ -158,8 +158,8 @@ impl<S: Service> Replica<S> {
             everywhere: zero,
             restores: Vec::new(),
             retired: retired::RetiredEntries::default(),
-            lineage: lineage::Lineage::default(),
-            belonging: belonging::Belonging::default(),
+            history: history::ClusterHistory::default(),
+            membership_state: membership_state::MembershipState::default(),
             votes: Votes::default(),
             failures: Vec::new(),
         }
@@ -207,7 +207,7 @@ impl<S: Service> Replica<S> {
 
     fn add(&mut self, rules: &Rules, record: &Arc<LogRecord<S>>) {
         let super::Update { id, period, acknowledged, .. } = record.update;
-        let finished = self.deduplication.of(period).finished.or_default(id.front_end);
+        let finished = self.deduplication.of(period).finished.or_default(id.client);
         *finished = (*finished).max(acknowledged);
         self.log_bytes += record.op_bytes();
         self.log.insert(record.key(), Arc::clone(record));
@@ -314,12 +314,12 @@ impl<S: Service> Replica<S> {
             self.log_bytes = self.log_bytes.saturating_sub(record.op_bytes());
             self.pending.remove(key, id);
             if rules.is_common(key, &self.everywhere) {
-                let highest = latest.entry((period, id.front_end)).or_default();
+                let highest = latest.entry((period, id.client)).or_default();
                 *highest = (highest.0.max(id.serial), highest.1.max(acknowledged));
             }
         }
         for ((period, front_end), (serial, acknowledged)) in latest {
-            self.forget(rules, period, RequestId { front_end, serial }, acknowledged, true);
+            self.forget(rules, period, RequestId { client: front_end, serial }, acknowledged, true);
         }
         self.discarded.merge(upto);
         self.settle(&rules.settled(&self.discarded, &self.value_ts));
@@ -391,7 +391,7 @@ impl<S: Service> Replica<S> {
     /// Returns the knowledge about an identifier.
     pub fn known(&self, id: RequestId) -> Known {
         Known {
-            finished: self.finished(id.front_end) > id.serial,
+            finished: self.finished(id.client) > id.serial,
             executed: self.has_executed(id),
             waiting: self.pending.has(id),
         }
@@ -626,7 +626,7 @@ impl<S: Service> Replica<S> {
     /// Names the tables of the protocol, for checkpoints.
     pub fn own_tables(&mut self, tables: &mut Tables<'_>) {
         self.deduplication.tables(tables);
-        tables.add("digests", &mut self.lineage.earlier_digests);
+        tables.add("digests", &mut self.history.earlier_digests);
         tables.add("log", &mut self.log);
     }
 

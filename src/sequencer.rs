@@ -96,7 +96,7 @@ pub struct Proposal<S: Service> {
 impl<S: Service> Proposal<S> {
     /// Returns whether the proposal is a tick or a fence, for which no client has asked.
     pub fn is_made_by_leader(&self) -> bool {
-        self.records.last().is_some_and(|last| last.update.id.front_end == ClientId::LEADER)
+        self.records.last().is_some_and(|last| last.update.id.client == ClientId::LEADER)
     }
 
     /// Returns the last position, or zero for a group record.

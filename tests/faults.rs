@@ -87,4 +87,3 @@ fn renamed_test_and_missing_fault_are_reported() {
         assert!(found.iter().any(|found| found.starts_with(expected)), "{to}: {found:?}");
     }
 }
-

@@ -144,7 +144,7 @@ fn indexes_of_blocked_requests_agree_with_the_log() {
         assert_eq!(replica.pending_count(), waiting.len());
         for front_end in (0..3).map(ClientId) {
             let mut ids: Vec<_> = waiting.iter().map(|r| r.update.id).collect();
-            ids.retain(|id| id.front_end == front_end);
+            ids.retain(|id| id.client == front_end);
             ids.sort();
             assert!(replica.waiting_of(front_end).eq(ids));
             let mark = replica.watermarks().find(|(of, _)| *of == front_end).map(|(_, mark)| mark);

@@ -188,7 +188,7 @@ pub(crate) fn operation(service: ServiceKind, bug: Option<StoreBug>) -> Operatio
         },
         ServiceKind::Board => |tag| {
             let text = name(tag);
-            let first = RequestId { front_end: ClientId(0), serial: Default::default() };
+            let first = RequestId { client: ClientId(0), serial: Default::default() };
             let post = if tag == 0 { Post::new(text) } else { Post::reply(first, text) };
             Op { tag, payload: Payload::Post(post) }
         },

@@ -396,7 +396,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         let TestClient { node, state, .. } = &self.clients[client];
         let queued = state.outbox.iter().filter(|r| !matches!(r, Request::Tell { .. })).count();
         let serial = Serial { incarnation: node.incarnation, number: state.next + queued as u64 };
-        let id = RequestId { front_end: node.id, serial };
+        let id = RequestId { client: node.id, serial };
         self.hook.before_request(client, id, &request);
         self.step_client(client, Input::Request(request));
         id
@@ -781,7 +781,7 @@ impl<S: Numbered, H: Hook<S>> TestCluster<S, H> {
         let count = |origin: u16| self.first_count + (claim >> (2 * origin) & 3);
         let prev: Timestamp = (0..self.membership.replicas).map(count).collect();
         let serial = Serial { incarnation: 7, number: self.first_count + (claim >> 32 & 15) };
-        let id = RequestId { front_end: ClientId(u64::MAX), serial };
+        let id = RequestId { client: ClientId(u64::MAX), serial };
         let message = if claim >> 36 & 3 == 0 {
             Message::Query { id, prev, query: S::query(self.last_request) }
         } else {
@@ -795,7 +795,7 @@ impl<S: Numbered, H: Hook<S>> TestCluster<S, H> {
                 time_ms: 0,
             })
         };
-        self.step_replica(at, Input::Message(Sender::FrontEnd(id.front_end), message));
+        self.step_replica(at, Input::Message(Sender::FrontEnd(id.client), message));
     }
 }
 

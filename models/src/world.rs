@@ -178,7 +178,7 @@ impl<S: Service> World<S> {
         let op = operations.swap_remove(usize::from(choice) % operations.len());
         asking.updates += 1;
         let serial = Serial { incarnation: 0, number: asking.updates };
-        let id = RequestId { front_end: ClientId(session as u64), serial };
+        let id = RequestId { client: ClientId(session as u64), serial };
         let prev = asking.ts.clone();
         for recorder in [Some(at), also].into_iter().flatten() {
             let manager = &mut self.managers[recorder];

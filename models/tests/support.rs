@@ -46,5 +46,5 @@ where
 /// The name of an update.
 pub fn id(number: u8) -> RequestId {
     let serial = Serial { incarnation: 0, number: u64::from(number) };
-    RequestId { front_end: ClientId(0), serial }
+    RequestId { client: ClientId(0), serial }
 }

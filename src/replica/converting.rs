@@ -20,8 +20,8 @@ impl<S: Service, V> Replica<S, V> {
             everywhere: self.everywhere.clone(),
             restores: self.restores.clone(),
             retired: self.retired.clone(),
-            lineage: self.lineage.clone(),
-            belonging: self.belonging.clone(),
+            history: self.history.clone(),
+            membership_state: self.membership_state.clone(),
             votes: self.votes.clone(),
             failures: self.failures.clone(),
         }
@@ -51,8 +51,8 @@ impl<S: Service> Replica<S> {
             everywhere: self.everywhere,
             restores: self.restores,
             retired: self.retired,
-            lineage: self.lineage,
-            belonging: self.belonging,
+            history: self.history,
+            membership_state: self.membership_state,
             votes: Votes { accepted, view: self.votes.view, barrier: self.votes.barrier },
             failures: Vec::new(),
         }
@@ -93,7 +93,7 @@ impl<S: Service> Replica<S> {
         }
         let mut accepted = self.votes.accepted.iter().flat_map(|proposal| &proposal.records);
         accepted.all(|r| r.origin == ReplicaId::SEQUENCER && r.ts.len() <= entries)
-            && self.belonging.is_sound(&self.replica_ts)
+            && self.membership_state.is_sound(&self.replica_ts)
             && self.replica_ts.covers(&self.value_ts)
             && self.replica_ts.covers(&self.discarded)
             && self.discarded.covers(&self.everywhere)

@@ -30,7 +30,7 @@ impl<S: Service> Replica<S> {
         id: ReplicaId,
         own: &Self,
     ) -> Result<Change<S>, CopyRefusal> {
-        if self.lineage.secret != own.lineage.secret || self.timeline() != own.timeline() {
+        if self.history.secret != own.history.secret || self.timeline() != own.timeline() {
             return Err(CopyRefusal::OtherHistory);
         }
         let has_gaps = own.gaps().iter().all(|gap| gap.end <= self.replica_ts.get(gap.origin));
@@ -40,12 +40,12 @@ impl<S: Service> Replica<S> {
         {
             return Err(CopyRefusal::Older);
         }
-        let name = MemberName { id, generation: own.standing().generation };
+        let name = MemberName { id, generation: own.member_epoch().generation };
         if self.group().is_some_and(|group| group.name_of(id) != Some(name)) {
             return Err(CopyRefusal::Removed);
         }
 
-        self.belonging.take_place_of(&own.belonging);
+        self.membership_state.take_place_of(&own.membership_state);
         if rules.keeps_own_votes() {
             self.votes = own.votes.clone();
         }

@@ -84,7 +84,7 @@ impl<S: Service> Replica<S> {
         }
         new.pending = Pending::default();
         // All replicas of the new cluster start with these updates, so no replica has to send them.
-        new.lineage.earlier_digests.clear();
+        new.history.earlier_digests.clear();
         let Limits { discard_records, discard_bytes, .. } = Limits::STANDARD;
         loop {
             let upto = new.limit_discard(&backup_ts, discard_records, discard_bytes);
@@ -111,7 +111,7 @@ impl<S: Service> Replica<S> {
         let restore = Restore { backup, kept, start: start.max(highest + 1), agreed: false };
         let keeps_sessions = same_cluster && entries == backup_ts.len();
         // The restored cluster has founding members again.
-        new.belonging = new.belonging.restored(keeps_sessions);
+        new.membership_state = new.membership_state.restored(keeps_sessions);
         new.votes.view = if new.votes.view.epoch() > 0 { View::NONE } else { new.votes.view };
         if keeps_sessions {
             new.restores.push(restore);
@@ -119,7 +119,7 @@ impl<S: Service> Replica<S> {
             let kept = Timestamp::zero(entries);
             new.restores = vec![Restore { kept, ..restore }];
             // Users of the new cluster must not be able to sign tokens of the old one.
-            new.lineage.secret = None;
+            new.history.secret = None;
         }
         if new.restores.len() > RESTORES_MAX {
             let oldest = new.restores.remove(0);

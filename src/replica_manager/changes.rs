@@ -11,8 +11,8 @@
 
 use super::{ManagerState, ReplicaManager, sequencer::send};
 use crate::{
-    Ballot, Change, Effects, Gossip, Group, GroupAction, GroupCommand, GroupReport, MemberName,
-    Membership, Phase, Proposal, Replica, ReplicaId, Sequencing, Service, Standing, Timer,
+    Ballot, Change, Effects, Gossip, Group, GroupAction, GroupCommand, GroupReport, MemberEpoch,
+    MemberName, Membership, Phase, Proposal, Replica, ReplicaId, Sequencing, Service, Timer,
 };
 use std::{borrow::Cow, sync::Arc};
 
@@ -57,16 +57,16 @@ impl ReplicaManager {
         &self,
         replica: &Replica<S>,
         from: ReplicaId,
-        standing: Standing,
+        member_epoch: MemberEpoch,
     ) -> Relation {
-        let name = MemberName { id: from, generation: standing.generation };
+        let name = MemberName { id: from, generation: member_epoch.generation };
         let is_member = match replica.group() {
             Some(group) => group.name_of(from) == Some(name),
             None => self.membership.is_member(from) && name.generation == 0,
         };
         if is_member {
             Relation::Member
-        } else if standing.epoch > replica.epoch() {
+        } else if member_epoch.epoch > replica.epoch() {
             Relation::Newer
         } else {
             Relation::Removed
@@ -75,7 +75,8 @@ impl ReplicaManager {
 
     /// Returns whether this replica knows that it was removed. It then only hands over its group record.
     pub fn is_removed<S: Service>(&self, replica: &Replica<S>) -> bool {
-        !self.is_reader() && self.relation(replica, self.id, replica.standing()) != Relation::Member
+        !self.is_reader()
+            && self.relation(replica, self.id, replica.member_epoch()) != Relation::Member
     }
 
     /// Returns whether a removed replica can end, after `told` of the `members` of a newer group have said
@@ -306,7 +307,7 @@ impl ReplicaManager {
     /// Returns the part of gossip about the group, for a receiver that is known to have this epoch.
     pub(crate) fn group_report<S: Service>(replica: &Replica<S>, known: u64) -> GroupReport {
         let record = replica.group().filter(|group| known < group.epoch).cloned();
-        GroupReport { sender: replica.standing(), record, trimmed: replica.trimmed().cloned() }
+        GroupReport { sender: replica.member_epoch(), record, trimmed: replica.trimmed().cloned() }
     }
 
     /// Passes the gaps of a chosen group that the log has reached. Returns whether there were any.
@@ -344,7 +345,7 @@ impl ReplicaManager {
         }
         let before = self.group(replica).into_owned();
         let leader = replica.votes().view.leader;
-        let me = MemberName { id: self.id, generation: replica.standing().generation };
+        let me = MemberName { id: self.id, generation: replica.member_epoch().generation };
         let is_member = group.name_of(self.id) == Some(me);
         self.commit(state, Change::Enter { group: Arc::clone(group), is_member }, fx);
         self.adapt_table(state, &before, fx);

@@ -71,7 +71,7 @@ impl ReplicaManager {
     fn propose_own<S: Service>(&self, state: &mut ManagerState<S>, op: S::Op, fx: &mut Effects<S>) {
         let serial = Serial { incarnation: 0, number: state.replica.replica_ts().ordered() + 1 };
         let update = Update {
-            id: RequestId { front_end: ClientId::LEADER, serial },
+            id: RequestId { client: ClientId::LEADER, serial },
             period: state.replica.period(),
             acknowledged: serial,
             prev: self.membership.zero(),

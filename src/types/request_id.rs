@@ -99,7 +99,7 @@ impl fmt::Debug for Serial {
 pub struct RequestId {
     /// The client.
     #[doc(hidden)]
-    pub front_end: ClientId,
+    pub client: ClientId,
     /// The number of the request.
     #[doc(hidden)]
     pub serial: Serial,
@@ -116,13 +116,13 @@ impl RequestId {
     /// cover the operation and the dependencies. A client that sends one update after the other counts them
     /// in `number`, and so lets replicas forget the ones before.
     #[doc(hidden)]
-    pub fn of_key(front_end: ClientId, number: u64, digest: [u8; 32]) -> Self {
+    pub fn of_key(client: ClientId, number: u64, digest: [u8; 32]) -> Self {
         let head = u128::from_be_bytes(*digest.first_chunk().expect("16 of 32 bytes"));
         let tail = u64::from_be_bytes(*digest.last_chunk().expect("8 of 32 bytes"));
         let number = u128::from(number.min(Self::KEY_NUMBER_MAX)) << DIGEST.count_ones();
         // Messages carry only request numbers up to 2^62.
         let serial = Serial { incarnation: KEYED | number | (head & DIGEST), number: tail >> 3 };
-        Self { front_end, serial }
+        Self { client, serial }
     }
 
     /// Returns the identifiers of all requests with the same key and any digest, if this one comes from
@@ -138,7 +138,7 @@ impl RequestId {
 /// `fe0#3`.
 impl fmt::Debug for RequestId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}{:?}", self.front_end, self.serial)
+        write!(f, "{:?}{:?}", self.client, self.serial)
     }
 }
 
@@ -146,7 +146,7 @@ impl fmt::Debug for RequestId {
 impl fmt::Display for RequestId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Serial { incarnation, number } = self.serial;
-        write!(f, "{:x}.{incarnation}.{number}", self.front_end.0)
+        write!(f, "{:x}.{incarnation}.{number}", self.client.0)
     }
 }
 
@@ -160,13 +160,13 @@ impl FromStr for RequestId {
 
     fn from_str(text: &str) -> Result<Self, NoRequestId> {
         let parts: Vec<_> = text.split('.').collect();
-        let [front_end, incarnation, number] = parts[..] else { return Err(NoRequestId) };
-        let front_end = u64::from_str_radix(front_end, 16).map_err(|_| NoRequestId)?;
+        let [client, incarnation, number] = parts[..] else { return Err(NoRequestId) };
+        let client = u64::from_str_radix(client, 16).map_err(|_| NoRequestId)?;
         let serial = Serial {
             incarnation: incarnation.parse().map_err(|_| NoRequestId)?,
             number: number.parse().map_err(|_| NoRequestId)?,
         };
-        Ok(Self { front_end: ClientId(front_end), serial })
+        Ok(Self { client: ClientId(client), serial })
     }
 }
 
@@ -176,7 +176,7 @@ impl Serialize for RequestId {
         if serializer.is_human_readable() {
             serializer.collect_str(self)
         } else {
-            (self.front_end, self.serial).serialize(serializer)
+            (self.client, self.serial).serialize(serializer)
         }
     }
 }
@@ -187,8 +187,8 @@ impl<'de> Deserialize<'de> for RequestId {
             let text = <Cow<'de, str>>::deserialize(deserializer)?;
             return text.parse().map_err(de::Error::custom);
         }
-        let (front_end, serial) = Deserialize::deserialize(deserializer)?;
-        Ok(Self { front_end, serial })
+        let (client, serial) = Deserialize::deserialize(deserializer)?;
+        Ok(Self { client, serial })
     }
 }
 

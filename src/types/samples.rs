@@ -304,6 +304,6 @@ impl RequestId {
     /// reads, the item has the identifier `RequestId::in_model(0, 0)`.
     pub fn in_model(client: u64, request: u64) -> Self {
         let serial = Serial { incarnation: 0, number: request };
-        Self { front_end: ClientId(client), serial }
+        Self { client: ClientId(client), serial }
     }
 }

@@ -52,7 +52,7 @@ impl ClusterExt for Cluster {
             assert_eq!(replica.replica_ts(), self.replica(ReplicaId(0)).replica_ts());
             for client in &self.clients {
                 let kept =
-                    replica.executed().map(|(id, _)| id).filter(|k| k.front_end == client.node.id);
+                    replica.executed().map(|(id, _)| id).filter(|k| k.client == client.node.id);
                 assert!(kept.count() <= 1, "{id:?} keeps {} updates", replica.executed_count());
             }
         }

@@ -159,7 +159,7 @@ fn what_does_not_wait_is_reflected(s: Step<'_>) -> bool {
 fn what_ran_is_known(s: Step<'_>) -> bool {
     let replica = &s.after.replica;
     let known =
-        |id: &RequestId| replica.has_executed(*id) || replica.finished(id.front_end) > id.serial;
+        |id: &RequestId| replica.has_executed(*id) || replica.finished(id.client) > id.serial;
     replica.value().0.iter().all(known)
 }
 

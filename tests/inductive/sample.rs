@@ -11,8 +11,8 @@
 use super::invariants::peers;
 use chinwag_proto::{
     AppliedUpdate, Change, ClientId, Effects, Gossip, GroupReport, Input, LogRecord, ManagerState,
-    Membership, Message, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Sender, Serial,
-    Service, Standing, Timer, Timestamp, Update, WaitingQuery, rules::STANDARD,
+    MemberEpoch, Membership, Message, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Sender,
+    Serial, Service, Timer, Timestamp, Update, WaitingQuery, rules::STANDARD,
 };
 use quickcheck::{Arbitrary, Gen};
 use std::sync::Arc;
@@ -112,7 +112,7 @@ fn vector(g: &mut Gen, entries: usize) -> Timestamp {
 
 fn id(g: &mut Gen) -> RequestId {
     let serial = Serial { incarnation: below(g, 2).into(), number: below(g, 4) };
-    RequestId { front_end: ClientId(below(g, 3)), serial }
+    RequestId { client: ClientId(below(g, 3)), serial }
 }
 
 fn update(g: &mut Gen, entries: usize) -> Update<Ran> {
@@ -230,7 +230,7 @@ fn gossip(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> G
         log.remove(below(g, log.len() as u64) as usize);
     }
     // Few senders have the name of no member.
-    let sender = Standing { epoch: 0, generation: u32::from(below(g, 6) == 0) };
+    let sender = MemberEpoch { epoch: 0, generation: u32::from(below(g, 6) == 0) };
     let group = GroupReport { sender, record: None, trimmed: None };
     Gossip { log, ts, complete: bool::arbitrary(g), asks: bool::arbitrary(g), table, group }
 }

@@ -123,12 +123,12 @@ fn from_member(id: u16, message: Message<BankAccount>) -> Input<BankAccount> {
 }
 
 fn from_client(update: Update<BankAccount>) -> Input<BankAccount> {
-    Input::Message(Sender::FrontEnd(update.id.front_end), Message::Update(update))
+    Input::Message(Sender::FrontEnd(update.id.client), Message::Update(update))
 }
 
 /// Returns a deposit of 1, the only update of a client that exists in this period only.
 fn deposit(period: Period) -> Update<BankAccount> {
-    let id = RequestId { front_end: ClientId(period.into()), serial: Serial::default() };
+    let id = RequestId { client: ClientId(period.into()), serial: Serial::default() };
     Update {
         id,
         period,

@@ -179,7 +179,7 @@ fn random_runs_find_the_seeded_bugs() {
 
 /// Returns the first record of rm0, which adds 1.
 fn record() -> LogRecord<Counter> {
-    let id = RequestId { front_end: ClientId(1), serial: Serial::default() };
+    let id = RequestId { client: ClientId(1), serial: Serial::default() };
     LogRecord::new(
         rm(0),
         ts([1, 0]),

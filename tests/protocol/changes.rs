@@ -3,10 +3,10 @@
 use crate::common::{rm, ts};
 use chinwag_models::mutants::rules_of;
 use chinwag_proto::{
-    Change, ClientId, Effects, GAP_NUMBERS, GAPS_MAX, Gap, Gossip, Group, GroupAction,
-    GroupCommand, GroupReport, Input, LogRecord, MEMBERS_MAX, ManagerState, MemberName, Membership,
-    Message, Objection, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Sender, Sequencing,
-    Serial, Update, rules::STANDARD,
+    Change, ChangeRefusal, ClientId, Effects, GAP_NUMBERS, GAPS_MAX, Gap, Gossip, Group,
+    GroupAction, GroupCommand, GroupReport, Input, LogRecord, MEMBERS_MAX, ManagerState,
+    MemberName, Membership, Message, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Sender,
+    Sequencing, Serial, Update, rules::STANDARD,
 };
 use chinwag_services::{BankAccount, BankOp};
 
@@ -32,10 +32,10 @@ impl Played {
     }
 
     fn update(&mut self, client: u64, op: BankOp) {
-        let id = RequestId { front_end: ClientId(client), serial: Serial::default() };
+        let id = RequestId { client: ClientId(client), serial: Serial::default() };
         let update =
             Update { id, period: 0, acknowledged: id.serial, prev: ts([0]), op, time_ms: 0 };
-        self.handle(Sender::FrontEnd(id.front_end), Message::Update(update));
+        self.handle(Sender::FrontEnd(id.client), Message::Update(update));
     }
 
     fn submit(&mut self, action: GroupAction) {
@@ -109,7 +109,7 @@ fn recovery_loses_the_entries_that_no_survivor_knows() {
 #[test]
 fn gap_does_not_use_up_the_limit_of_a_discard() {
     let mut saved = Replica::empty(2);
-    let id = RequestId { front_end: ClientId(1), serial: Serial::default() };
+    let id = RequestId { client: ClientId(1), serial: Serial::default() };
     let op = BankOp::Deposit(5);
     let update =
         Update { id, period: 0, acknowledged: id.serial, prev: ts([0, 0]), op, time_ms: 0 };
@@ -149,12 +149,12 @@ fn impossible_commands_are_refused() {
     joined.entries[1].directory = 7;
 
     assert_eq!(objection(&joined, 0, remove(1)), None);
-    assert_eq!(objection(&joined, 1, remove(1)), Some(Objection::Changed));
-    assert_eq!(objection(&joined, 0, remove(2)), Some(Objection::NoMember));
-    assert_eq!(objection(&joined, 0, join(7)), Some(Objection::InUse(rm(1))));
-    assert_eq!(objection(&founding(1), 0, remove(0)), Some(Objection::LastMember));
+    assert_eq!(objection(&joined, 1, remove(1)), Some(ChangeRefusal::Changed));
+    assert_eq!(objection(&joined, 0, remove(2)), Some(ChangeRefusal::NoMember));
+    assert_eq!(objection(&joined, 0, join(7)), Some(ChangeRefusal::InUse(rm(1))));
+    assert_eq!(objection(&founding(1), 0, remove(0)), Some(ChangeRefusal::LastMember));
     assert_eq!(objection(&founding(MEMBERS_MAX - 1), 0, join(7)), None);
-    assert_eq!(objection(&founding(MEMBERS_MAX), 0, join(7)), Some(Objection::NoFreeEntry));
+    assert_eq!(objection(&founding(MEMBERS_MAX), 0, join(7)), Some(ChangeRefusal::NoFreeEntry));
 }
 
 #[test]
@@ -165,15 +165,15 @@ fn unwise_commands_are_refused() {
 
     for (members, answering, ack_replicas, action, expected) in [
         (3, 3, 2, &leave, None),
-        (3, 3, 3, &leave, Some(Objection::TooFew(3))),
-        (3, 2, 1, &leave, Some(Objection::NoMajority)),
+        (3, 3, 3, &leave, Some(ChangeRefusal::TooFew(3))),
+        (3, 2, 1, &leave, Some(ChangeRefusal::NoMajority)),
         (3, 2, 3, &lost, None),
-        (3, 3, 1, &lost, Some(Objection::NotLost)),
-        (4, 2, 1, &lost, Some(Objection::NoMajority)),
-        (2, 1, 1, &join(7), Some(Objection::NoMajority)),
+        (3, 3, 1, &lost, Some(ChangeRefusal::NotLost)),
+        (4, 2, 1, &lost, Some(ChangeRefusal::NoMajority)),
+        (2, 1, 1, &join(7), Some(ChangeRefusal::NoMajority)),
         (2, 1, 1, &recover, None),
-        (3, 2, 1, &recover, Some(Objection::HasMajority)),
-        (4, 2, 1, &recover, Some(Objection::OtherSurvivors)),
+        (3, 2, 1, &recover, Some(ChangeRefusal::HasMajority)),
+        (4, 2, 1, &recover, Some(ChangeRefusal::OtherSurvivors)),
     ] {
         let risk = founding(members).risk(action, ack_replicas, |id| id.0 < answering);
         assert_eq!(risk, expected, "{action:?} with {answering} of {members}");

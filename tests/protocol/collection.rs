@@ -147,7 +147,7 @@ fn logs_do_not_drain_on_a_ring_without_relays() {
 fn identifier_stays_while_a_record_of_it_is_blocked() {
     let record = |origin, prev: Timestamp, seq, number, acknowledged| {
         let serial = |number| Serial { incarnation: 0, number };
-        let id = RequestId { front_end: ClientId(0), serial: serial(number) };
+        let id = RequestId { client: ClientId(0), serial: serial(number) };
         let acknowledged = serial(acknowledged);
         let update = Update {
             id,
@@ -204,7 +204,7 @@ impl Service for Settling {
 /// Adds the next record of `origin`: request `number` of a client, which acknowledges the earlier ones.
 fn add(replica: &mut Replica<Settling>, origin: u16, prev: Timestamp, client: u64, number: u64) {
     let seq = replica.count_of(rm(origin)) + 1;
-    let id = RequestId { front_end: ClientId(client), serial: Serial { incarnation: 0, number } };
+    let id = RequestId { client: ClientId(client), serial: Serial { incarnation: 0, number } };
     let ts = prev.with(rm(origin), seq);
     let update = Update {
         id,

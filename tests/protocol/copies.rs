@@ -9,7 +9,7 @@ use chinwag_proto::{
 use std::sync::Arc;
 
 fn key(front_end: u64) -> RequestId {
-    RequestId { front_end: ClientId(front_end), serial: Serial { incarnation: 0, number: 1 } }
+    RequestId { client: ClientId(front_end), serial: Serial { incarnation: 0, number: 1 } }
 }
 
 /// Returns the only update of this client.

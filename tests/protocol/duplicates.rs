@@ -73,7 +73,7 @@ fn amnesiac() -> (ReplicaManager, ManagerState<Transcript>, Effects<Transcript>)
 
 fn request(number: u64, prev: Timestamp) -> Update<Transcript> {
     let serial = Serial { incarnation: 0, number };
-    let id = RequestId { front_end: ClientId(0), serial };
+    let id = RequestId { client: ClientId(0), serial };
     Update { id, period: 0, acknowledged: serial, prev, op: format!("a{number}"), time_ms: 0 }
 }
 

@@ -106,7 +106,7 @@ fn one_of_two_has(count: usize) -> ([ReplicaManager; 2], [ManagerState<Transcrip
         .each_ref()
         .map(|manager| manager.start(Replica::empty(2), &mut Effects::default()));
     for n in 0..count as u64 {
-        let id = RequestId { front_end: ClientId(n), serial: Serial::default() };
+        let id = RequestId { client: ClientId(n), serial: Serial::default() };
         let update = Update {
             id,
             period: 0,

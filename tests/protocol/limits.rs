@@ -11,7 +11,7 @@ use chinwag_proto::{
 use std::sync::Arc;
 
 fn id(number: u64) -> RequestId {
-    RequestId { front_end: ClientId(0), serial: Serial { incarnation: 0, number } }
+    RequestId { client: ClientId(0), serial: Serial { incarnation: 0, number } }
 }
 
 type Parts = (ReplicaManager, ManagerState<Transcript>, Effects<Transcript>);

@@ -9,7 +9,7 @@ use chinwag_proto::{
 use std::{cmp::Ordering, sync::Arc};
 
 fn id(number: u64) -> RequestId {
-    RequestId { front_end: ClientId(0), serial: Serial { incarnation: 0, number } }
+    RequestId { client: ClientId(0), serial: Serial { incarnation: 0, number } }
 }
 
 fn update(number: u64, acknowledged: u64, prev: [u64; 2], op: &str) -> Update<Transcript> {

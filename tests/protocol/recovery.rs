@@ -109,7 +109,7 @@ impl Run {
             0..6 => {
                 self.clients += 1;
                 let serial = Serial::default();
-                let request = RequestId { front_end: ClientId(self.clients), serial };
+                let request = RequestId { client: ClientId(self.clients), serial };
                 let op =
                     if self.random.random() { BankOp::Deposit(5) } else { BankOp::Withdraw(1) };
                 let update = Update {
@@ -122,7 +122,7 @@ impl Run {
                 };
                 self.handle(
                     id,
-                    Input::Message(Sender::FrontEnd(request.front_end), Message::Update(update)),
+                    Input::Message(Sender::FrontEnd(request.client), Message::Update(update)),
                 )
             }
             6..9 => self.handle(id, Input::Timer(Timer::Order)),

@@ -34,7 +34,7 @@ fn update<S: Service>(of: u64, prev: Timestamp, op: S::Op) -> Update<S> {
     let front_end = ClientId(of);
     let serial = Serial { incarnation: 0, number: 0 };
     Update {
-        id: RequestId { front_end, serial },
+        id: RequestId { client: front_end, serial },
         period: 0,
         acknowledged: serial,
         prev,
@@ -50,7 +50,7 @@ fn send<S: Service>(
     update: &Update<S>,
 ) -> Timestamp {
     let mut fx = Default::default();
-    let from = Sender::FrontEnd(update.id.front_end);
+    let from = Sender::FrontEnd(update.id.client);
     node(0, membership).handle(
         state,
         Input::Message(from, Message::Update(update.clone())),

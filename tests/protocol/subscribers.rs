@@ -14,7 +14,7 @@ fn feed_returns_operations_of_different_sizes() {
     let origin = ReplicaId(0);
     let ts = |seq| zero.with(ReplicaId(0), seq);
     let request = |seq| {
-        (RequestId { front_end: ClientId(seq), serial: Serial::default() }, 1 << (seq * 11 % 61))
+        (RequestId { client: ClientId(seq), serial: Serial::default() }, 1 << (seq * 11 % 61))
     };
 
     for seq in 1..500_u64 {

@@ -76,7 +76,24 @@ pub use chinwag_runtime::{
 pub use chinwag_services::{self as services, data, data_fields, impl_data};
 
 /// Subscriptions to the answer of a query. [`Client::subscribe`] begins one over the network, and
-/// [`Server::subscriptions`] inside the process of a replica.
+/// [`Server::subscriptions`] inside the process of a replica:
+///
+/// ```no_run
+/// use chinwag::{Server, services::Counter, subscription::Since};
+/// use std::time::Duration;
+///
+/// fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let server = Server::<Counter>::open("rm0.toml")?;
+///     let subscriptions = server.subscriptions();
+///     std::thread::spawn(|| server.run());
+///
+///     let mut totals = subscriptions.subscribe((), Since::Now)?;
+///     while let Some(notification) = totals.wait(Duration::MAX) {
+///         println!("{:?} at {}", notification.answer, notification.position);
+///     }
+///     Ok(())
+/// }
+/// ```
 pub mod subscription {
     pub use chinwag_node::{
         host::{Subscription, Subscriptions},

@@ -315,7 +315,7 @@ fn dropped_update_with_key_leaves_no_identifier() {
         poll_once(client.connection().update_with_key(&key, 1));
 
         let after = client.update(1).await.unwrap().id;
-        assert!(after.front_end == before.front_end && after > before, "{after:?}");
+        assert!(after.client == before.client && after > before, "{after:?}");
     });
 }
 

@@ -249,7 +249,7 @@ pub fn a_history() -> impl Strategy<Value = Vec<Move>> {
 /// Runs `apply` as the update with this number, which has seen all earlier ones.
 fn in_update<Op>(number: u64, op: &Op, apply: impl FnOnce(AppliedUpdate<'_, Op>)) {
     // Neighbouring updates come from different clients, so that identifiers do not ascend.
-    let id = RequestId { front_end: ClientId(number * 2 % 3), ..request(number) };
+    let id = RequestId { client: ClientId(number * 2 % 3), ..request(number) };
     let [prev, ts] = [number, number + 1].map(|count| Timestamp::from_iter([count]));
     apply(AppliedUpdate { op, id, prev: &prev, ts: &ts, time_ms: 0 });
 }

@@ -60,7 +60,7 @@ fn update(number: u64) -> Vec<u8> {
 fn query(number: u64) -> Vec<u8> {
     let id = request(number);
     let packet = Packet::<Counter>::Message(Message::Query { id, prev: GROUP.zero(), query: () });
-    codec().encode(Sender::FrontEnd(id.front_end), &packet).unwrap()
+    codec().encode(Sender::FrontEnd(id.client), &packet).unwrap()
 }
 
 fn send<D: Storage>(
@@ -186,7 +186,7 @@ fn digest_of_a_value_covers_only_durable_updates() {
     assert_ne!(durable(&mut host), applied);
 
     let packet = Packet::<Counter>::ValueRequest { round: 0, at: Some(applied.clone()) };
-    let bytes = &codec().encode(Sender::FrontEnd(request(1).front_end), &packet).unwrap();
+    let bytes = &codec().encode(Sender::FrontEnd(request(1).client), &packet).unwrap();
     host.handle(Duration::ZERO, Input::Message { from: from.into(), bytes }).unwrap();
 
     assert_eq!(durable(&mut host), applied);

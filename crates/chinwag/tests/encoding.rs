@@ -184,7 +184,7 @@ impl Pair {
 
     fn client(&self) -> Connection<Shelf, &Self, &Self> {
         let setup = ClientSetup {
-            front_end: ClientId(2),
+            client: ClientId(2),
             incarnation: 0,
             codec: hosts::codec(GROUP),
             replicas: vec![Some(address(0)), None],

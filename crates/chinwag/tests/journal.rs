@@ -236,8 +236,8 @@ fn update(number: u64, prev: Timestamp, amount: i64) -> Vec<u8> {
     update_of(ClientId(number % 3), number, prev, amount)
 }
 
-fn update_of(front_end: ClientId, number: u64, prev: Timestamp, amount: i64) -> Vec<u8> {
-    let id = RequestId { front_end, serial: Serial { incarnation: 0, number } };
+fn update_of(client: ClientId, number: u64, prev: Timestamp, amount: i64) -> Vec<u8> {
+    let id = RequestId { client, serial: Serial { incarnation: 0, number } };
     hosts::update(GROUP, id, prev, amount)
 }
 

@@ -125,7 +125,7 @@ fn open<S: Service>(directory: &Path, init: bool) -> Result<Host<S, DirectorySto
 fn send<S: Service>(host: &mut Host<S, DirectoryStorage>, number: u64, op: S::Op) {
     let front_end = ClientId(5);
     let serial = Serial { incarnation: 0, number };
-    let id = RequestId { front_end, serial };
+    let id = RequestId { client: front_end, serial };
     let update = Update::<S> {
         id,
         period: 0,
@@ -236,7 +236,7 @@ fn earlier_version_with_other_types_is_refused() {
     };
     let bytes = plain
         .of_service::<variants_sorted::List>()
-        .encode(Sender::FrontEnd(id.front_end), &Packet::Message(Message::Update(update)));
+        .encode(Sender::FrontEnd(id.client), &Packet::Message(Message::Update(update)));
 
     let (_, read) = plain.decode::<second::List>(&bytes.unwrap()).unwrap();
 
@@ -276,7 +276,7 @@ fn updates_of_other_versions_are_converted_or_rejected() {
     let codec = config(directory.path()).codec();
     let front_end = ClientId(5);
     let serial = Serial::default();
-    let id = RequestId { front_end, serial };
+    let id = RequestId { client: front_end, serial };
     let prev = Membership::of(1).zero();
     let old = Update::<first::List> {
         period: 3,
@@ -329,7 +329,7 @@ fn changed_types_without_a_new_version_are_rejected() {
 
     let front_end = ClientId(5);
     let serial = Serial::default();
-    let id = RequestId { front_end, serial };
+    let id = RequestId { client: front_end, serial };
     let prev = Membership::of(1).zero();
     let query = Packet::Message(Message::<field_in_the_value::List>::Query { id, prev, query: () });
     let bytes = theirs.encode(Sender::FrontEnd(front_end), &query).unwrap();
@@ -344,7 +344,7 @@ fn changed_types_without_a_new_version_are_rejected() {
 fn old_client_learns_the_decision_of_a_new_replica() {
     let config = config(Path::new("unused"));
     let setup = ClientSetup {
-        front_end: ClientId(5),
+        client: ClientId(5),
         incarnation: 0,
         codec: config.codec(),
         replicas: vec![Some(([127, 0, 0, 1], 9).into())],
@@ -357,7 +357,7 @@ fn old_client_learns_the_decision_of_a_new_replica() {
     let outcomes = [0, 1].map(|item| {
         session.submit(Duration::ZERO, Operation::Update(first::Op::Check(item))).unwrap();
         let serial = Serial { incarnation: 0, number: session.state().next - 1 };
-        let id = RequestId { front_end: ClientId(5), serial };
+        let id = RequestId { client: ClientId(5), serial };
         let decided = Some(second::Op::Check(item.into()));
         let reply =
             Message::<second::List>::UpdateReply { id, ts: config.membership().zero(), decided };

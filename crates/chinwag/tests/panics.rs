@@ -198,7 +198,7 @@ impl<S: Service> Network<S> {
     /// Sends an update without the checks of a client, and returns the timestamp or the refusal.
     fn send(&mut self, to: u16, update: Update<S>) -> Result<Timestamp, Refusal> {
         let codec = hosts::codec(self.membership);
-        let sender = Sender::FrontEnd(update.id.front_end);
+        let sender = Sender::FrontEnd(update.id.client);
         let packet = Packet::Message(Message::Update(update));
         self.inbox.clear();
         self.deliver(CLIENT, to, codec.encode(sender, &packet).unwrap());
@@ -234,7 +234,7 @@ impl Cluster {
     fn client(&self, number: u64) -> Connection<Faulty, &Self, &Self> {
         let membership = self.0.borrow().membership;
         let setup = ClientSetup {
-            front_end: ClientId(number),
+            client: ClientId(number),
             incarnation: 0,
             codec: hosts::codec(membership),
             replicas: (0..membership.replicas).map(|id| Some(address(id))).collect(),

@@ -27,7 +27,7 @@ fn poll(client: usize, version: u32) -> Vec<u8> {
     let id = request(client as u64);
     let types = ServiceTypes { version, fingerprint: 0 };
     let poll = Poll { id, types, ts: GROUP.zero(), answer: Some(0), proof: 0, query: Vec::new() };
-    codec(GROUP).encode(Sender::FrontEnd(id.front_end), &Packet::<Counter>::Poll(poll)).unwrap()
+    codec(GROUP).encode(Sender::FrontEnd(id.client), &Packet::<Counter>::Poll(poll)).unwrap()
 }
 
 /// Returns all replies to polls that are due at this time.

@@ -7,7 +7,7 @@ use chinwag_node::{
     wire::{Codec, GroupReply, GroupRequest, Packet},
 };
 use chinwag_proto::{
-    Group, GroupAction, GroupCommand, MemberName, MemberState, Objection, ReplicaId, Sender,
+    ChangeRefusal, Group, GroupAction, GroupCommand, MemberName, MemberState, ReplicaId, Sender,
     Service, Timestamp,
 };
 use chinwag_reflect::erased::ErasedService;
@@ -266,7 +266,7 @@ impl Removal {
             return Ok((!is_known).then(|| format!("a majority to confirm the removal: {behind}")));
         }
         if group.changes != self.command.changes {
-            return Err(self.refusal(Objection::Changed, survey));
+            return Err(self.refusal(ChangeRefusal::Changed, survey));
         }
         let reply = self.submit(survey, wait)?;
         self.unanswered += usize::from(reply.is_none());
@@ -278,21 +278,21 @@ impl Removal {
         let has_majority = 2 * answering(survey).len() > group.members().count();
         let may_pass = match objection {
             // The next survey shows whose change it was.
-            Objection::Changed => return Ok(Some(vote)),
-            Objection::NotLost => self.began.elapsed() < MEMBERS_NOTICE_WITHIN,
-            Objection::NoMajority => {
+            ChangeRefusal::Changed => return Ok(Some(vote)),
+            ChangeRefusal::NotLost => self.began.elapsed() < MEMBERS_NOTICE_WITHIN,
+            ChangeRefusal::NoMajority => {
                 let remaining = answering(survey).into_iter().filter(|other| *other != name);
                 has_majority
                     && 2 * remaining.count() >= group.members().count()
                     && self.began.elapsed() < MEMBERS_NOTICE_WITHIN
             }
-            Objection::NoMember
-            | Objection::LastMember
-            | Objection::NoFreeEntry
-            | Objection::HasMajority
-            | Objection::OtherSurvivors
-            | Objection::InUse(_)
-            | Objection::TooFew(_) => false,
+            ChangeRefusal::NoMember
+            | ChangeRefusal::LastMember
+            | ChangeRefusal::NoFreeEntry
+            | ChangeRefusal::HasMajority
+            | ChangeRefusal::OtherSurvivors
+            | ChangeRefusal::InUse(_)
+            | ChangeRefusal::TooFew(_) => false,
         };
         if may_pass || self.may_be_submitted {
             return Ok(Some(format!("the members, because {objection}")));
@@ -322,7 +322,7 @@ impl Removal {
         group.name_of(self.name.id) == Some(self.name)
     }
 
-    fn refusal(&self, objection: Objection, survey: &Survey) -> CliError {
+    fn refusal(&self, objection: ChangeRefusal, survey: &Survey) -> CliError {
         let name = self.name;
         let members = listed(survey);
         CliError::new(

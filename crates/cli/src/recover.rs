@@ -12,7 +12,7 @@ use chinwag_node::{
     config::Config,
     wire::{GroupReply, GroupRequest},
 };
-use chinwag_proto::{GroupAction, GroupCommand, MemberName, Objection};
+use chinwag_proto::{ChangeRefusal, GroupAction, GroupCommand, MemberName};
 use chinwag_runtime::{files::restore_start, net::lookup};
 use clap::Args;
 use serde_json::json;
@@ -128,7 +128,10 @@ fn finish(
                 | None => may_be_submitted = true,
             }
         } else if names(&survey.group) != survivors {
-            return Err(refusal(&format!("{}. Repeat the command", Objection::Changed), &survey));
+            return Err(refusal(
+                &format!("{}. Repeat the command", ChangeRefusal::Changed),
+                &survey,
+            ));
         } else if survey.unconfirmed().is_empty() {
             return Ok(survey);
         }

@@ -47,9 +47,9 @@ fn open(directory: &Path, init: bool) -> DiskHost {
 }
 
 fn add(host: &mut DiskHost, now: Duration, number: u64) -> Message<Counter> {
-    let front_end = ClientId(5);
+    let client = ClientId(5);
     let serial = Serial { incarnation: 0, number };
-    let id = RequestId { front_end, serial };
+    let id = RequestId { client, serial };
     let update = Update::<Counter> {
         id,
         period: 0,
@@ -59,7 +59,7 @@ fn add(host: &mut DiskHost, now: Duration, number: u64) -> Message<Counter> {
         time_ms: 0,
     };
     let packet = Packet::Message(Message::Update(update));
-    let bytes = codec().encode(Sender::FrontEnd(front_end), &packet).unwrap();
+    let bytes = codec().encode(Sender::FrontEnd(client), &packet).unwrap();
     let from: SocketAddr = ([127, 0, 0, 1], 9).into();
     let output = host.handle(now, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
     match codec().decode(&output.messages[0].1).unwrap().1 {

@@ -426,7 +426,7 @@ fn query_flood_stops_neither_timers_nor_clients() {
         let codec = config.codec();
         let prev = config.membership().zero();
         let query = |number: u64| {
-            let id = RequestId { front_end, serial: Serial { incarnation: 0, number } };
+            let id = RequestId { client: front_end, serial: Serial { incarnation: 0, number } };
             let query = Message::Query { id, prev: prev.clone(), query: () };
             let packet = Packet::<OrSet>::Message(query);
             codec.encode(Sender::FrontEnd(front_end), &packet).unwrap()

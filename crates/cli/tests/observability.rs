@@ -133,7 +133,7 @@ impl<D: Storage> Bench<D> {
 }
 
 fn id(number: u64) -> RequestId {
-    RequestId { front_end: ClientId(number), serial: Serial { incarnation: 0, number } }
+    RequestId { client: ClientId(number), serial: Serial { incarnation: 0, number } }
 }
 
 fn update(number: u64) -> Vec<u8> {
@@ -142,14 +142,14 @@ fn update(number: u64) -> Vec<u8> {
     let update =
         Update::<Counter> { id, period: 0, acknowledged, prev: GROUP.zero(), op: 1, time_ms: 0 };
     let packet = Packet::Message(Message::Update(update));
-    codec().encode(Sender::FrontEnd(id.front_end), &packet).unwrap()
+    codec().encode(Sender::FrontEnd(id.client), &packet).unwrap()
 }
 
 fn query(number: u64, prev: &[u64]) -> Vec<u8> {
     let id = id(number);
     let prev = prev.iter().copied().collect::<Timestamp>();
     let packet = Packet::<Counter>::Message(Message::Query { id, prev, query: () });
-    codec().encode(Sender::FrontEnd(id.front_end), &packet).unwrap()
+    codec().encode(Sender::FrontEnd(id.client), &packet).unwrap()
 }
 
 fn on_disk() -> Bench<FileStorage<FaultyDisk>> {

@@ -40,7 +40,7 @@ fn diverged(amounts: [i64; 3]) -> (Cluster, SocketAddr) {
             files::open_storage(&cluster.file(&format!("rm{id}")), &identity, false).unwrap();
         let alone = HostConfig { grace: Duration::ZERO, ..HostConfig::new(&config, 1, [0; 24]) };
         let mut host = Host::<Counter, _>::open(alone, storage, (), Duration::ZERO).unwrap();
-        let id = RequestId { front_end: ClientId(1), serial: Serial::default() };
+        let id = RequestId { client: ClientId(1), serial: Serial::default() };
         let update = Update {
             id,
             period: 0,
@@ -50,7 +50,7 @@ fn diverged(amounts: [i64; 3]) -> (Cluster, SocketAddr) {
             time_ms: 0,
         };
         let packet = Packet::<Counter>::Message(Message::Update(update));
-        let bytes = &config.codec().encode(Sender::FrontEnd(id.front_end), &packet).unwrap();
+        let bytes = &config.codec().encode(Sender::FrontEnd(id.client), &packet).unwrap();
         let from = net::lookup("127.0.0.1:9").unwrap().into();
         host.handle(Duration::ZERO, Input::Message { from, bytes }).unwrap();
         assert_eq!(host.status().value_ts.weight(), 1);

@@ -40,12 +40,12 @@ fn give(host: &mut MemoryHost, sender: Sender, message: Message<Counter>) -> Vec
     output.messages.iter().map(|(_, bytes)| codec().decode(bytes).unwrap().1).collect()
 }
 
-fn update(front_end: u64, number: u64, prev: [u64; 2]) -> (Sender, Message<Counter>) {
-    let front_end = ClientId(front_end);
-    let id = RequestId { front_end, serial: Serial { incarnation: 0, number } };
+fn update(client: u64, number: u64, prev: [u64; 2]) -> (Sender, Message<Counter>) {
+    let client = ClientId(client);
+    let id = RequestId { client, serial: Serial { incarnation: 0, number } };
     let prev = Timestamp::from_iter(prev);
     let update = Update { id, period: 0, acknowledged: Serial::default(), prev, op: 1, time_ms: 0 };
-    (Sender::FrontEnd(front_end), Message::Update(update))
+    (Sender::FrontEnd(client), Message::Update(update))
 }
 
 fn is_refused(said: &[Packet<Counter>]) -> bool {
@@ -58,8 +58,8 @@ fn is_refused(said: &[Packet<Counter>]) -> bool {
 #[test]
 fn client_with_false_dependencies_fills_only_its_quota() {
     let mut host = host();
-    let mut say = |front_end, number, prev| {
-        let (sender, message) = update(front_end, number, prev);
+    let mut say = |client, number, prev| {
+        let (sender, message) = update(client, number, prev);
         is_refused(&give(&mut host, sender, message))
     };
     let share = WAITING_UPDATES_MAX as u64;
@@ -121,7 +121,7 @@ fn waiting_queries_fill_only_their_own_share() {
             let query =
                 Message::<Counter>::Query { id, prev: Timestamp::from_iter([0, 9]), query: () };
             let bytes =
-                codec().encode(Sender::FrontEnd(id.front_end), &Packet::Message(query)).unwrap();
+                codec().encode(Sender::FrontEnd(id.client), &Packet::Message(query)).unwrap();
             host.handle_input(
                 Duration::from_secs(seconds),
                 Input::Message { from: hosts::address(port).into(), bytes: &bytes },

@@ -29,7 +29,7 @@ impl<S: Service> Leader<S> {
     fn update(&mut self, id: RequestId, op: S::Op) {
         let update =
             Update { id, period: 0, acknowledged: id.serial, prev: GROUP.zero(), op, time_ms: 0 };
-        self.step(Input::Message(Sender::FrontEnd(id.front_end), Message::Update(update)));
+        self.step(Input::Message(Sender::FrontEnd(id.client), Message::Update(update)));
     }
 
     fn hears(&mut self, vote: Sequencing<S>) -> Vec<S::Op> {
@@ -128,7 +128,7 @@ fn candidate_stops_waiting_for_a_failed_voter() {
         Arc::new(Proposal { ballot: Ballot { view: old, count: 1 }, records, group: None });
     step(says(4, Sequencing::NewView { view: old }));
     let update = Message::Update(withdrawal(request(2), membership.zero()));
-    step(Input::Message(Sender::FrontEnd(request(2).front_end), update));
+    step(Input::Message(Sender::FrontEnd(request(2).client), update));
     step(Input::Timer(Timer::Order));
     step(joins(1, Some(accepted)));
 

@@ -207,7 +207,7 @@ fn query_beyond(host: &mut MemoryHost, now: Duration, number: u64, builds_on: [u
     let id = request(number);
     let prev = builds_on.into_iter().collect();
     let packet = Packet::Message(Message::<Counter>::Query { id, prev, query: () });
-    let bytes = codec(GROUP).encode(Sender::FrontEnd(id.front_end), &packet).unwrap();
+    let bytes = codec(GROUP).encode(Sender::FrontEnd(id.client), &packet).unwrap();
     host.handle(now, Input::Message { from: address(9).into(), bytes: &bytes }).unwrap()
 }
 

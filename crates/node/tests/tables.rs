@@ -53,7 +53,7 @@ fn send(host: &mut BlanksHost, client: u64, op: (u64, u32)) {
         time_ms: 0,
     };
     let packet = Packet::Message(Message::Update(update));
-    let bytes = hosts::codec(GROUP).encode(Sender::FrontEnd(id.front_end), &packet).unwrap();
+    let bytes = hosts::codec(GROUP).encode(Sender::FrontEnd(id.client), &packet).unwrap();
     let input = Input::Message { from: hosts::address(9).into(), bytes: &bytes };
     host.handle(hosts::MS, input).unwrap();
 }

@@ -111,7 +111,7 @@ fn record_of_lengths(lengths: &[usize]) -> Vec<Arc<LogRecord<Store>>> {
         let seq = i as u64 + 1;
         let op = StoreOp::Put { key: "k".into(), value: "v".repeat(*length) };
         let serial = Serial { incarnation: 0, number: seq };
-        let id = RequestId { front_end: ClientId(7), serial };
+        let id = RequestId { client: ClientId(7), serial };
         let update =
             Update { id, period: 0, acknowledged: serial, prev: GROUP.zero(), op, time_ms: 0 };
         let origin = ReplicaId(0);
@@ -161,7 +161,7 @@ fn deeply_nested_request_is_malformed() {
     let id = hosts::request(1);
     let prev = GROUP.zero();
     let query = Packet::<Nest>::Message(Message::Query { id, prev, query: Nest(None) });
-    let flat = codec().encode(Sender::FrontEnd(id.front_end), &query).unwrap();
+    let flat = codec().encode(Sender::FrontEnd(id.client), &query).unwrap();
     let (head, query_and_types) = flat.split_at(flat.len() - 5);
 
     let read =
@@ -275,7 +275,7 @@ fn wire_format_is_unchanged() {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>()
     };
     let update = record_of_lengths(&[2])[0].update.clone();
-    let sender = Sender::FrontEnd(update.id.front_end);
+    let sender = Sender::FrontEnd(update.id.client);
     assert_eq!(
         hex(sender, &Packet::Message(Message::Update(update))),
         "43574700de0aa6bab6df187001070001000100000000016b02767600000000"
@@ -331,11 +331,11 @@ fn record_with_an_invalid_reference_is_rejected() {
 fn query_with_false_dependencies_expires() {
     let mut host = host();
     let from = SocketAddr::from(([127, 0, 0, 1], 7));
-    let id = RequestId { front_end: ClientId(1), serial: Serial::default() };
+    let id = RequestId { client: ClientId(1), serial: Serial::default() };
     let prev = Timestamp::from_iter([0, 5, 0]);
     let packet =
         Packet::Message(Message::Query { id, prev, query: StoreQuery::Keys(Page::default()) });
-    let bytes = codec().encode::<Store>(Sender::FrontEnd(id.front_end), &packet).unwrap();
+    let bytes = codec().encode::<Store>(Sender::FrontEnd(id.client), &packet).unwrap();
     host.handle(Duration::ZERO, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
     assert_eq!(host.status().waiting, 1);
 

@@ -77,7 +77,7 @@ impl<'a> Registers<'a> {
                 return Err(Error::Shape { expected, found: format!("{other:?}") });
             }
         };
-        let id: Id = (update.id.front_end.0, update.id.serial.number);
+        let id: Id = (update.id.client.0, update.id.serial.number);
         let stamp = |of: &Timestamp| ts(of).encode();
         let mut arguments = vec![id.encode(), op, stamp(update.prev), stamp(update.ts)];
         arguments.push(self.value.clone());
@@ -100,7 +100,7 @@ impl<'a> Registers<'a> {
     pub fn siblings(&self) -> Result<Vec<Sibling>, Error> {
         let sibling = |CoqSibling { key, id: (front_end, number), value, stamps }: CoqSibling| {
             let serial = Serial { incarnation: 0, number };
-            let id = RequestId { front_end: ClientId(front_end), serial };
+            let id = RequestId { client: ClientId(front_end), serial };
             let stamps = stamps.iter().map(|ts| ts.entries().to_vec()).collect();
             Ok(Sibling { key: text(&key)?, id, value: text(&value)?, stamps })
         };

@@ -128,13 +128,13 @@ impl<S: Hashable> Names<S> {
             name(front_end, low);
         }
         for update in updates.into_iter().chain(log.iter().map(|record| &record.update)) {
-            name(update.id.front_end, update.id.serial);
-            name(update.id.front_end, update.acknowledged);
+            name(update.id.client, update.id.serial);
+            name(update.id.client, update.acknowledged);
             ops.insert(&update.op);
             times_ms.insert(update.id, update.time_ms);
         }
         for id in ids {
-            name(id.front_end, id.serial);
+            name(id.client, id.serial);
         }
         let ranked = |(front_end, serials): (_, BTreeSet<_>)| {
             (front_end, serials.into_iter().collect::<Vec<_>>())
@@ -159,14 +159,14 @@ impl<S: Hashable> Names<S> {
     }
 
     pub fn id(&self, id: RequestId) -> Id {
-        (self.front_end(id.front_end), self.serial(id.front_end, id.serial))
+        (self.front_end(id.client), self.serial(id.client, id.serial))
     }
 
     /// Translates an identifier back to Rust.
     pub fn request_id(&self, (front_end, serial): Id) -> Option<RequestId> {
         let (front_end, serials) = self.serials.get(usize::try_from(front_end).ok()?)?;
         let serial = *serials.get(usize::try_from(serial).ok()?)?;
-        Some(RequestId { front_end: *front_end, serial })
+        Some(RequestId { client: *front_end, serial })
     }
 
     /// Returns the operation with this number.
@@ -178,7 +178,7 @@ impl<S: Hashable> Names<S> {
         let Update { id, acknowledged, prev, op, .. } = update;
         Request {
             id: self.id(*id),
-            acknowledged: self.serial(id.front_end, *acknowledged),
+            acknowledged: self.serial(id.client, *acknowledged),
             prev: ts(prev),
             op: self.op_number(op),
         }
@@ -274,16 +274,16 @@ impl<S: Hashable> Names<S> {
     pub fn sent(&self, me: u64, to: Destination, message: &Message<S>) -> Out {
         match (to, message) {
             (Destination::FrontEnd(to), Message::UpdateReply { id, ts: stamp, .. })
-                if to == id.front_end =>
+                if to == id.client =>
             {
                 Out::Reply { id: self.id(*id), ts: ts(stamp) }
             }
             (Destination::FrontEnd(to), Message::QueryReply { id, ts: stamp, .. })
-                if to == id.front_end =>
+                if to == id.client =>
             {
                 Out::Answer { id: self.id(*id), value: Vec::new(), ts: ts(stamp) }
             }
-            (Destination::FrontEnd(to), Message::Refused { id, reason }) if to == id.front_end => {
+            (Destination::FrontEnd(to), Message::Refused { id, reason }) if to == id.client => {
                 let id = self.id(*id);
                 match reason {
                     Refusal::ReadOnly => Out::Refusal { id, reason: Reason::ReadOnly },

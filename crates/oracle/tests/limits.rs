@@ -37,8 +37,8 @@ const MANY: ClientId = ClientId(1);
 /// The client of the last request.
 const LAST: ClientId = ClientId(0);
 
-fn id(front_end: ClientId, number: u64) -> RequestId {
-    RequestId { front_end, serial: Serial { incarnation: 0, number } }
+fn id(client: ClientId, number: u64) -> RequestId {
+    RequestId { client, serial: Serial { incarnation: 0, number } }
 }
 
 fn query(of: ClientId, number: u64) -> Input<Counter> {

@@ -170,7 +170,7 @@ impl Observer<'_> {
         } else if Applied::order(&update.op) == Order::Forced {
             self.counts.repeats += 1;
         }
-        Input::Message(Sender::FrontEnd(update.id.front_end), Message::Update(update.clone()))
+        Input::Message(Sender::FrontEnd(update.id.client), Message::Update(update.clone()))
     }
 
     /// A client sends a query that depends on all its replies.
@@ -179,7 +179,7 @@ impl Observer<'_> {
         let serial = Serial { number: self.next_op, ..Serial::default() };
         // Queries have identifiers of their own, so that the last update can still be repeated.
         let front_end = ClientId((CLIENTS + client) as u64);
-        let id = RequestId { front_end, serial };
+        let id = RequestId { client: front_end, serial };
         let prev = self.clients[client].seen.clone();
         Input::Message(Sender::FrontEnd(front_end), Message::Query { id, prev, query: () })
     }
@@ -199,7 +199,7 @@ impl Observer<'_> {
 fn start<'a>(oracle: &'a Oracle, replicas: u16, rules: &'static Rules) -> Cluster<'a> {
     let membership = Membership::of(replicas);
     let client = |number: usize| {
-        let id = RequestId { front_end: ClientId(number as u64), serial: Serial::default() };
+        let id = RequestId { client: ClientId(number as u64), serial: Serial::default() };
         let update = Update {
             id,
             period: 0,
@@ -353,7 +353,7 @@ fn candidate_drops_the_same_answers_as_the_proved_one() {
     let old = View { round: 1, leader: ReplicaId(4) };
     let view = View { round: 2, leader: manager.id };
     let forced = |client, prev| {
-        let id = RequestId { front_end: ClientId(client), serial: Serial::default() };
+        let id = RequestId { client: ClientId(client), serial: Serial::default() };
         Update::<Applied> { id, period: 0, acknowledged: id.serial, prev, op: 1, time_ms: 0 }
     };
     let update = forced(0, membership.zero().with(old.leader, 1));

@@ -195,7 +195,7 @@ fn maps_and_sets_equal_the_proved_ones() {
 fn set_that_ignores_further_records_is_found() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     let [nothing, at_rm0, at_rm1] = [[0, 0], [1, 0], [0, 1]].map(Timestamp::from_iter);
-    let id = RequestId { front_end: ClientId(0), serial: Serial { incarnation: 0, number: 1 } };
+    let id = RequestId { client: ClientId(0), serial: Serial { incarnation: 0, number: 1 } };
     let add = OrSetOp::Add("x".into());
     let op = OrSet::as_mapped(&add);
     let mut rust = OrSet::default();

@@ -3,7 +3,7 @@
 use super::{
     Failure,
     history::{History, Record},
-    replay::{Event, Subject, Trouble, first_difference, is_same},
+    replay::{Event, ReplayError, Subject, first_difference, is_same},
     surroundings::changed,
     values::Variant,
 };
@@ -206,7 +206,7 @@ impl Counterexample {
         Self { mistake, updates: Names::of(events).lines(&observations), observations }
     }
 
-    pub(super) fn of_trouble(subject: &Subject, events: &[Event], trouble: Trouble) -> Failure {
+    pub(super) fn of_trouble(subject: &Subject, events: &[Event], trouble: ReplayError) -> Failure {
         let mut seen = vec![format!("A replica {}.", Names::of(events).story(events))];
         // If the last event has failed, the value before it is of interest.
         let before = events.split_last().and_then(|(_, before)| subject.replay(before).ok());
@@ -218,11 +218,11 @@ impl Counterexample {
             (Err(_), None) => {}
         }
         let (mistake, last) = match trouble {
-            Trouble::Panic(panic) => (
+            ReplayError::Panic(panic) => (
                 Mistake::Panic,
                 format!("`{}` panics for {}: {}", panic.method, panic.input, panic.message),
             ),
-            Trouble::Unstorable(error) => (Mistake::Storage, error.to_string()),
+            ReplayError::Unstorable(error) => (Mistake::Storage, error.to_string()),
         };
         seen.push(last);
         Self::new(mistake, events, seen).into()

@@ -88,7 +88,7 @@ impl Record {
     /// Returns a hash of the record, for replicas that are listed in this order.
     fn hash(&self, replicas: &[ReplicaId]) -> u64 {
         let mut hash = mix(self.sent.hash, self.decided.hash);
-        hash = mix(mix(hash, self.id.front_end.0), self.id.serial.number);
+        hash = mix(mix(hash, self.id.client.0), self.id.serial.number);
         for replica in replicas {
             hash = mix(hash, self.prev.get(*replica) << 32 | self.ts.get(*replica));
         }

@@ -29,7 +29,7 @@ pub struct Path(Option<Rc<(Path, Event)>>);
 
 /// The reason why an event or a query has no result.
 #[derive(Debug)]
-pub enum Trouble {
+pub enum ReplayError {
     Panic(ServicePanic),
     Unstorable(DataError),
 }
@@ -75,13 +75,13 @@ impl Path {
     }
 }
 
-impl From<ServicePanic> for Trouble {
+impl From<ServicePanic> for ReplayError {
     fn from(panic: ServicePanic) -> Self {
         Self::Panic(panic)
     }
 }
 
-impl From<DataError> for Trouble {
+impl From<DataError> for ReplayError {
     fn from(error: DataError) -> Self {
         Self::Unstorable(error)
     }
@@ -94,7 +94,7 @@ impl Subject {
     }
 
     /// Returns the initial value.
-    pub fn start(&self, form: Form) -> Result<ErasedService, Trouble> {
+    pub fn start(&self, form: Form) -> Result<ErasedService, ReplayError> {
         let start = || Ok(ServicePanic::catch("default", &(), ErasedService::default)?);
         if form == Form::Old { self.in_old_version(start) } else { start() }
     }
@@ -105,7 +105,7 @@ impl Subject {
         value: &ErasedService,
         event: &Event,
         form: Form,
-    ) -> Result<ErasedService, Trouble> {
+    ) -> Result<ErasedService, ReplayError> {
         let mut value = value.clone();
         match event {
             Event::Apply(record) | Event::Repeat(record) => {
@@ -134,7 +134,7 @@ impl Subject {
     }
 
     /// Returns the value after these events, with operations that were decoded just now.
-    pub fn replay(&self, events: &[Event]) -> Result<ErasedService, Trouble> {
+    pub fn replay(&self, events: &[Event]) -> Result<ErasedService, ReplayError> {
         let migration = events.iter().position(|event| matches!(event, Event::Migrate));
         let form =
             |index| if migration.is_some_and(|at| index <= at) { Form::Old } else { Form::Decoded };
@@ -146,7 +146,7 @@ impl Subject {
     }
 
     /// Returns the answer to each query.
-    pub fn answers(&self, value: &ErasedService) -> Result<Vec<ErasedAnswer>, Trouble> {
+    pub fn answers(&self, value: &ErasedService) -> Result<Vec<ErasedAnswer>, ReplayError> {
         let answer = |query| Ok(ServicePanic::catch("answer", query, || value.answer(query))?);
         self.queries.iter().map(answer).collect()
     }

@@ -5,7 +5,7 @@ use super::{
     Failure,
     counterexample::{Counterexample, Mistake},
     history::{History, Operation, Record, View, merged},
-    replay::{Event, Path, Trouble, is_same},
+    replay::{Event, Path, ReplayError, is_same},
     values::{Node, Values, Variant},
 };
 use chinwag_proto::{
@@ -271,7 +271,9 @@ impl Scripts {
     ) -> Result<Rc<Operation>, Failure> {
         let stored = encoding::check_request::<ErasedService, _>(&op);
         let operation = stored.and_then(|()| Operation::new(op, old, order));
-        operation.map(Rc::new).map_err(|why| self.values.failure(path, Trouble::Unstorable(why)))
+        operation
+            .map(Rc::new)
+            .map_err(|why| self.values.failure(path, ReplayError::Unstorable(why)))
     }
 
     // ---- ordered updates ----
@@ -515,9 +517,9 @@ fn repetitions(history: &History) -> impl Iterator<Item = Record> {
 /// Returns the dependencies that an update of a model can have. They differ in the replies that its client
 /// has got to its earlier updates, and in the answer to its query.
 fn dependencies_of(update: &Planned, history: &History, views: &[View]) -> Vec<Timestamp> {
-    let own = || history.records().filter(|record| record.id.front_end == update.id.front_end);
+    let own = || history.records().filter(|record| record.id.client == update.id.client);
     let mut all = vec![own().fold(history.zero(), |ts, record| merged(&ts, &record.prev))];
-    for earlier in history.updates().filter(|record| record.id.front_end == update.id.front_end) {
+    for earlier in history.updates().filter(|record| record.id.client == update.id.client) {
         let replies = || own().filter(|record| record.id == earlier.id).map(|record| &record.ts);
         for reply in replies() {
             all.extend(all.iter().map(|ts| merged(ts, reply)).collect::<Vec<_>>());

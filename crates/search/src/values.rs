@@ -8,7 +8,7 @@ use super::{
     Failure,
     counterexample::{self, Counterexample, Mistake},
     history::{History, Operation, Record, Set, merged},
-    replay::{Event, Form, Path, Subject, Trouble, first_difference, is_same},
+    replay::{Event, Form, Path, ReplayError, Subject, first_difference, is_same},
 };
 use chinwag_proto::{
     ClientId, Order, Property, ReplicaId, RequestId, Service, ServicePanic, Timestamp, encoding,
@@ -270,7 +270,7 @@ impl Values {
         ServicePanic::catch(method, input, call).map_err(|panic| self.failure(path, panic.into()))
     }
 
-    pub fn failure(&self, path: &Path, trouble: Trouble) -> Failure {
+    pub fn failure(&self, path: &Path, trouble: ReplayError) -> Failure {
         Counterexample::of_trouble(&self.subject, &path.events(), trouble)
     }
 
@@ -430,7 +430,7 @@ impl Values {
         let first = node.variants[0].clone();
         let restarted = self.after(&first, Event::Restart, Form::Original)?;
         self.compare(node, &restarted)?;
-        let unstorable = |error| self.failure(&first.path, Trouble::Unstorable(error));
+        let unstorable = |error| self.failure(&first.path, ReplayError::Unstorable(error));
         encoding::check_equal::<ErasedService, _>(&first.value, &restarted.value)
             .map_err(unstorable)?;
         for answer in &node.answers {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 fn id(front_end: u64) -> RequestId {
-    RequestId { front_end: ClientId(front_end), serial: Serial { incarnation: 0, number: 1 } }
+    RequestId { client: ClientId(front_end), serial: Serial { incarnation: 0, number: 1 } }
 }
 
 fn or_set_operations() -> Vec<OrSetOp> {

@@ -67,7 +67,7 @@ impl<S: Service> Driver<S> {
         let zero = setup.codec.membership.zero();
         Self {
             codec: setup.codec.of_service::<S>(),
-            random: Random::of(&[setup.front_end.0, 0xca9ce1]),
+            random: Random::of(&[setup.client.0, 0xca9ce1]),
             timeout: setup.give_up_after,
             errors: 0,
             session: open(setup, zero, config),

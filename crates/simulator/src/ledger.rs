@@ -290,7 +290,7 @@ pub fn entry(serves: ServiceKind, tag: u32) -> Entry {
             Payload::Register(StoreOp::Put { key, value: tag.to_string() })
         }
         ServiceKind::Board => {
-            let first = RequestId { front_end: ClientId(0), serial: Default::default() };
+            let first = RequestId { client: ClientId(0), serial: Default::default() };
             let text = tag.to_string();
             Payload::Post(if tag.is_multiple_of(2) {
                 Post::new(text)

@@ -24,7 +24,7 @@ fn cluster() -> Shared<Counter> {
 
 /// An update that adds 1,000, and depends on the first updates of rm0.
 fn after_rm0(client: u64, count: u64) -> Update<Counter> {
-    let id = RequestId { front_end: ClientId(1_000 + client), serial: Serial::default() };
+    let id = RequestId { client: ClientId(1_000 + client), serial: Serial::default() };
     Update {
         id,
         period: 0,

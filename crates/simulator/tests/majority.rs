@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// An update without dependencies that acknowledges all earlier ones of its client.
 fn update<S: Service>(client: u64, number: u64, op: S::Op) -> Update<S> {
     let serial = Serial { incarnation: 0, number };
-    let id = RequestId { front_end: ClientId(1_000 + client), serial };
+    let id = RequestId { client: ClientId(1_000 + client), serial };
     Update { id, period: 0, acknowledged: serial, prev: Timestamp::zero(3), op, time_ms: 0 }
 }
 

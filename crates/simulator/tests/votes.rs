@@ -270,7 +270,7 @@ fn missing_dependencies_delay_nothing_else() {
         .map(|node| node.start(Replica::<Cinema>::empty(3), &mut Effects::default()));
     let lost = membership.zero().with(ReplicaId(2), 1);
     let sell = |client, prev: &Timestamp| {
-        let id = RequestId { front_end: ClientId(client), serial: Default::default() };
+        let id = RequestId { client: ClientId(client), serial: Default::default() };
         let update = Update {
             id,
             period: 0,
@@ -279,7 +279,7 @@ fn missing_dependencies_delay_nothing_else() {
             op: Ticket::Buy(1),
             time_ms: 0,
         };
-        Input::Message(Sender::FrontEnd(id.front_end), Message::Update(update))
+        Input::Message(Sender::FrontEnd(id.client), Message::Update(update))
     };
     let mut fx = Effects::default();
     leader.handle(&mut leads, sell(1, &lost), &mut fx);
@@ -307,7 +307,7 @@ fn missing_dependencies_delay_nothing_else() {
 
     let ballot = Ballot { view: View { round: 9, leader: leader.id }, count: 1 };
     let prev = lost.with(ReplicaId::SEQUENCER, 1);
-    let id = RequestId { front_end: ClientId(3), serial: Default::default() };
+    let id = RequestId { client: ClientId(3), serial: Default::default() };
     let update =
         Update { id, period: 0, acknowledged: id.serial, prev, op: Ticket::Buy(2), time_ms: 0 };
     let ts = update.prev.with(ReplicaId::SEQUENCER, 2);
@@ -325,11 +325,11 @@ fn a_single_replica_orders_alone() {
     let node = ReplicaManager::new(ReplicaId(0), Membership::of(1));
     let mut fx = Effects::default();
     let mut state = node.start(Replica::<Cinema>::empty(1), &mut fx);
-    let id = RequestId { front_end: ClientId(7), serial: Default::default() };
+    let id = RequestId { client: ClientId(7), serial: Default::default() };
     let prev = Membership::of(1).zero();
     let update =
         Update { id, period: 0, acknowledged: id.serial, prev, op: Ticket::Buy(1), time_ms: 0 };
-    let input = Input::Message(Sender::FrontEnd(id.front_end), Message::Update(update));
+    let input = Input::Message(Sender::FrontEnd(id.client), Message::Update(update));
 
     node.handle(&mut state, input, &mut fx);
 

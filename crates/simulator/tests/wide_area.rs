@@ -220,7 +220,7 @@ fn catch_up_sees_a_distant_write() {
 /// Returns an update without dependencies that acknowledges all earlier ones of its client.
 fn update<S: Service>(client: u64, number: u64, op: S::Op) -> Update<S> {
     let serial = Serial { incarnation: 0, number };
-    let id = RequestId { front_end: ClientId(1_000 + client), serial };
+    let id = RequestId { client: ClientId(1_000 + client), serial };
     Update { id, period: 0, acknowledged: serial, prev: Timestamp::zero(3), op, time_ms: 0 }
 }
 

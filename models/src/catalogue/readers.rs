@@ -40,7 +40,7 @@ pub const REFUSAL: Model = Model {
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[1]),
     copies: 2,
-    expected_size: (0, 0),
+    expected_size: (363, 13),
     ..DEFAULTS
 };
 

@@ -41,8 +41,8 @@ fn describe_replica(local: &ReplicaNodeState) -> Value {
             shown[key] = value;
         }
     };
-    let standing = describe_member_state(local.member_state);
-    also("stands", !standing.is_empty(), json!(standing));
+    let member_epoch = describe_member_state(local.member_state);
+    also("stands", !member_epoch.is_empty(), json!(member_epoch));
     let answer = replica.value().value.show();
     also("shows", !answer.is_empty(), json!(answer));
     let owed = state.pending_acks.iter().enumerate().filter(|(_, owed)| **owed);

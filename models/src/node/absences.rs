@@ -159,7 +159,7 @@ impl ReplicaNode {
         let keeps_leave =
             old.leave() == new.leave() || new.leave().is_none() && new.epoch() > old.epoch();
         let is_kept = keeps_leave
-            && old.standing().generation == new.standing().generation
+            && old.member_epoch().generation == new.member_epoch().generation
             && new.votes().view.epoch() == new.epoch();
         if self.step_properties && !is_kept {
             next.violations |= violation::COPY;

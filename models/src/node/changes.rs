@@ -11,8 +11,8 @@ use crate::{
 };
 use chinwag_proto::{
     Change, Destination, Effects, Event, Gossip, Group, GroupAction, GroupCommand, Input,
-    MemberName, Message, PeerEvidence, Promises, Relation, ReplicaId, Sender, Sequencing, Standing,
-    Timestamp, rules::STANDARD,
+    MemberEpoch, MemberName, Message, PeerEvidence, Promises, Relation, ReplicaId, Sender,
+    Sequencing, Timestamp, rules::STANDARD,
 };
 use serde::{Deserialize, Serialize};
 use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
@@ -72,7 +72,7 @@ pub struct ChangeState {
 #[derive(Serialize, Deserialize)]
 enum RemovalMessage {
     /// Stands for all packets of a replica that can have been removed.
-    Heartbeat(ReplicaId, Standing),
+    Heartbeat(ReplicaId, MemberEpoch),
     /// The sender has a group without the receiver.
     Notice { members: usize },
 }
@@ -246,7 +246,7 @@ impl ReplicaNode {
     pub(super) fn send_heartbeats(&self, next: &mut ReplicaNodeState) -> Vec<Outgoing> {
         state_mut(next).has_sent_heartbeats = true;
         let replica = &next.state.replica;
-        let heartbeat = RemovalMessage::Heartbeat(self.node.id, replica.standing());
+        let heartbeat = RemovalMessage::Heartbeat(self.node.id, replica.member_epoch());
         let peers = self.node.members(replica).members().filter(|peer| *peer != self.node.id);
         peers.map(|peer| self.removal_message(self.place_of(next, peer), &heartbeat)).collect()
     }
@@ -264,9 +264,9 @@ impl ReplicaNode {
         let Some(body) = body.strip_prefix(REMOVAL) else { return false };
         let replica = &next.state.replica;
         match postcard::from_bytes(body).expect("a replica encoded it") {
-            RemovalMessage::Heartbeat(id, standing) => {
+            RemovalMessage::Heartbeat(id, member_epoch) => {
                 let is_member = !self.node.is_reader() && !self.node.is_removed(replica);
-                if is_member && self.node.relation(replica, id, standing) == Relation::Removed {
+                if is_member && self.node.relation(replica, id, member_epoch) == Relation::Removed {
                     let members = self.node.members(replica).members().count();
                     sends.push(self.removal_message(*from, &RemovalMessage::Notice { members }));
                 }
@@ -424,7 +424,7 @@ impl ReplicaNodeState {
     pub fn member_name(&self) -> Option<MemberName> {
         let id =
             self.changes.as_ref().map(|state| state.id).filter(|id| *id != ReplicaId::READER)?;
-        Some(MemberName { id, generation: self.state.replica.standing().generation })
+        Some(MemberName { id, generation: self.state.replica.member_epoch().generation })
     }
 
     /// Returns whether this replica knows that another one was removed.

@@ -73,7 +73,7 @@ impl ClientStep<'_> {
     }
 
     fn is_own(&self, id: RequestId) -> bool {
-        id.front_end == self.node.id && id.serial.incarnation == self.node.incarnation
+        id.client == self.node.id && id.serial.incarnation == self.node.incarnation
     }
 
     /// An update acknowledges all requests before the oldest one in progress, and no others.

@@ -598,7 +598,7 @@ fn reply_to_proposals(sends: &mut Vec<Outgoing>) {
             let id = r.update.id;
             let ts = r.ts.clone();
             let decided = Some(r.update.op.clone());
-            (Destination::FrontEnd(id.front_end), Message::UpdateReply { id, ts, decided })
+            (Destination::FrontEnd(id.client), Message::UpdateReply { id, ts, decided })
         }));
     }
 }

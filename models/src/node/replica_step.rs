@@ -99,10 +99,10 @@ impl ReplicaStep<'_> {
                 Message::UpdateReply { id: of, .. } | Message::QueryReply { id: of, .. }
                     if *of == id =>
                 {
-                    Some((*to == Destination::FrontEnd(id.front_end), None))
+                    Some((*to == Destination::FrontEnd(id.client), None))
                 }
                 Message::Refused { id: of, reason } if *of == id => {
-                    Some((*to == Destination::FrontEnd(id.front_end), Some(*reason)))
+                    Some((*to == Destination::FrontEnd(id.client), Some(*reason)))
                 }
                 _ => None,
             })
@@ -156,8 +156,8 @@ impl ReplicaStep<'_> {
             && replica.pending_count() == replica.pending().count()
             && replica.executed().all(|(id, _)| replica.executed_in(id..=id).eq([id]))
             && replica.recently_executed_count() == replica.executed().count()
-            && replica.log().map(|record| record.update.id.front_end).all(|client| {
-                let blocked = replica.pending().filter(|r| r.update.id.front_end == client);
+            && replica.log().map(|record| record.update.id.client).all(|client| {
+                let blocked = replica.pending().filter(|r| r.update.id.client == client);
                 replica.waiting_of(client).count() == blocked.count()
                     && replica.watermarks().any(|mark| mark == (client, replica.finished(client)))
             })
@@ -276,11 +276,11 @@ impl ReplicaStep<'_> {
         let gone = |r: &Arc<LogRecord<_>>| is.record(r.key()).is_none();
         let mut acknowledged = BTreeMap::new();
         for record in self.records().filter(gone) {
-            let upto: &mut Serial = acknowledged.entry(record.update.id.front_end).or_default();
+            let upto: &mut Serial = acknowledged.entry(record.update.id.client).or_default();
             *upto = (*upto).max(record.update.acknowledged);
         }
         let is_over =
-            |id: &RequestId| acknowledged.get(&id.front_end).is_some_and(|upto| id.serial < *upto);
+            |id: &RequestId| acknowledged.get(&id.client).is_some_and(|upto| id.serial < *upto);
         let stays = |id: &RequestId| is.has_executed(*id);
         was.executed().map(|(id, _)| id).all(|id| stays(&id) || is_over(&id))
             && is.executed().map(|(id, _)| id).all(|id| !is_over(&id) || is.known(id).waiting)

@@ -239,7 +239,7 @@ impl<'a> VoteStep<'a> {
                 Some(request) => self.is_ready(self.after, request),
                 None => {
                     let is_needed = is_tick(record) || self.is.barrier > ordered;
-                    record.update.id.front_end == ClientId::LEADER && is_needed
+                    record.update.id.client == ClientId::LEADER && is_needed
                 }
             };
             has_reason

@@ -52,8 +52,7 @@ pub fn old_periods(local: &ReplicaNodeState) -> impl Iterator<Item = Period> {
 pub fn is_left_to_expiry(local: &ReplicaNodeState, id: RequestId) -> bool {
     let Some(state) = &local.changes else { return false };
     let replica = &local.state.replica;
-    let of_client =
-        || local.records().map(|r| &r.update).filter(|u| u.id.front_end == id.front_end);
+    let of_client = || local.records().map(|r| &r.update).filter(|u| u.id.client == id.client);
     let period = of_client().find(|update| update.id == id).map(|update| update.period);
     let is_acknowledged =
         of_client().any(|update| Some(update.period) == period && update.acknowledged > id.serial);

@@ -120,8 +120,11 @@ pub fn timestamp_table_is_sound(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (j, b))| {
         let Some(known) = a.state.known_by_peer.get(j.index()) else { return true };
         // The row can belong to an earlier or a later member with this entry.
-        let is_its_row =
-            a.state.replica.group().map_or(b.state.replica.standing().generation == 0, |group| {
+        let is_its_row = a
+            .state
+            .replica
+            .group()
+            .map_or(b.state.replica.member_epoch().generation == 0, |group| {
                 b.changes.is_none() || group.name_of(j) == b.member_name()
             });
         (!is_its_row || b.state.replica.replica_ts().covers(known))

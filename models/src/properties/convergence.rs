@@ -130,7 +130,7 @@ pub fn deduplication_table_empties(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, m)| {
         let replica = &m.state.replica;
         let is_stuck = |client| replica.waiting_of(client).next().is_some();
-        count_acknowledged(replica).all(|id| is_stuck(id.front_end) || is_left_to_expiry(m, id))
+        count_acknowledged(replica).all(|id| is_stuck(id.client) || is_left_to_expiry(m, id))
     })
 }
 
@@ -144,7 +144,7 @@ pub fn acknowledged_identifiers<S: Service>(replica: &Replica<S>) -> usize {
 
 fn count_acknowledged<S: Service>(replica: &Replica<S>) -> impl Iterator<Item = RequestId> {
     let is_needless = |id: &RequestId| {
-        let finished = replica.finished(id.front_end);
+        let finished = replica.finished(id.client);
         let is_abandoned =
             replica.decided(*id).is_some() && id.serial.incarnation < finished.incarnation;
         id.serial < finished && !is_abandoned

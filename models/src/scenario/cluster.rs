@@ -338,7 +338,7 @@ impl<F: SystemUnderTest> Cluster<F> {
     /// `c1#0`.
     pub fn request_name(&self, id: RequestId) -> String {
         // No client has sent the empty updates of a leader.
-        let client = self.clients.get(id.front_end.0 as usize).map_or("leader", String::as_str);
+        let client = self.clients.get(id.client.0 as usize).map_or("leader", String::as_str);
         format!("{client}{:?}", id.serial)
     }
 

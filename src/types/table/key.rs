@@ -170,7 +170,7 @@ structs! {
     ClientId { 0 }
     ReplicaId { 0 }
     Serial { incarnation, number }
-    RequestId { front_end, serial }
+    RequestId { client, serial }
     RecordKey { origin, seq }
 }
 

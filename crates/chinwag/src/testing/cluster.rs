@@ -134,7 +134,7 @@ impl<S: Service> Cluster<S> {
         world.inboxes.insert(address, VecDeque::new());
         let config = &world.nodes[0].config;
         let setup = ClientSetup {
-            front_end: ClientId(address.channel),
+            client: ClientId(address.channel),
             incarnation: 0,
             codec: config.codec(),
             replicas: (0..).take(world.nodes.len()).map(|id| Some(address_of(id))).collect(),

@@ -12,7 +12,8 @@ use chinwag_node::wire::{
 };
 use chinwag_proto::{
     ClientId, ClusterSecret, Gossip, Group, GroupAction, GroupCommand, GroupReport, LogRecord,
-    Membership, Message, Promises, RecordKey, Refusal, Restore, Sender, Serial, Standing, Update,
+    MemberEpoch, Membership, Message, Promises, RecordKey, Refusal, Restore, Sender, Serial,
+    Update,
 };
 use chinwag_reflect::ValueDigest;
 use std::sync::Arc;
@@ -50,7 +51,7 @@ fn with_flow() -> (String, Vec<u8>) {
 
 fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
     let front_end = ClientId(0x1234_5678_9abc_def0);
-    let id = RequestId { front_end, serial: Serial { incarnation: 1, number: 300 } };
+    let id = RequestId { client: front_end, serial: Serial { incarnation: 1, number: 300 } };
     let ts = Timestamp::from_iter([5, 700, 2]);
     let replica = Sender::Replica(ReplicaId(1));
     let client = Sender::FrontEnd(front_end);
@@ -71,7 +72,8 @@ fn packets() -> Vec<(&'static str, Sender, Packet<Store>)> {
     let message = Packet::Message;
     let command = GroupCommand { changes: 0, action: GroupAction::RemoveLost { id: ReplicaId(2) } };
     let record = Some(Group { epoch: 1, ..Group::founding(Membership::of(3), &[]) }.into());
-    let group = GroupReport { sender: Standing { epoch: 1, generation: 0 }, record, trimmed: None };
+    let group =
+        GroupReport { sender: MemberEpoch { epoch: 1, generation: 0 }, record, trimmed: None };
     vec![
         ("update", client, message(Message::Update(update(300)))),
         (
@@ -121,7 +123,7 @@ fn value_report(ts: &Timestamp) -> ValueReport {
 
 fn update(number: u64) -> Update<Store> {
     let serial = Serial { incarnation: 1, number };
-    let id = RequestId { front_end: ClientId(77), serial };
+    let id = RequestId { client: ClientId(77), serial };
     let op = StoreOp::Put { key: "door".into(), value: "open".repeat(number as usize % 9) };
     Update {
         id,

@@ -66,7 +66,7 @@ fn decodes<S: Service>(bytes: &[u8]) -> bool {
 }
 
 fn long_update() -> Vec<u8> {
-    let id = RequestId { front_end: ClientId(7), serial: Serial::default() };
+    let id = RequestId { client: ClientId(7), serial: Serial::default() };
     let op = StoreOp::Put { key: "door".into(), value: "open".repeat(400) };
     let update = Update::<Store> {
         id,
@@ -77,7 +77,7 @@ fn long_update() -> Vec<u8> {
         time_ms: 0,
     };
     let packet = Packet::Message(Message::Update(update));
-    codec().encode(Sender::FrontEnd(id.front_end), &packet).unwrap()
+    codec().encode(Sender::FrontEnd(id.client), &packet).unwrap()
 }
 
 /// A replica receives several messages. Returns whether it has
@@ -140,7 +140,7 @@ pub fn token(bytes: &[u8]) -> bool {
 
 pub fn token_seeds() -> Vec<Vec<u8>> {
     let token = session().token();
-    let id = RequestId { front_end: ClientId(7), serial: Serial { incarnation: 1, number: 3 } };
+    let id = RequestId { client: ClientId(7), serial: Serial { incarnation: 1, number: 3 } };
     let place = Place::between(None, None, id);
     let texts =
         [token.to_string(), format!("{token}-{:048}", 0), id.to_string(), place.to_string()];
@@ -155,7 +155,7 @@ fn parse<T: Debug + Display + FromStr + PartialEq>(text: &str) -> Option<T> {
 
 fn session() -> Session<Store> {
     let setup = ClientSetup {
-        front_end: ClientId(7),
+        client: ClientId(7),
         incarnation: 0,
         codec: codec(),
         replicas: GROUP.members().map(|id| Some(address(id.0))).collect(),

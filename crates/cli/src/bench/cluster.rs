@@ -142,7 +142,7 @@ impl Cluster {
     /// A client that has seen nothing.
     pub fn client(&self) -> io::Result<QuicConnection<ErasedService>> {
         let setup = ClientSetup {
-            front_end: client::random_client_id()?,
+            client: client::random_client_id()?,
             incarnation: 0,
             codec: self.codec,
             replicas: self.addresses.iter().copied().map(Some).collect(),

@@ -86,7 +86,7 @@ impl<S: Service> Target for Sessions<S> {
             return None;
         };
         let is_refused = matches!(message, Message::Refused { .. });
-        let client = *self.places.get(&id.front_end)?;
+        let client = *self.places.get(&id.client)?;
         let (front_end, state, _) = &mut self.clients[client];
         let mut fx = Effects::default();
         front_end.handle(state, Input::Message(sender, message), &mut fx);

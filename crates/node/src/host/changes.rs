@@ -4,7 +4,7 @@
 use super::{HostError, state_machine::StateMachine};
 use crate::wire::Packet;
 use chinwag_proto::{
-    Gossip, GroupAction, GroupCommand, Message, Objection, Phase, Replica, ReplicaId,
+    ChangeRefusal, Gossip, GroupAction, GroupCommand, Message, Phase, Replica, ReplicaId,
     ReplicaManager, Service,
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -114,17 +114,17 @@ pub(super) fn objection<S: Service>(
     machine: &StateMachine<S>,
     ack_replicas: u16,
     answers: impl Fn(ReplicaId) -> bool,
-) -> Option<Objection> {
+) -> Option<ChangeRefusal> {
     let node = machine.node();
     let group = node.group(machine.replica());
     let risk = || match command.action {
-        GroupAction::Leave { id, .. } if id != node.id => Some(Objection::NoMember),
+        GroupAction::Leave { id, .. } if id != node.id => Some(ChangeRefusal::NoMember),
         // A leave cannot be cancelled, so a refusal would be misleading.
         GroupAction::Leave { .. } if machine.replica().leave().is_some() => None,
         _ => group.risk(&command.action, ack_replicas, |id| id == node.id || answers(id)),
     };
     if node.is_removed(machine.replica()) {
-        return Some(Objection::Changed);
+        return Some(ChangeRefusal::Changed);
     }
     group.objection(node.rules(), command).or_else(risk)
 }

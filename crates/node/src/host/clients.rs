@@ -178,7 +178,7 @@ mod tests {
         let mut clients = Clients::new(ReplicaId(0), 1, Duration::ZERO);
         let id = update(1, 0).id;
         parts.step(
-            Sender::FrontEnd(id.front_end),
+            Sender::FrontEnd(id.client),
             Message::Query { id, prev: MEMBERS.zero().with(PEER, 1), query: () },
         );
 

@@ -35,7 +35,7 @@ pub fn config() -> HostConfig {
 
 /// Returns the first update of a client, which depends on this number of the peer's updates.
 pub fn update(client: u64, of_peer: u64) -> Update<Counter> {
-    let id = RequestId { front_end: ClientId(client), serial: Serial::default() };
+    let id = RequestId { client: ClientId(client), serial: Serial::default() };
     Update {
         id,
         period: 0,
@@ -109,7 +109,7 @@ impl Parts {
     }
 
     pub fn record(&mut self, update: Update<Counter>) {
-        self.step(Sender::FrontEnd(update.id.front_end), Message::Update(update));
+        self.step(Sender::FrontEnd(update.id.client), Message::Update(update));
     }
 
     /// Returns the packets that were queued for a certain address.

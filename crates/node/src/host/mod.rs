@@ -701,7 +701,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
                 self.on_snapshot_progress(progress);
             }
             (_, Packet::OtherVersion { id, types: client }) => {
-                self.clients.set_address(id.front_end, from, S::version());
+                self.clients.set_address(id.client, from, S::version());
                 let reason = Refusal::OtherVersion { client, replica: Schema::of::<S>().types() };
                 self.refuse(id, reason.into(), None);
             }
@@ -1125,7 +1125,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
     fn refuse(&mut self, id: RequestId, denial: Denial, request: Option<&Message<S>>) {
         let Denial { reason, counted_as } = denial;
         let mut fx = Effects::default();
-        fx.sends.push((Destination::FrontEnd(id.front_end), Message::Refused { id, reason }));
+        fx.sends.push((Destination::FrontEnd(id.client), Message::Refused { id, reason }));
         // With its dependencies here, a repetition of the update can be accepted.
         if let (Some(Message::Update(update)), Refusal::Overloaded | Refusal::LogFull) =
             (request, reason)
@@ -1206,7 +1206,7 @@ impl<S: Service, D: Storage, O: Observer<S>> Host<S, D, O> {
         let rollback = self.cx.machine.roll_back(interrupted, &mut self.cx.journal)?;
         if let Some(id) = rollback.failed_update {
             self.refuse(id, Refusal::ServiceFailed.into(), None);
-            if let Some((address, _)) = self.clients.route(id.front_end) {
+            if let Some((address, _)) = self.clients.route(id.client) {
                 self.admission.on_reload(now, address);
             }
         }
@@ -1541,10 +1541,8 @@ mod tests {
         let mut host: Host<Counter, _, _> =
             Host::open(config, TestStorage::default(), observer, Duration::ZERO).unwrap();
         let id = update(1, 1).id;
-        let bytes = codec.encode(
-            Sender::FrontEnd(id.front_end),
-            &Packet::Message(Message::Update(update(1, 1))),
-        );
+        let bytes = codec
+            .encode(Sender::FrontEnd(id.client), &Packet::Message(Message::Update(update(1, 1))));
 
         let output = host
             .handle(MS, Input::Message { from: address(9).into(), bytes: &bytes.unwrap() })
@@ -1583,7 +1581,7 @@ mod tests {
         let update = update(1, 0);
         deliver(
             &mut host,
-            Sender::FrontEnd(update.id.front_end),
+            Sender::FrontEnd(update.id.client),
             &Packet::Message(Message::Update(update)),
         )
         .unwrap();
@@ -1700,7 +1698,7 @@ mod tests {
         let update = update(1, 0);
         deliver(
             &mut host,
-            Sender::FrontEnd(update.id.front_end),
+            Sender::FrontEnd(update.id.client),
             &Packet::Message(Message::Update(update)),
         )
         .unwrap();

@@ -64,7 +64,7 @@ impl<S: Service> Outbox<S> {
     /// Writes further messages as this replica, which has these members.
     pub fn set_group(&mut self, membership: Membership, replica: &Replica<S>) {
         self.codec.membership = membership;
-        self.codec.standing = replica.standing();
+        self.codec.member_epoch = replica.member_epoch();
         self.codec.period = replica.period_of(self.me);
         self.codec.has_founders = replica.group().is_none_or(|group| group.changes == 0);
     }
@@ -217,7 +217,7 @@ mod tests {
         assert!(!needs_sync(|outbox| {
             let id = update(1, 0).id;
             let refused = Message::Refused { id, reason: Refusal::DiskFull };
-            outbox.messages_mut().push((Destination::FrontEnd(id.front_end), refused));
+            outbox.messages_mut().push((Destination::FrontEnd(id.client), refused));
         }));
         assert!(needs_sync(|outbox| {
             outbox

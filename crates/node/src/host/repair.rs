@@ -7,7 +7,7 @@
 
 use super::installer::{Reason, SnapshotInstaller};
 use crate::wire::{GroupReply, RepairProgress, RepairRequest, SNAPSHOT_IDLE_TIMEOUT};
-use chinwag_proto::{Membership, Objection, ReplicaId, Service};
+use chinwag_proto::{ChangeRefusal, Membership, ReplicaId, Service};
 use std::time::Duration;
 use tracing::info;
 
@@ -32,7 +32,7 @@ impl Repair {
         let are_members =
             member != source && membership.is_member(member) && membership.is_member(source);
         if !are_members || ![member, source].contains(&me) {
-            return GroupReply::Refused(Objection::NoMember);
+            return GroupReply::Refused(ChangeRefusal::NoMember);
         }
         if me == source {
             self.permitted = Some((member, now + SNAPSHOT_IDLE_TIMEOUT));

@@ -99,7 +99,7 @@ impl<S: Service> StateMachine<S> {
 
     /// Returns the secret of the cluster, if the replica has stored it.
     pub fn secret(&self) -> Option<ClusterSecret> {
-        self.state.replica.lineage.secret
+        self.state.replica.history.secret
     }
 
     /// Limits the gossip of the following steps, or removes these limits.
@@ -237,10 +237,10 @@ impl<S: Service> StateMachine<S> {
         journal: &mut Journal<S, impl Storage>,
         observer: &mut impl Observer<S>,
     ) -> Result<bool, HostError> {
-        self.state.replica.lineage.secret = Some(secret);
+        self.state.replica.history.secret = Some(secret);
         let is_stored = journal.try_checkpoint(&mut self.state.replica, observer)?;
         if !is_stored {
-            self.state.replica.lineage.secret = None;
+            self.state.replica.history.secret = None;
         }
         Ok(is_stored)
     }

@@ -4,7 +4,7 @@
 //! | Part | Owns |
 //! |---|---|
 //! | `Requests` | for each operation: catch-up, attempts, deadline and result; the protocol's client |
-//! | `Roster` | addresses, the group, and the replica behind each address |
+//! | `ReplicaDirectory` | addresses, the group, and the replica behind each address |
 //! | `Replicas` | response times, status, and the selection of a replica |
 //! | `Subscription` | the position of the subscription, and its poll |
 //! | `Trust` | the secret and the timeline of the cluster, and the tokens that are not verified yet |
@@ -12,28 +12,28 @@
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
+mod directory;
 mod error;
 mod operation;
 mod replicas;
 mod requests;
-mod roster;
 mod subscription;
 #[cfg(test)]
 pub(crate) mod tests;
 mod trust;
 
+pub use directory::{KnownGroup, KnownReplica};
 pub use error::{ClientError, MissingUpdates, UnavailableDependencies};
 pub use operation::{
     Acknowledged, CausalContext, Completion, IdempotencyKey, Operation, OperationId, Output,
 };
 pub use replicas::{PROBE_INTERVAL, Route};
 pub use requests::{HEDGE_ONE_IN, HEDGES_AT_ONCE};
-pub use roster::{KnownGroup, KnownReplica};
 
 use self::{
+    directory::{Contact, ReplicaDirectory, SenderInfo},
     replicas::Replicas,
     requests::{Requests, Scope},
-    roster::{Contact, Roster, Sighting},
     subscription::Subscription,
     trust::{Issuer, Trust, Verdict},
 };
@@ -63,7 +63,7 @@ pub const TIMEOUT_ROUND_TRIPS: u32 = 20;
 #[derive(Clone, Debug)]
 pub struct ClientSetup {
     /// The client identifier: random, or that of a stored session.
-    pub front_end: ClientId,
+    pub client: ClientId,
     /// The incarnation. It must exceed all earlier ones of this client identifier.
     pub incarnation: u32,
     /// The encoding of the cluster's messages.
@@ -95,13 +95,15 @@ pub struct Transmit {
 /// calls [`Session::handle_timeout`] at [`Session::next_deadline`].
 ///
 /// ```
-/// use chinwag::{ClientError, services::Counter, wire::{ClusterId, Codec}};
-/// use chinwag::{protocol::{ClientId, Membership}, session::{ClientSetup, Operation, Session}};
+/// use chinwag_node::session::{ClientError, ClientSetup, Operation, Session};
+/// use chinwag_node::wire::{ClusterId, Codec};
+/// use chinwag_proto::{ClientId, Membership};
+/// use chinwag_services::Counter;
 /// use std::time::Duration;
 ///
 /// let membership = Membership::of(3);
 /// let setup = ClientSetup {
-///     front_end: ClientId(1),
+///     client: ClientId(1),
 ///     incarnation: 0,
 ///     codec: Codec::new(ClusterId(7), membership),
 ///     replicas: (0..3).map(|id| Some(([127, 0, 0, 1], 7400 + id).into())).collect(),
@@ -367,7 +369,7 @@ impl<S: Service> Session<S> {
             if let Some(group) = &context.group {
                 self.replicas.adopt_group(group);
             }
-            let theirs = context.replica.and_then(|at| self.replicas.roster().contact_at(at));
+            let theirs = context.replica.and_then(|at| self.replicas.directory().contact_at(at));
             self.replicas.set_first_choice(theirs.or(self.replicas.first_choice()));
         }
     }
@@ -428,17 +430,17 @@ impl<S: Service> Session<S> {
 
     /// Returns the members and the configured readers, as far as the replies so far have shown them.
     pub fn known_replicas(&self) -> Vec<KnownReplica> {
-        self.replicas.roster().list()
+        self.replicas.directory().list()
     }
 
     /// Returns a bound above the numbers of all [`Session::known_replicas`].
     pub fn number_count(&self) -> u16 {
-        self.replicas.roster().number_count()
+        self.replicas.directory().number_count()
     }
 
     /// Returns the group, if the session has had to learn it.
     pub fn known_group(&self) -> Option<&KnownGroup> {
-        self.replicas.roster().known_group()
+        self.replicas.directory().known_group()
     }
 
     /// Takes over the group of another session if it is newer. So a session that was idle finds the cluster,
@@ -523,15 +525,15 @@ impl<S: Service> Session<S> {
 
     /// Returns the settings, with the present client identifier and the present addresses of their names.
     pub fn setup(&self) -> ClientSetup {
-        let configured = self.replicas.roster().configured();
+        let configured = self.replicas.directory().configured();
         let replicas = configured.map(|contact| self.replicas.address(contact)).collect();
         let front_end = self.requests.dispatcher().client_id();
-        ClientSetup { front_end, replicas, ..self.setup.clone() }
+        ClientSetup { client: front_end, replicas, ..self.setup.clone() }
     }
 
     /// Returns the address of a replica, if the session knows it.
     pub fn address_of(&self, replica: ReplicaId) -> Option<SocketAddr> {
-        self.replicas.address(self.replicas.roster().contact_of(replica)?)
+        self.replicas.address(self.replicas.directory().contact_of(replica)?)
     }
 
     /// Returns the rule by which the session selects replicas.
@@ -541,7 +543,7 @@ impl<S: Service> Session<S> {
 
     /// Returns the place of the preferred replica in [`ClientSetup::replicas`].
     pub fn preferred(&self) -> Option<ReplicaId> {
-        let is_configured = |contact: &Contact| self.replicas.roster().is_configured(*contact);
+        let is_configured = |contact: &Contact| self.replicas.directory().is_configured(*contact);
         self.replicas.preferred().filter(is_configured).map(|contact| ReplicaId(contact.0))
     }
 
@@ -562,9 +564,12 @@ impl<S: Service> Session<S> {
         let (Sender::Replica(id), packet) = self.setup.codec.decode(bytes).ok()? else {
             return None;
         };
-        let generation = self.setup.codec.extensions_in(bytes).standing.generation;
-        let roster = self.replicas.roster();
-        Some((roster.id_of(roster.sender(MemberName { id, generation }, Some(from))?)?, packet))
+        let generation = self.setup.codec.extensions_in(bytes).member_epoch.generation;
+        let directory = self.replicas.directory();
+        Some((
+            directory.id_of(directory.sender(MemberName { id, generation }, Some(from))?)?,
+            packet,
+        ))
     }
 
     fn on_packet(
@@ -575,10 +580,10 @@ impl<S: Service> Session<S> {
         packet: Packet<S>,
         bytes: &[u8],
     ) {
-        let HeaderExtensions { secret, timeline, standing, period, .. } =
+        let HeaderExtensions { secret, timeline, member_epoch, period, .. } =
             self.setup.codec.extensions_in(bytes);
-        let name = MemberName { id, generation: standing.generation };
-        let Some(sender) = self.replicas.roster().sender(name, from) else { return };
+        let name = MemberName { id, generation: member_epoch.generation };
+        let Some(sender) = self.replicas.directory().sender(name, from) else { return };
         if let Packet::Restores(restores) = &packet {
             self.trust.on_restores(restores);
         }
@@ -591,7 +596,7 @@ impl<S: Service> Session<S> {
             self.on_sighting(
                 now,
                 sender,
-                Sighting { name, epoch: standing.epoch, issuer, entries },
+                SenderInfo { name, epoch: member_epoch.epoch, issuer, entries },
             );
         }
         if verdict == Verdict::Accepted {
@@ -654,7 +659,7 @@ impl<S: Service> Session<S> {
     }
 
     /// Asks the sender of a reply for the group, if the reply shows that the session lacks it.
-    fn on_sighting(&mut self, now: Duration, sender: Contact, sighting: Sighting) {
+    fn on_sighting(&mut self, now: Duration, sender: Contact, sighting: SenderInfo) {
         if self.replicas.on_reply(now, sender, sighting, self.setup.retry_after)
             && let Some(to) = self.replicas.address(sender)
         {
@@ -668,7 +673,7 @@ impl<S: Service> Session<S> {
         // Without an operation nobody reads the messages, so it is unknown how long this one has waited.
         let is_prompt = requests.count() + subscription.waiter_count() > 0;
         let dispatcher = requests.dispatcher_mut();
-        let takes_updates = cx.replicas.roster().takes_updates(replica);
+        let takes_updates = cx.replicas.directory().takes_updates(replica);
         if takes_updates && status.readiness() == Readiness::Ready {
             dispatcher.on_replica_ready(&mut cx, replica);
         }
@@ -691,7 +696,7 @@ impl<S: Service> Session<S> {
 
     /// Lets every part do what it can do now, and encodes the packets that the parts ask for.
     fn advance(&mut self, now: Duration) {
-        let version = self.replicas.roster().version();
+        let version = self.replicas.directory().version();
         let has_other_members = std::mem::replace(&mut self.roster_version, version) != version;
         let (requests, subscription, mut cx) = self.split(now);
         if has_other_members {

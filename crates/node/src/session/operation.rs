@@ -1,6 +1,6 @@
 //! The operations that a caller submits to a session, and their results.
 
-use super::{roster::KnownGroup, trust::Issuer};
+use super::{directory::KnownGroup, trust::Issuer};
 use crate::{session::ClientError, wire::Status};
 use chinwag_proto::{ClientId, Order, Period, ReplicaId, RequestId, Service, Timestamp};
 use sha2::{Digest, Sha256};

@@ -1,7 +1,7 @@
 //! A session's measurements of the replicas: response times and status. It selects the replica for each
-//! request, and leaves the addresses to `roster.rs` and the requests themselves to `requests/`.
+//! request, and leaves the addresses to `directory.rs` and the requests themselves to `requests/`.
 
-use super::roster::{Contact, KnownGroup, Roster, Sighting};
+use super::directory::{Contact, KnownGroup, ReplicaDirectory, SenderInfo};
 use crate::{
     session::{ClientError, ClientSetup},
     transport::Link,
@@ -45,7 +45,7 @@ pub enum Route {
 }
 
 pub(super) struct Replicas {
-    roster: Roster,
+    directory: ReplicaDirectory,
     /// The measurements of each contact.
     replicas: Vec<Replica>,
     route: Route,
@@ -91,12 +91,13 @@ struct Replica {
 
 impl Replicas {
     pub fn new(setup: &ClientSetup) -> Self {
-        let roster = Roster::new(setup.codec.membership, setup.codec.founders, &setup.replicas);
+        let directory =
+            ReplicaDirectory::new(setup.codec.membership, setup.codec.founders, &setup.replicas);
         Self {
-            replicas: (0..roster.len()).map(|_| Replica::default()).collect(),
-            roster,
+            replicas: (0..directory.len()).map(|_| Replica::default()).collect(),
+            directory,
             route: Route::Fastest,
-            rotation: setup.front_end.0,
+            rotation: setup.client.0,
             current: None,
             preferred: None,
             first_choice: None,
@@ -105,7 +106,7 @@ impl Replicas {
             needs_group_search: false,
             group_search_at: Duration::ZERO,
             // An earlier client can have used the same port.
-            status_round: (setup.front_end.0 >> 32) as u32,
+            status_round: (setup.client.0 >> 32) as u32,
             status_requests: Vec::new(),
             probe_at: Duration::ZERO,
             next_to_probe: 0,
@@ -114,12 +115,12 @@ impl Replicas {
 
     // ---- members and addresses ----
 
-    pub fn roster(&self) -> &Roster {
-        &self.roster
+    pub fn directory(&self) -> &ReplicaDirectory {
+        &self.directory
     }
 
     pub fn address(&self, replica: Contact) -> Option<SocketAddr> {
-        self.roster.address(replica)
+        self.directory.address(replica)
     }
 
     /// Handles the sender of a reply. Returns whether to ask it for the group.
@@ -127,56 +128,55 @@ impl Replicas {
         &mut self,
         now: Duration,
         from: Contact,
-        sighting: Sighting,
+        sighting: SenderInfo,
         retry_after: Duration,
     ) -> bool {
         let patience = retry_after + self.link(from).round_trip;
-        let must_ask = self.roster.on_reply(now, from, sighting, patience);
+        let must_ask = self.directory.on_reply(now, from, sighting, patience);
         self.follow_roster();
         must_ask
     }
 
     pub fn on_description(&mut self, from: Option<SocketAddr>, description: Description) {
-        self.change_group(|roster| roster.on_description(from, description));
+        self.change_group(|directory| directory.on_description(from, description));
     }
 
     pub fn adopt_group(&mut self, group: &KnownGroup) {
-        self.change_group(|roster| roster.adopt(group));
+        self.change_group(|directory| directory.adopt(group));
     }
 
-    fn change_group(&mut self, change: impl FnOnce(&mut Roster)) {
-        let version = self.roster.version();
+    fn change_group(&mut self, change: impl FnOnce(&mut ReplicaDirectory)) {
+        let version = self.directory.version();
         let is_chosen_reader =
-            |only: &Contact| self.roster.is_confirmed() && self.roster.is_reader(*only);
+            |only: &Contact| self.directory.is_confirmed() && self.directory.is_reader(*only);
         let reader = self.only().filter(is_chosen_reader);
-        change(&mut self.roster);
-        if self.roster.version() == version {
+        change(&mut self.directory);
+        if self.directory.version() == version {
             return;
         }
         self.follow_roster();
         // A new member takes the number of the first reader.
-        if let Some(id) = reader.and_then(|reader| self.roster.id_of(reader)) {
+        if let Some(id) = reader.and_then(|reader| self.directory.id_of(reader)) {
             self.route = Route::Only(id);
         }
         self.probe_at = Duration::ZERO;
         // A configured address can be the only way to its member.
-        let unknown = self
-            .roster
-            .leads()
-            .filter(|contact| !self.roster.is_in_use(*contact) && !self.roster.is_heard(*contact));
+        let unknown = self.directory.leads().filter(|contact| {
+            !self.directory.is_in_use(*contact) && !self.directory.is_heard(*contact)
+        });
         self.status_requests.extend(unknown.map(|contact| (contact, self.status_round)));
     }
 
     fn follow_roster(&mut self) {
-        self.replicas.resize_with(self.roster.len(), Replica::default);
-        for contact in self.roster.take_reused() {
+        self.replicas.resize_with(self.directory.len(), Replica::default);
+        for contact in self.directory.take_reused() {
             self.replicas[contact.index()] = Replica::default();
         }
     }
 
     /// Records the result of a lookup. Returns whether the requests in flight must go to the new address.
     pub fn on_lookup(&mut self, replica: Contact, name: String, found: Option<SocketAddr>) -> bool {
-        let has_changed = self.roster.on_lookup(replica, name, found);
+        let has_changed = self.directory.on_lookup(replica, name, found);
         self.follow_roster();
         if has_changed {
             // Earlier measurements say nothing about the new address.
@@ -187,7 +187,7 @@ impl Replicas {
     }
 
     pub fn take_names(&mut self) -> Option<Vec<(Contact, String)>> {
-        self.roster.take_names()
+        self.directory.take_names()
     }
 
     /// Returns an error if no replica of the route has an address, and all names were looked up, or if the
@@ -200,16 +200,16 @@ impl Replicas {
         }
         let is_allowed =
             |replica: &Contact| self.route == Route::Fastest || self.is_on_route(*replica);
-        let allowed = self.roster.leads().filter(is_allowed);
+        let allowed = self.directory.leads().filter(is_allowed);
         let names: Option<Vec<_>> =
-            allowed.map(|replica| self.roster.unresolved(replica).cloned()).collect();
+            allowed.map(|replica| self.directory.unresolved(replica).cloned()).collect();
         names.filter(|names| !names.is_empty()).map(ClientError::NoAddress)
     }
 
     /// Returns whether a status of this round has shown that no replica has this number.
     pub fn is_unknown(&self, id: ReplicaId) -> bool {
-        self.roster.contact_of(id).is_none()
-            && !self.roster.is_outdated()
+        self.directory.contact_of(id).is_none()
+            && !self.directory.is_outdated()
             && self.statuses().next().is_some()
     }
 
@@ -234,7 +234,7 @@ impl Replicas {
     }
 
     pub fn is_on_route(&self, replica: Contact) -> bool {
-        let id = self.roster.id_of(replica);
+        let id = self.directory.id_of(replica);
         id.is_some_and(|id| self.route == Route::Fastest || self.route == Route::Only(id))
     }
 
@@ -242,13 +242,13 @@ impl Replicas {
     pub fn only(&self) -> Option<Contact> {
         match self.route {
             Route::Fastest => None,
-            Route::Only(id) => self.roster.contact_of(id),
+            Route::Only(id) => self.directory.contact_of(id),
         }
     }
 
     /// Returns whether the number in the route may stand for another replica than the session thinks.
     pub fn is_route_unsure(&self) -> bool {
-        self.route != Route::Fastest && self.roster.is_misnumbered()
+        self.route != Route::Fastest && self.directory.is_misnumbered()
     }
 
     pub fn preferred(&self) -> Option<Contact> {
@@ -256,7 +256,7 @@ impl Replicas {
     }
 
     pub fn prefer(&mut self, replica: ReplicaId) {
-        self.preferred = self.roster.contact_of(replica);
+        self.preferred = self.directory.contact_of(replica);
     }
 
     pub fn first_choice(&self) -> Option<Contact> {
@@ -273,7 +273,7 @@ impl Replicas {
 
     /// Returns whether a request must wait for a status, which shows the nearest replica.
     pub fn is_searching(&self) -> bool {
-        self.is_searching && self.may_choose() && self.roster.in_use().count() > 1
+        self.is_searching && self.may_choose() && self.directory.in_use().count() > 1
     }
 
     /// Returns whether the session chooses its replicas by their response times.
@@ -285,13 +285,13 @@ impl Replicas {
     pub fn select(&mut self, to: Destination, excluded: &[Contact]) -> Option<Contact> {
         let first = self.first_choice.take();
         let is_allowed =
-            |replica: &Contact| !excluded.contains(replica) && self.roster.is_in_use(*replica);
+            |replica: &Contact| !excluded.contains(replica) && self.directory.is_in_use(*replica);
         if let Some(first) = first.filter(is_allowed) {
             self.is_searching = false;
             return Some(first);
         }
         if let (Destination::Replica(id), _) | (_, Route::Only(id)) = (to, self.route) {
-            let Some(only) = self.roster.contact_of(id) else {
+            let Some(only) = self.directory.contact_of(id) else {
                 // Each status shows whether there is a newer group.
                 self.request_all_statuses();
                 return None;
@@ -299,8 +299,8 @@ impl Replicas {
             return Some(only).filter(is_allowed);
         }
         let is_able =
-            |replica: &Contact| to != Destination::AnyMember || self.roster.is_member(*replica);
-        let allowed = || self.roster.in_use().filter(is_allowed).filter(is_able);
+            |replica: &Contact| to != Destination::AnyMember || self.directory.is_member(*replica);
+        let allowed = || self.directory.in_use().filter(is_allowed).filter(is_able);
         let reachable = allowed().filter(|replica| self.address(*replica).is_some());
         self.fastest(reachable).or_else(|| self.fastest(allowed()))
     }
@@ -329,7 +329,7 @@ impl Replicas {
 
     pub fn measure_links(&mut self, link: impl Fn(SocketAddr) -> Option<Link>) {
         for (contact, replica) in (0..).map(Contact).zip(&mut self.replicas) {
-            replica.link = self.roster.address(contact).and_then(&link).unwrap_or_default();
+            replica.link = self.directory.address(contact).and_then(&link).unwrap_or_default();
         }
     }
 
@@ -339,7 +339,7 @@ impl Replicas {
 
     /// Returns the round trip to the most distant member, from here or from another replica.
     pub fn longest_round_trip(&self) -> Duration {
-        let members = self.roster.members().map(|member| &self.replicas[member.index()]);
+        let members = self.directory.members().map(|member| &self.replicas[member.index()]);
         let known = members.map(|replica| replica.link.round_trip.max(replica.reported_round_trip));
         known.max().unwrap_or_default()
     }
@@ -387,7 +387,7 @@ impl Replicas {
 
     /// Returns the replicas that have answered in this round, with their status.
     pub fn statuses(&self) -> impl Iterator<Item = (Contact, &Status)> {
-        self.roster.in_use().filter_map(|replica| Some((replica, self.status(replica)?)))
+        self.directory.in_use().filter_map(|replica| Some((replica, self.status(replica)?)))
     }
 
     /// Begins a round of status requests, in which replies to earlier ones do not count.
@@ -405,7 +405,7 @@ impl Replicas {
     }
 
     pub fn request_all_statuses(&mut self) {
-        for replica in self.roster.in_use().collect::<Vec<_>>() {
+        for replica in self.directory.in_use().collect::<Vec<_>>() {
             self.request_status(replica);
         }
     }
@@ -417,7 +417,7 @@ impl Replicas {
         let mut requests = std::mem::take(&mut self.status_requests);
         requests.sort_by_key(|(replica, _)| self.turn(*replica));
         let addressed = requests.into_iter().filter_map(|(replica, round)| {
-            let address = self.roster.address(replica)?;
+            let address = self.directory.address(replica)?;
             self.replicas[replica.index()].first_asked_at.get_or_insert(now);
             Some((address, round))
         });
@@ -426,16 +426,17 @@ impl Replicas {
 
     /// Asks all addresses after a silence, unless the replies so far have come from the founding members.
     fn search_group(&mut self, now: Duration) {
-        let may_have_left = self.roster.known_group().is_some() || !self.roster.is_confirmed();
+        let may_have_left =
+            self.directory.known_group().is_some() || !self.directory.is_confirmed();
         if std::mem::take(&mut self.needs_group_search)
             && may_have_left
-            && self.roster.len() > 1
+            && self.directory.len() > 1
             && now >= self.group_search_at
         {
             self.group_search_at = now + GROUP_SEARCH_INTERVAL;
             let is_new =
                 |contact: &Contact| self.status_requests.iter().all(|(to, _)| to != contact);
-            let new: Vec<_> = self.roster.leads().filter(is_new).collect();
+            let new: Vec<_> = self.directory.leads().filter(is_new).collect();
             for contact in new {
                 self.request_status(contact);
             }
@@ -452,11 +453,12 @@ impl Replicas {
     ) {
         self.is_searching = false;
         for link in &status.links {
-            if let Some(peer) = self.roster.contact_of(link.peer) {
+            if let Some(peer) = self.directory.contact_of(link.peer) {
                 self.replicas[peer.index()].reported_round_trip = link.round_trip();
             }
         }
-        let is_joining = self.roster.is_member(replica) && !self.roster.takes_updates(replica);
+        let is_joining =
+            self.directory.is_member(replica) && !self.directory.takes_updates(replica);
         let replica = &mut self.replicas[replica.index()];
         let first_asked_at = replica.first_asked_at.take();
         let first = if replica.response_time.is_none() { first_asked_at } else { None };
@@ -475,12 +477,13 @@ impl Replicas {
 
     /// Returns when a session in use has to call [`Replicas::probe`].
     pub fn probe_deadline(&self) -> Option<Duration> {
-        (self.route == Route::Fastest && self.roster.in_use().count() > 1).then_some(self.probe_at)
+        (self.route == Route::Fastest && self.directory.in_use().count() > 1)
+            .then_some(self.probe_at)
     }
 
     /// Asks the next replicas for their status, to measure their response times.
     pub fn probe(&mut self, now: Duration) {
-        let all: Vec<_> = self.roster.in_use().collect();
+        let all: Vec<_> = self.directory.in_use().collect();
         self.probe_at = now + PROBE_INTERVAL;
         for _ in 0..PROBES_AT_ONCE.min(all.len()) {
             self.next_to_probe %= all.len();
@@ -494,7 +497,7 @@ impl Replicas {
     }
 
     pub fn awaits_probe(&self) -> bool {
-        self.roster.in_use().any(|replica| self.replicas[replica.index()].probed_at.is_some())
+        self.directory.in_use().any(|replica| self.replicas[replica.index()].probed_at.is_some())
     }
 }
 
@@ -530,7 +533,7 @@ mod tests {
     fn two_at(address: Option<SocketAddr>) -> Replicas {
         let codec = Codec::new(ClusterId(7), Membership::of(2));
         let replicas = vec![address; 2];
-        Replicas::new(&ClientSetup { front_end: ClientId(0), codec, replicas, ..setup(None) })
+        Replicas::new(&ClientSetup { client: ClientId(0), codec, replicas, ..setup(None) })
     }
 
     fn measured() -> Replicas {

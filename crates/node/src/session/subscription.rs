@@ -256,7 +256,7 @@ impl<S: Service> Subscription<S> {
             Route::Only(_) => cx.replicas.only(),
             Route::Fastest if state.is_held => None,
             Route::Fastest => {
-                let members = cx.replicas.roster().in_use();
+                let members = cx.replicas.directory().in_use();
                 cx.replicas.fastest(members.filter(|replica| address(*replica).is_some()))
             }
         };

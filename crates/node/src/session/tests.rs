@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Returns the settings for a cluster of one replica, which has this port.
 pub(crate) fn setup(port: Option<u16>) -> ClientSetup {
     ClientSetup {
-        front_end: ClientId(1),
+        client: ClientId(1),
         incarnation: 0,
         codec: Codec::new(ClusterId(7), Membership::of(1)),
         replicas: vec![port.map(address)],

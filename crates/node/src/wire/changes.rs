@@ -1,7 +1,7 @@
 //! The messages with which an operator or a new replica asks for a change of the members. The host handles
 //! them.
 
-use chinwag_proto::{ADDRESS_BYTES_MAX, GroupCommand, MEMBERS_MAX, Objection, ReplicaId};
+use chinwag_proto::{ADDRESS_BYTES_MAX, ChangeRefusal, GroupCommand, MEMBERS_MAX, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
@@ -70,7 +70,7 @@ pub enum GroupReply {
     /// The member has submitted the command. A later group record shows whether it has taken effect.
     Submitted,
     /// The member has not submitted the command.
-    Refused(Objection),
+    Refused(ChangeRefusal),
     /// The reply to the request for a repair.
     Repair(RepairProgress),
 }

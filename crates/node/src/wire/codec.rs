@@ -5,7 +5,7 @@
 //! service's version, from which a program of a near version infers the whole number.
 
 use crate::wire::{ClusterId, InstanceId, Schema, VALUE_BYTES_DEFAULT};
-use chinwag_proto::{ClusterSecret, Membership, Period, Service, Standing};
+use chinwag_proto::{ClusterSecret, MemberEpoch, Membership, Period, Service};
 
 /// Writes and reads the messages of one cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub struct Codec {
     /// count different majorities.
     pub(crate) founders: u16,
     /// The epoch and the generation that a replica adds to its messages.
-    pub(crate) standing: Standing,
+    pub(crate) member_epoch: MemberEpoch,
     /// The period that a replica adds to its messages.
     pub(crate) period: Period,
     /// Whether the members of a replica have never changed, although it can have group records.
@@ -60,7 +60,7 @@ impl Codec {
             cluster,
             membership,
             founders: membership.replicas,
-            standing: Standing { epoch: 0, generation: 0 },
+            member_epoch: MemberEpoch { epoch: 0, generation: 0 },
             period: 0,
             has_founders: false,
             value_bytes_max,

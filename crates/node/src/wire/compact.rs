@@ -54,7 +54,7 @@ fn write_record<S: Service>(
     let is_next = |b: &LogRecord<S>| b.key().origin == origin && b.key().seq + 1 == seq;
     let left_out = [
         (NEXT, before.is_some_and(is_next)),
-        (SAME_FRONT_END, before.is_some_and(|b| b.update.id.front_end == id.front_end)),
+        (SAME_FRONT_END, before.is_some_and(|b| b.update.id.client == id.client)),
         (WAITED, *acknowledged == id.serial),
         (SAME_PAST, before.is_some_and(|b| past(&b.update) == past(&record.update))),
     ];
@@ -64,7 +64,7 @@ fn write_record<S: Service>(
         out.put(&seq);
     }
     if flags & SAME_FRONT_END == 0 {
-        out.put(&id.front_end.0);
+        out.put(&id.client.0);
     }
     out.serial(id.serial);
     if flags & WAITED == 0 {
@@ -108,9 +108,9 @@ fn read_record<S: Service>(
             _ => return Err(DecodeError::Record),
         },
     };
-    let front_end = match first & SAME_FRONT_END {
+    let client = match first & SAME_FRONT_END {
         0 => ClientId(reader.take()?),
-        _ => before_it?.update.id.front_end,
+        _ => before_it?.update.id.client,
     };
     let serial = reader.serial()?;
     let acknowledged = if first & WAITED == 0 { reader.serial()? } else { serial };
@@ -124,7 +124,7 @@ fn read_record<S: Service>(
             (period, time_ms, prev.clone())
         }
     };
-    let id = RequestId { front_end, serial };
+    let id = RequestId { client, serial };
     let update = Update { id, period, time_ms, acknowledged, prev, op: reader.op::<S>()? };
     reader.made(origin, seq, update)
 }

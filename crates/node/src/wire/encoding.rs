@@ -15,9 +15,8 @@ use crate::wire::{
     validate::ensure,
 };
 use chinwag_proto::{
-    ClientId, Gossip, LogRecord, MEMBERS_MAX, Message, Refusal, ReplicaId, RequestId, Sender,
-    Service, ServicePanic, ServiceTypes, Standing, Timestamp, encoding::DataError,
-    reason_to_decline,
+    ClientId, Gossip, LogRecord, MEMBERS_MAX, MemberEpoch, Message, Refusal, ReplicaId, RequestId,
+    Sender, Service, ServicePanic, ServiceTypes, Timestamp, encoding::DataError, reason_to_decline,
 };
 use chinwag_reflect::erased::Earlier;
 
@@ -102,17 +101,17 @@ impl Codec {
         let secret = if payload::has_secret(kind) { self.secret } else { None };
         // A peer that does not know this member yet must see that both have the same history.
         let is_for_peer =
-            self.standing.epoch > 0 && direction(kind) == Some(Direction::BetweenReplicas);
+            self.member_epoch.epoch > 0 && direction(kind) == Some(Direction::BetweenReplicas);
         let own = if is_for_peer { self.secret.map(|secret| secret.identity) } else { None };
         let timeline = if secret.is_some() || is_for_peer { self.timeline } else { 0 };
         // A client would ask for the group, although its configuration has all members.
         let is_hidden = self.has_founders && direction(kind) == Some(Direction::ToClient);
-        let standing = if is_hidden { Standing::default() } else { self.standing };
+        let member_epoch = if is_hidden { MemberEpoch::default() } else { self.member_epoch };
         HeaderExtensions {
             identity: own.or(self.identity),
             secret,
             timeline,
-            standing,
+            member_epoch,
             period: self.period,
             ..HeaderExtensions::default()
         }

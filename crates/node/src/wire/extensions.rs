@@ -6,7 +6,7 @@ use super::{
     Flow,
     fields::{DecodeError, Reader, Writer},
 };
-use chinwag_proto::{ClusterSecret, Period, Standing};
+use chinwag_proto::{ClusterSecret, MemberEpoch, Period};
 
 const HAS_STANDING: u8 = 0x04;
 const HAS_FLOW: u8 = 0x08;
@@ -27,7 +27,7 @@ pub(crate) struct HeaderExtensions {
     pub timeline: u64,
     /// From a replica: its epoch and its generation. A client sees by the epoch that the members have
     /// changed.
-    pub standing: Standing,
+    pub member_epoch: MemberEpoch,
     /// From a replica: the period around which it records updates.
     pub period: Period,
     /// In gossip: digests of the sender's records. `storage/digests.rs` selects the records.
@@ -52,7 +52,7 @@ impl HeaderExtensions {
     }
 
     fn has_standing(&self) -> bool {
-        self.standing.epoch != 0 || self.period != 0
+        self.member_epoch.epoch != 0 || self.period != 0
     }
 
     pub(super) fn write(&self, out: &mut Writer) {
@@ -66,7 +66,7 @@ impl HeaderExtensions {
             out.put(&self.timeline);
         }
         if self.has_standing() {
-            out.put(&self.standing).put(&self.period);
+            out.put(&self.member_epoch).put(&self.period);
         }
         if !self.digests.is_empty() {
             out.put(&self.digests.len());
@@ -91,7 +91,8 @@ impl HeaderExtensions {
             extensions.timeline = reader.count()?;
         }
         if flags & HAS_STANDING != 0 {
-            extensions.standing = Standing { epoch: reader.count()?, generation: reader.take()? };
+            extensions.member_epoch =
+                MemberEpoch { epoch: reader.count()?, generation: reader.take()? };
             extensions.period = reader.take()?;
         }
         if flags & HAS_DIGESTS != 0 {

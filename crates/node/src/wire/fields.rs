@@ -74,7 +74,7 @@ pub(crate) fn record_bytes<S: Service>(
 ) -> Result<usize, EncodeError> {
     let RecordKey { origin, seq } = record.key();
     let Update { id, prev, .. } = &record.update;
-    let head = number_bytes(origin.0) + number_bytes(seq) + number_bytes(id.front_end.0);
+    let head = number_bytes(origin.0) + number_bytes(seq) + number_bytes(id.client.0);
     let order = if has_order {
         usize::from(prev.ordered() == 0) + number_bytes(record.ts.ordered() - prev.ordered())
     } else {
@@ -146,7 +146,7 @@ impl Writer {
     }
 
     pub fn request_id(&mut self, id: RequestId) -> &mut Self {
-        self.put(&id.front_end.0).serial(id.serial)
+        self.put(&id.client.0).serial(id.serial)
     }
 
     /// Writes an update without its client, which the reader knows.
@@ -163,7 +163,7 @@ impl Writer {
     pub fn record<S: Service>(&mut self, record: &LogRecord<S>) -> &mut Self {
         let RecordKey { origin, seq } = record.key();
         self.needs_order(origin == ReplicaId::SEQUENCER);
-        self.put(&origin.0).put(&seq).put(&record.update.id.front_end.0).update(&record.update);
+        self.put(&origin.0).put(&seq).put(&record.update.id.client.0).update(&record.update);
         self.barrier(record)
     }
 
@@ -357,11 +357,11 @@ impl<'a> Reader<'a> {
     }
 
     pub fn request_id(&mut self) -> Result<RequestId, DecodeError> {
-        Ok(RequestId { front_end: ClientId(self.take()?), serial: self.serial()? })
+        Ok(RequestId { client: ClientId(self.take()?), serial: self.serial()? })
     }
 
-    pub fn update<S: Service>(&mut self, front_end: ClientId) -> Result<Update<S>, DecodeError> {
-        let id = RequestId { front_end, serial: self.serial()? };
+    pub fn update<S: Service>(&mut self, client: ClientId) -> Result<Update<S>, DecodeError> {
+        let id = RequestId { client, serial: self.serial()? };
         let acknowledged = self.serial()?;
         if acknowledged > id.serial {
             return Err(DecodeError::Acknowledged);
@@ -381,8 +381,8 @@ impl<'a> Reader<'a> {
     pub fn record<S: Service>(&mut self) -> Result<LogRecord<S>, DecodeError> {
         let origin = ReplicaId(self.take()?);
         let seq = self.count()?;
-        let front_end = ClientId(self.take()?);
-        let update = self.update(front_end)?;
+        let client = ClientId(self.take()?);
+        let update = self.update(client)?;
         self.made(origin, seq, update)
     }
 

@@ -203,7 +203,7 @@ pub(super) fn read<S: Service>(
 pub(super) fn request_of(reader: &mut Reader<'_>, sender: Sender, kind: u8) -> Option<RequestId> {
     match (kind, sender) {
         (UPDATE | QUERY, Sender::FrontEnd(front_end)) => {
-            Some(RequestId { front_end, serial: reader.serial().ok()? })
+            Some(RequestId { client: front_end, serial: reader.serial().ok()? })
         }
         (ANSWER | DECIDED, Sender::Replica(_)) => reader.request_id().ok(),
         _ => None,
@@ -217,11 +217,11 @@ fn read_request<S: Service>(
 ) -> Result<Packet<S>, DecodeError> {
     let (id, message) = match kind {
         UPDATE => {
-            let id = RequestId { front_end, serial: reader.clone().serial()? };
+            let id = RequestId { client: front_end, serial: reader.clone().serial()? };
             (id, reader.update(front_end).map(Message::Update))
         }
         QUERY => {
-            let id = RequestId { front_end, serial: reader.serial()? };
+            let id = RequestId { client: front_end, serial: reader.serial()? };
             let prev = reader.timestamp()?;
             (id, reader.query::<S>().map(|query| Message::Query { id, prev, query }))
         }
@@ -231,7 +231,7 @@ fn read_request<S: Service>(
         }
         POLL => {
             return Ok(Packet::Poll(Poll {
-                id: RequestId { front_end, serial: reader.serial()? },
+                id: RequestId { client: front_end, serial: reader.serial()? },
                 types: reader.take()?,
                 ts: reader.timestamp()?,
                 answer: reader.take()?,

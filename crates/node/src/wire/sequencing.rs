@@ -11,7 +11,7 @@ pub(super) fn write<'a, S: Service>(
     message: &Sequencing<S>,
 ) -> &'a mut Writer {
     match message {
-        Sequencing::Forward(update) => out.put(&(0u8, update.id.front_end)).update(update),
+        Sequencing::Forward(update) => out.put(&(0u8, update.id.client)).update(update),
         Sequencing::NewView { view } => out.put(&(1u8, view)),
         Sequencing::Joined { view, accepted: None } => out.put(&(2u8, view, false)),
         Sequencing::Joined { view, accepted: Some(proposal) } => {

@@ -13,7 +13,7 @@ fn computed_sizes_equal_the_encoded_sizes() {
         [(0, ""), (127, "a"), (128, "b"), (1 << 20, "a longer one"), (COUNT_MAX, "last")]
     {
         let serial = Serial { incarnation: u128::from(n).pow(2), number: n };
-        let id = RequestId { front_end: ClientId(n), serial };
+        let id = RequestId { client: ClientId(n), serial };
         let op = StoreOp::Put { key: key.into(), value: key.repeat(20) };
         let prev: Timestamp = [n, 3, n / 2].into_iter().collect();
         let update: Update<Store> =

@@ -59,14 +59,14 @@ pub fn founded<S: Service>(membership: Membership) -> MemoryStorage {
 
 /// The first request of the client with this number.
 pub fn request(number: u64) -> RequestId {
-    RequestId { front_end: ClientId(number), serial: Serial { incarnation: 0, number } }
+    RequestId { client: ClientId(number), serial: Serial { incarnation: 0, number } }
 }
 
 /// The datagram of an update that adds `op`.
 pub fn update(membership: Membership, id: RequestId, prev: Timestamp, op: i64) -> Vec<u8> {
     let update = Update::<Counter> { id, period: 0, acknowledged: id.serial, prev, op, time_ms: 0 };
     let packet = Packet::Message(Message::Update(update));
-    codec(membership).encode(Sender::FrontEnd(id.front_end), &packet).unwrap()
+    codec(membership).encode(Sender::FrontEnd(id.client), &packet).unwrap()
 }
 
 pub type MemoryHost = Host<Counter, MemoryStorage, Counters>;

@@ -8,8 +8,8 @@ use chinwag_node::wire::{
 };
 use chinwag_proto::{
     Ballot, ClientId, ClusterSecret, Gossip, Group, GroupAction, GroupCommand, GroupReport,
-    LogRecord, Membership, Message, Promises, Proposal, RecordKey, Refusal, ReplicaId, RequestId,
-    Restore, Sender, Sequencing, Serial, ServicePanic, ServiceTypes, Standing, Timestamp, Update,
+    LogRecord, MemberEpoch, Membership, Message, Promises, Proposal, RecordKey, Refusal, ReplicaId,
+    RequestId, Restore, Sender, Sequencing, Serial, ServicePanic, ServiceTypes, Timestamp, Update,
     View,
 };
 use chinwag_services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
@@ -44,7 +44,7 @@ pub fn serial() -> impl Strategy<Value = Serial> {
 
 pub fn request_id() -> impl Strategy<Value = RequestId> {
     (any::<u64>(), serial())
-        .prop_map(|(front_end, serial)| RequestId { front_end: ClientId(front_end), serial })
+        .prop_map(|(front_end, serial)| RequestId { client: ClientId(front_end), serial })
 }
 
 pub fn op() -> impl Strategy<Value = StoreOp> {
@@ -97,7 +97,7 @@ fn report() -> impl Strategy<Value = GroupReport> {
     let changed = (1..99u64, 0..3u32, any::<bool>()).prop_map(|(epoch, generation, has_record)| {
         let group = Group { epoch, ..Group::founding(GROUP, &["a.example.org:7400".into()]) };
         GroupReport {
-            sender: Standing { epoch, generation },
+            sender: MemberEpoch { epoch, generation },
             record: has_record.then(|| Arc::new(group)),
             trimmed: (generation > 1).then(|| GROUP.zero().with(ReplicaId(1), epoch)),
         }
@@ -346,9 +346,9 @@ pub fn packet() -> impl Strategy<Value = (Sender, Packet<Store>)> {
         (0..3u16, from_replica()).prop_map(|(id, packet)| (Sender::Replica(ReplicaId(id)), packet)),
         (any::<u64>(), from_front_end()).prop_map(|(other, packet)| {
             let front_end = match &packet {
-                Packet::Message(Message::Update(update)) => update.id.front_end,
-                Packet::Message(Message::Query { id, .. }) => id.front_end,
-                Packet::Poll(poll) => poll.id.front_end,
+                Packet::Message(Message::Update(update)) => update.id.client,
+                Packet::Message(Message::Query { id, .. }) => id.client,
+                Packet::Poll(poll) => poll.id.client,
                 _ => ClientId(other),
             };
             (Sender::FrontEnd(front_end), packet)

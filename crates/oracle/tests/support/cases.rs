@@ -70,7 +70,7 @@ pub fn update<const N: usize>(
     acknowledged: u64,
     prev: [u64; N],
 ) -> Input<Transcript> {
-    let id = RequestId { front_end: of, serial: serial(number) };
+    let id = RequestId { client: of, serial: serial(number) };
     let acknowledged = serial(acknowledged);
     let update = Update {
         id,
@@ -203,7 +203,7 @@ pub fn builds_on_another() -> Case {
 /// `waits`: a query whose client has seen an update that is missing here.
 pub fn early_query() -> Case {
     let query = Message::Query {
-        id: RequestId { front_end: CLIENT, serial: serial(1) },
+        id: RequestId { client: CLIENT, serial: serial(1) },
         prev: ts([1, 0, 0]),
         query: (),
     };
@@ -232,7 +232,7 @@ pub fn asked_before() -> Case {
     let membership = Membership::of(2);
     let mut rm0 = Rm::of(membership, 0).after(update(CLIENT, 1, 0, [0; 2]));
     let query = Message::Query {
-        id: RequestId { front_end: OTHER, serial: serial(1) },
+        id: RequestId { client: OTHER, serial: serial(1) },
         prev: ts([1, 0]),
         query: (),
     };

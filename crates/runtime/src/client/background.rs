@@ -85,9 +85,9 @@ impl<S: Service> BackgroundSender<S> {
         lookups.is_ipv6 = is_ipv6;
         let mut transport =
             ClientTransport::open(ClientOptions { is_ipv6, ..settings::client_options(config)? })?;
-        setup.front_end = transport.begin_session(random_client_id()?);
+        setup.client = transport.begin_session(random_client_id()?);
         let serial = Serial { incarnation: setup.incarnation.into(), number: 0 };
-        let next = RequestId { front_end: setup.front_end, serial };
+        let next = RequestId { client: setup.client, serial };
         let timeout = setup.give_up_after;
         let mut connection = Connection::new(setup, transport, SystemClock::default());
         connection.session.begin_at_nearest();

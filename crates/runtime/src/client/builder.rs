@@ -172,7 +172,7 @@ impl<C> ClientBuilder<C> {
         }
         let seed = client_id.map_or_else(random_client_id, Ok).map_err(ConnectError::System)?;
         let setup = ClientSetup {
-            front_end: transport.begin_session(seed),
+            client: transport.begin_session(seed),
             incarnation: 0,
             codec: config.codec(),
             replicas: vec![None; config.addresses().len()],

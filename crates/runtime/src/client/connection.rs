@@ -430,7 +430,7 @@ mod tests {
         let mut transport = ClientTransport::open_alone(ClientOptions::default()).unwrap();
         transport.set_process(Process::OTHER);
         let setup = ClientSetup {
-            front_end: ClientId(1),
+            client: ClientId(1),
             incarnation: 0,
             codec: Codec::new(ClusterId(7), Membership::of(1)),
             replicas: vec![Some(address)],

@@ -23,17 +23,17 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
         mut progress: impl FnMut(u64, u64),
     ) -> Result<BackupHeader, BackupError> {
         let of = to.replica();
-        let ClientSetup { front_end, codec, .. } = self.session.setup();
+        let ClientSetup { client, codec, .. } = self.session.setup();
         let address = self.session.address_of(of).ok_or(BackupError::Silent(of))?;
         let ask = |transport: &mut T, request| {
             let bytes =
-                codec.encode(Sender::FrontEnd(front_end), &Packet::<S>::BackupRequest(request));
+                codec.encode(Sender::FrontEnd(client), &Packet::<S>::BackupRequest(request));
             // After an error, the request counts as lost.
             let _ = transport.send(address.into(), bytes.expect("the request is short"));
             let _ = transport.flush();
         };
         self.report_rounds = self.report_rounds.wrapping_add(1);
-        let mut transfer = IncomingSnapshot::new(front_end.0, self.report_rounds.into());
+        let mut transfer = IncomingSnapshot::new(client.0, self.report_rounds.into());
         let mut until = self.clock.now() + timeout;
         let result = loop {
             let now = self.clock.now();
@@ -78,13 +78,13 @@ impl<S: Service, T: Transport, C: Clock> Connection<S, T, C> {
     ) -> BTreeMap<ReplicaId, ValueReport> {
         // A new round tells the replies from late ones, which belong to another timestamp.
         self.report_rounds = self.report_rounds.wrapping_add(1);
-        let ClientSetup { front_end, codec, retry_after, .. } = self.session.setup();
+        let ClientSetup { client, codec, retry_after, .. } = self.session.setup();
         // An earlier client can have used the same port.
-        let round = self.report_rounds.wrapping_add((front_end.0 >> 32) as u32);
+        let round = self.report_rounds.wrapping_add((client.0 >> 32) as u32);
         let mut reports = BTreeMap::new();
         let addressed = requests.iter().filter_map(|(replica, at)| {
             let request = Packet::<S>::ValueRequest { round, at: at.clone() };
-            let request = codec.encode(Sender::FrontEnd(front_end), &request).ok()?;
+            let request = codec.encode(Sender::FrontEnd(client), &request).ok()?;
             Some((*replica, (self.session.address_of(*replica)?, request)))
         });
         let mut silent: BTreeMap<_, _> = addressed.collect();

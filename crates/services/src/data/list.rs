@@ -224,7 +224,7 @@ mod tests {
     use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 
     fn id(number: u64) -> RequestId {
-        RequestId { front_end: ClientId(number % 7), serial: Serial { incarnation: 0, number } }
+        RequestId { client: ClientId(number % 7), serial: Serial { incarnation: 0, number } }
     }
 
     #[test]

@@ -172,7 +172,7 @@ impl Name for String {
 
 impl Name for RequestId {
     fn least() -> Self {
-        Self { front_end: ClientId(0), serial: Serial::default() }
+        Self { client: ClientId(0), serial: Serial::default() }
     }
 }
 

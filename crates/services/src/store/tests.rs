@@ -18,7 +18,7 @@ fn long_list_of_keys_comes_in_pages() {
     let key = |number| format!("{}{number:05}", if number < 9_000 { "a" } else { "b" });
     for number in 0..10_000 {
         let serial = Serial { incarnation: 0, number };
-        let id = RequestId { front_end: ClientId(0), serial };
+        let id = RequestId { client: ClientId(0), serial };
         let op = StoreOp::Put { key: key(number), value: String::new() };
         let ts = Timestamp::from_iter([number + 1]);
         store.apply(AppliedUpdate { op: &op, id, prev: &nothing, ts: &ts, time_ms: 0 });

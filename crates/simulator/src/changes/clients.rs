@@ -38,7 +38,7 @@ pub(super) struct Client {
 impl Client {
     fn new(id: ClientId, target: usize, left: u64) -> Self {
         Self {
-            id: RequestId { front_end: id, serial: Serial::default() },
+            id: RequestId { client: id, serial: Serial::default() },
             period: 0,
             seen: Timestamp::zero(1),
             known: BTreeSet::new(),
@@ -91,7 +91,7 @@ impl World {
             moves = true;
             let target = &self.processes[client.target];
             let request = client.request.as_ref().expect("the request has begun");
-            let bytes = self.codec.encode_message(Sender::FrontEnd(client.id.front_end), request);
+            let bytes = self.codec.encode_message(Sender::FrontEnd(client.id.client), request);
             let from = address_of(CLIENTS + index as u16);
             let bytes = bytes.expect("a request is short");
             if is_new && matches!(request, Message::Update(_)) {
@@ -117,7 +117,7 @@ impl World {
         client.id.serial.number += 1;
         // Otherwise the acknowledgements of a session would hide a forgotten identifier.
         if self.settings.backlog > 0 && self.random.chance(500) {
-            client.id.front_end.0 += self.settings.clients;
+            client.id.client.0 += self.settings.clients;
         }
         let id = client.id;
         let prev = client.seen.clone();
@@ -205,7 +205,7 @@ impl World {
         let may_have_lost = client.has_read_at_reader || client.sources.iter().any(is_lost);
         match reason {
             Refusal::Restored if may_have_lost => {
-                let id = ClientId(client.id.front_end.0 + self.settings.clients);
+                let id = ClientId(client.id.client.0 + self.settings.clients);
                 self.clients[index] = Client::new(id, client.target, client.left);
                 self.count("sessions refused for a lost update");
                 self.wake_client_after(index, 10);

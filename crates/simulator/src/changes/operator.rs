@@ -9,7 +9,7 @@ use chinwag_node::{
     wire::{GroupReply, GroupRequest, Packet},
 };
 use chinwag_proto::{
-    GroupAction, GroupCommand, MemberName, Objection, ReplicaId, Sender, Timestamp,
+    ChangeRefusal, GroupAction, GroupCommand, MemberName, ReplicaId, Sender, Timestamp,
 };
 use std::net::SocketAddr;
 
@@ -170,7 +170,7 @@ impl World {
             return self.fail("a command gets only its reply".into());
         };
         let command = &mut self.commands[index];
-        let is_refused = matches!(reply, GroupReply::Refused(why) if why != Objection::Changed);
+        let is_refused = matches!(reply, GroupReply::Refused(why) if why != ChangeRefusal::Changed);
         if is_refused && self.now >= command.patient_until && !command.is_finished {
             command.is_finished = true;
             let name = command.name;

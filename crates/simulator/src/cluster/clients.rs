@@ -57,7 +57,7 @@ impl ClientProcess {
         let address = |id| membership.is_member(id).then(|| node_address(id));
         let hedge = [Hedge::Queries, Hedge::All, Hedge::Off][usize::from(self.client) % 3];
         ClientSetup {
-            front_end: ClientId(self.client.into()),
+            client: ClientId(self.client.into()),
             incarnation: self.incarnation,
             codec: config.codec(),
             replicas: membership.places().map(address).collect(),

@@ -157,7 +157,7 @@ impl<C: Checker> Cluster<C> {
         // true.
         let ahead = INBOX_MAX as u64 + more;
         let prev = membership.zero().with(id, host.state().replica.count_of(id) + ahead);
-        let request = RequestId { front_end, serial };
+        let request = RequestId { client: front_end, serial };
         let update = Update::<C::Service> {
             id: request,
             period: 0,

@@ -30,7 +30,7 @@ impl Connection {
     pub fn open(cluster: &mut Replicas, machine: u16) -> Self {
         let (id, address) = cluster.open_socket(machine);
         let setup = ClientProcess::new(machine).setup(&cluster.plan, &cluster.config);
-        let setup = ClientSetup { front_end: id, give_up_after: ANSWER_TIMEOUT, ..setup };
+        let setup = ClientSetup { client: id, give_up_after: ANSWER_TIMEOUT, ..setup };
         let mut session = Session::new(setup, cluster.config.membership.zero());
         if let Some(Mutation::Rules(mutant)) = cluster.config.mutation {
             session = session.with_rules(mutant.rules);

@@ -303,7 +303,7 @@ fn send_blocked_update(cluster: &mut Replicas, oracle: &mut Oracle, id: ReplicaI
     let other = ReplicaId((id.0 + 1) % membership.replicas);
     let serial = Serial::default();
     let update = Update::<Ledger> {
-        id: RequestId { front_end, serial },
+        id: RequestId { client: front_end, serial },
         period: 0,
         acknowledged: serial,
         prev: membership.zero().with(other, 2 * EPOCH),

@@ -52,7 +52,7 @@ impl Client {
     pub fn new(id: ClientId) -> Self {
         Self {
             is_random: false,
-            id: RequestId { front_end: id, serial: Serial::default() },
+            id: RequestId { client: id, serial: Serial::default() },
             seen: Timestamp::zero(1),
             request: None,
             sent_at: 0,
@@ -200,7 +200,7 @@ impl World {
     fn send_request(&mut self, index: usize) {
         let client = &self.clients[index];
         let request = client.request.as_ref().expect("the request has begun");
-        let bytes = self.codec.encode_message(Sender::FrontEnd(client.id.front_end), request);
+        let bytes = self.codec.encode_message(Sender::FrontEnd(client.id.client), request);
         let bytes = bytes.expect("a request is short");
         let replicas = self.settings.replicas as Endpoint;
         let first = client.target;

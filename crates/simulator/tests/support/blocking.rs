@@ -187,7 +187,7 @@ impl<S: Service> Shared<S> {
     /// Sends an update to a replica once, without the checks of a client. Each client has its own address.
     pub fn send_update(&self, replica: u16, update: Update<S>) {
         let cluster = &mut self.0.borrow_mut().cluster;
-        let client = update.id.front_end;
+        let client = update.id.client;
         let from = ClientProcess::new(client.0 as u16).address;
         cluster.external_clients.entry(from).or_default();
         let packet = Packet::Message(Message::Update(update));

@@ -100,12 +100,12 @@ pub fn remaining_identifiers(view: &View<'_>) -> Vec<String> {
         let kept = replica
             .executed()
             .map(|(id, _)| id)
-            .filter(|id| id.serial < replica.finished(id.front_end));
+            .filter(|id| id.serial < replica.finished(id.client));
         for request in kept {
             found.push(format!(
                 "{id:?} never removes {request:?}, although {:?} has acknowledged all requests below {:?}.",
-                request.front_end,
-                replica.finished(request.front_end)
+                request.client,
+                replica.finished(request.client)
             ));
         }
     }

@@ -236,7 +236,7 @@ impl Admission {
         {
             return false;
         }
-        if replica.waiting_of(update.id.front_end).take(WAITING_UPDATES_MAX).count()
+        if replica.waiting_of(update.id.client).take(WAITING_UPDATES_MAX).count()
             == WAITING_UPDATES_MAX
         {
             return false;
@@ -337,7 +337,7 @@ fn is_impossible<S: Service>(
 fn reuses_key<S: Service>(update: RequestId, replica: &Replica<S>) -> bool {
     let Some(same_key) = update.same_key() else { return false };
     let executed = replica.executed_in(same_key.clone());
-    let waiting = replica.waiting_of(update.front_end).filter(|id| same_key.contains(id));
+    let waiting = replica.waiting_of(update.client).filter(|id| same_key.contains(id));
     let mut known = executed.chain(waiting).peekable();
     // After a partition, a key can have several updates. Each of them can still be repeated.
     known.peek().is_some() && known.all(|id| id != update)
@@ -365,7 +365,7 @@ mod tests {
 
         /// Returns the denial of an update after one second, or `None` if it is accepted.
         fn denial(&mut self, update: Update<Counter>) -> Option<Denial> {
-            let envelope = from_client(SECOND, update.id.front_end);
+            let envelope = from_client(SECOND, update.id.client);
             let candidate = Candidate {
                 envelope,
                 message: &Message::Update(update),

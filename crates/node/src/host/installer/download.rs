@@ -169,9 +169,9 @@ mod tests {
         let node = ReplicaManager::new(MEMBERS[0], GROUP);
         let mut state = node.start(Replica::empty(GROUP.replicas.into()), &mut Default::default());
         for number in 1..=updates {
-            let front_end = ClientId(number);
+            let client = ClientId(number);
             let serial = Serial { incarnation: 0, number };
-            let id = RequestId { front_end, serial };
+            let id = RequestId { client, serial };
             let update = Update {
                 id,
                 period: 0,
@@ -180,7 +180,7 @@ mod tests {
                 op: 1,
                 time_ms: 0,
             };
-            let input = Input::Message(Sender::FrontEnd(front_end), Message::Update(update));
+            let input = Input::Message(Sender::FrontEnd(client), Message::Update(update));
             node.handle(&mut state, input, &mut Default::default());
         }
         state.replica

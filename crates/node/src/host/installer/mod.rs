@@ -364,7 +364,7 @@ mod tests {
     fn other_source_comes_first_after_a_failed_copy() {
         let machine = Parts::new(&config()).machine;
         let peer_ts = MEMBERS.zero().with(PEER, 5);
-        let sender = machine.replica().standing();
+        let sender = machine.replica().member_epoch();
         let report = GroupReport { sender, record: None, trimmed: Some(peer_ts.clone()) };
         let other = ReplicaId(2);
         let mut installer = SnapshotInstaller::new(0);

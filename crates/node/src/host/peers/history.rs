@@ -90,7 +90,7 @@ impl History {
 }
 
 fn is_foreign<S: Service>(replica: &Replica<S>, report: &PeerReport) -> bool {
-    replica.lineage.secret.zip(report.secret).is_some_and(|(own, other)| own != other)
+    replica.history.secret.zip(report.secret).is_some_and(|(own, other)| own != other)
 }
 
 fn error_of<S: Service>(loss: Loss, peer: ReplicaId, replica: &Replica<S>) -> HostError {

@@ -24,8 +24,8 @@ use crate::{
     storage::Storage,
     transport::{Link, canonical},
     wire::{
-        Conflict, HeaderExtensions, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink,
-        Rejection,
+        Conflict, Flow, HeaderExtensions, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet,
+        PeerLink, Rejection,
     },
 };
 use chinwag_proto::{
@@ -280,11 +280,11 @@ impl Peers {
             return Ok(None);
         }
         let codec = *cx.outbox.codec();
-        let HeaderExtensions { standing, timeline, .. } = codec.extensions_in(bytes);
-        match node.relation(replica, peer, standing) {
+        let HeaderExtensions { member_epoch, timeline, .. } = codec.extensions_in(bytes);
+        match node.relation(replica, peer, member_epoch) {
             Relation::Member => {}
             Relation::Newer | Relation::Removed
-                if standing.epoch > 0 && timeline < codec.timeline =>
+                if member_epoch.epoch > 0 && timeline < codec.timeline =>
             {
                 if !matches!(packet, Packet::Rejected { .. }) {
                     let rejected = Packet::Rejected {
@@ -299,7 +299,7 @@ impl Peers {
             }
             // A sole founder has no peer to ask whether its cluster exists already.
             Relation::Newer
-                if codec.standing.epoch == 0
+                if codec.member_epoch.epoch == 0
                     && !codec.is_of_same_history(bytes)
                     && !lifecycle.awaits_data() =>
             {
@@ -324,9 +324,9 @@ impl Peers {
                     && peer != node.id
                     && !lifecycle.awaits_data() =>
             {
-                self.add_newer(peer, standing.generation, now);
+                self.add_newer(peer, member_epoch.generation, now);
             }
-            Relation::Removed if codec.standing.epoch > 0 && !node.is_removed(replica) => {
+            Relation::Removed if codec.member_epoch.epoch > 0 && !node.is_removed(replica) => {
                 let members = node.membership.members().map(|_| 1).sum();
                 if let Some(kept) = changes::kept_of(peer, packet, replica) {
                     let notice =
@@ -338,7 +338,7 @@ impl Peers {
             Relation::Newer | Relation::Removed => return Ok(Some(DropReason::NoMember)),
         }
         // The state for this entry can be that for a later member.
-        let is_known = self.all[peer.index()].generation == standing.generation;
+        let is_known = self.all[peer.index()].generation == member_epoch.generation;
         Ok((!is_known).then_some(DropReason::NoMember))
     }
 

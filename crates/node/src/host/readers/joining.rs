@@ -13,7 +13,7 @@ use crate::{
     wire::{GroupReply, GroupRequest, NameProbe, Packet},
 };
 use chinwag_proto::{
-    Gossip, Group, GroupAction, GroupCommand, MemberName, Objection, ReplicaId, Service,
+    ChangeRefusal, Gossip, Group, GroupAction, GroupCommand, MemberName, ReplicaId, Service,
 };
 use std::{collections::BTreeSet, time::Duration};
 use tracing::{info, warn};
@@ -61,7 +61,7 @@ pub(in crate::host) struct Joining {
     open_since: Option<Duration>,
     /// When a member has said first and last that the member to replace answers.
     not_lost: Option<(Duration, Duration)>,
-    warned: Option<(Objection, Duration)>,
+    warned: Option<(ChangeRefusal, Duration)>,
     /// The member that this reader becomes when its journal is durable.
     joined: Option<MemberName>,
 }
@@ -154,11 +154,11 @@ impl Joining {
                 return;
             }
             // The next group record shows what to do.
-            GroupReply::Submitted | GroupReply::Refused(Objection::Changed) => return,
+            GroupReply::Submitted | GroupReply::Refused(ChangeRefusal::Changed) => return,
             GroupReply::Repair(_) => return,
             GroupReply::Refused(objection) => objection,
         };
-        if objection == Objection::NotLost {
+        if objection == ChangeRefusal::NotLost {
             self.not_lost = Some((self.not_lost.map_or(now, |(first, _)| first), now));
         }
         if self.warned.is_none_or(|(last, at)| last != objection || now >= at + WARN_INTERVAL) {

@@ -34,23 +34,6 @@ const LEFT_MAX: usize = 256;
 
 /// Accepts subscribers inside the process of a replica.
 /// `Server::subscriptions` returns it.
-///
-/// ```no_run
-/// use chinwag::{Server, services::Counter, subscription::Since};
-/// use std::time::Duration;
-///
-/// fn main() -> Result<(), Box<dyn std::error::Error>> {
-///     let server = Server::<Counter>::open("rm0.toml")?;
-///     let subscriptions = server.subscriptions();
-///     std::thread::spawn(|| server.run());
-///
-///     let mut totals = subscriptions.subscribe((), Since::Now)?;
-///     while let Some(notification) = totals.wait(Duration::MAX) {
-///         println!("{:?} at {}", notification.answer, notification.position);
-///     }
-///     Ok(())
-/// }
-/// ```
 pub struct Subscriptions<S: Service> {
     pub(super) queue: Arc<SubscriberQueue<S>>,
     /// Wakes the thread of the replica.
@@ -402,7 +385,7 @@ struct Issuer {
 impl Issuer {
     fn of<S: Service>(replica: &Replica<S>) -> Self {
         Self {
-            secret: replica.lineage.secret,
+            secret: replica.history.secret,
             restores: replica.restores().to_vec(),
             gaps: replica.gaps().to_vec(),
             group: replica.group().cloned(),

@@ -484,7 +484,7 @@ mod tests {
         pub fn put(&mut self, key: impl ToString, bytes: usize) {
             let number = self.subscribers.applied + 1;
             let serial = Serial { incarnation: 0, number };
-            let id = RequestId { front_end: ClientId(0), serial };
+            let id = RequestId { client: ClientId(0), serial };
             let op = StoreOp::Put { key: key.to_string(), value: "v".repeat(bytes) };
             let update = Update {
                 id,
@@ -597,9 +597,9 @@ mod tests {
         for is_copy in [false, true] {
             let mut replica = Replica::new();
             let mut state = chinwag_proto::Replica::empty(1);
-            state.lineage.secret = Some(ClusterSecret::new([1; 24]));
+            state.history.secret = Some(ClusterSecret::new([1; 24]));
             replica.subscribers.set_issuer(&state);
-            let claim = Claim::new(state.lineage.secret, &Timestamp::from_iter([1]));
+            let claim = Claim::new(state.history.secret, &Timestamp::from_iter([1]));
             let since = Since::Session(SessionToken::of(replica.codec.cluster, &[claim]));
             let mut waiting = replica.queue.subscribe(String::new(), since).unwrap();
             replica.publish();

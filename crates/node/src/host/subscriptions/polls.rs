@@ -132,7 +132,7 @@ impl<S: Service> Polls<S> {
         let (Ok(query), Ok(())) = (reader.query::<S>(), reader.end()) else {
             return Err(Refusal::Encoding);
         };
-        let client = poll.id.front_end;
+        let client = poll.id.client;
         let address = envelope.from;
         let earlier = self.held.get(client).map(|held| held.address);
         if earlier != Some(address) {
@@ -192,7 +192,7 @@ impl<S: Service> Polls<S> {
                 };
                 self.replies.extend(reply.map(|reply| (held.address, held.id, reply)));
                 self.shares.release(&(held.address.machine(), held.address), 1);
-                self.expiries.remove(&(held.until, held.id.front_end));
+                self.expiries.remove(&(held.until, held.id.client));
                 None
             });
         }
@@ -259,12 +259,12 @@ mod tests {
 
     fn poll_at(replica: &mut Harness, client: u64, ts: Timestamp) {
         let id =
-            RequestId { front_end: ClientId(client), serial: Serial { incarnation: 0, number: 1 } };
+            RequestId { client: ClientId(client), serial: Serial { incarnation: 0, number: 1 } };
         let types = ServiceTypes { version: 1, fingerprint: 0 };
         let query = encoding::encode::<Counted, _>(&client.to_string()).unwrap();
         let poll = Poll { id, types, ts, answer: Some(0), proof: 0, query };
         let from = SocketAddr::from(([10, 0, 0, 1], 1)).into();
-        let sender = Sender::FrontEnd(id.front_end);
+        let sender = Sender::FrontEnd(id.client);
         let envelope = Envelope { now: replica.now, sender, from, bytes: &[] };
         let polls = &mut replica.subscribers.polls;
         polls.hold(envelope, &poll, &replica.codec, &Replica::empty(1), &mut Vec::new()).unwrap();
@@ -278,7 +278,7 @@ mod tests {
             encoding::decode::<Counted, Notification<Counted>>(bytes).unwrap().kind
         };
         let all = replica.subscribers.polls.replies.drain(..);
-        all.map(|(_, id, bytes)| (id.front_end.0, kind(&bytes))).collect()
+        all.map(|(_, id, bytes)| (id.client.0, kind(&bytes))).collect()
     }
 
     #[test]

@@ -1,7 +1,9 @@
 //! The attempts to send one request: its timers, the replicas that got it, and their refusals. They decide
 //! which error the request ends with, and so whether it can still take effect.
 
-use crate::session::{ClientError, Contact, Context, Replicas, Roster, UnavailableDependencies};
+use crate::session::{
+    ClientError, Contact, Context, ReplicaDirectory, Replicas, UnavailableDependencies,
+};
 use chinwag_proto::{Period, Refusal, RequestId, encoding::DataError};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -331,18 +333,18 @@ impl Attempts {
 
     /// Returns whether waiting is useless: the session or the service refuses for good, the answer is
     /// unobtainable, or all logs are full.
-    pub fn has_timed_out(&self, now: Duration, roster: &Roster) -> bool {
+    pub fn has_timed_out(&self, now: Duration, directory: &ReplicaDirectory) -> bool {
         let has_refused =
             |replica| self.sent.get(&replica).is_some_and(|copies| copies.refused > 0);
-        let all_refuse = || roster.members().all(has_refused);
+        let all_refuse = || directory.members().all(has_refused);
         let is_refused = match self.last_refusal {
             Some(Refusal::Encoding | Refusal::KeyReused) => true,
             Some(Refusal::DependencyFailed) => all_refuse(),
             // An outstanding copy can still be refused, which makes a new period safe. An absent member must
             // not keep the session waiting for that.
             Some(Refusal::OutsideWindow { .. }) if self.has_expired() => {
-                let refusing = roster.members().filter(|member| has_refused(*member)).count();
-                !self.may_be_recorded() || 2 * refusing > roster.members().count()
+                let refusing = directory.members().filter(|member| has_refused(*member)).count();
+                !self.may_be_recorded() || 2 * refusing > directory.members().count()
             }
             Some(Refusal::OutsideWindow { .. }) => all_refuse(),
             // One replica with changed types must not stop the clients of the others.
@@ -432,7 +434,7 @@ mod tests {
     }
 
     fn has_no_effect(attempts: &Attempts) -> bool {
-        let id = RequestId { front_end: ClientId(0), serial: Serial::default() };
+        let id = RequestId { client: ClientId(0), serial: Serial::default() };
         attempts.update_error(id, None).had_no_effect()
     }
 

@@ -44,7 +44,7 @@ impl CatchUp {
     pub fn begin(cx: &mut Context<'_>, order: Option<Order>, scope: Scope) -> Self {
         cx.replicas.forget_statuses();
         let late_at = cx.now + cx.setup.retry_after;
-        let version = cx.replicas.roster().version();
+        let version = cx.replicas.directory().version();
         Self { order, scope, late_at, ask_at: cx.now, target: None, target_at: cx.now, version }
     }
 
@@ -60,8 +60,8 @@ impl CatchUp {
         cx: &mut Context<'_>,
     ) -> Result<Option<(Contact, Timestamp)>, ClientError> {
         let replicas = &mut *cx.replicas;
-        let membership = replicas.roster().membership();
-        let version = replicas.roster().version();
+        let membership = replicas.directory().membership();
+        let version = replicas.directory().version();
         // New members need their own time to answer.
         if std::mem::replace(&mut self.version, version) != version {
             self.late_at = self.late_at.max(cx.now + cx.setup.retry_after);
@@ -69,8 +69,8 @@ impl CatchUp {
         }
         // The most distant replica may need a handshake before it can answer.
         let is_late = cx.now >= self.late_at + replicas.longest_round_trip() * 2;
-        let all_answered = !replicas.roster().is_outdated()
-            && !replicas.roster().in_use().any(|replica| is_awaited(replicas, replica));
+        let all_answered = !replicas.directory().is_outdated()
+            && !replicas.directory().in_use().any(|replica| is_awaited(replicas, replica));
         if self.scope == Scope::Nearest {
             self.target = replicas.statuses().next().map(|_| membership.zero());
         } else if self.target.is_none() && (all_answered || is_late) {
@@ -98,10 +98,10 @@ impl CatchUp {
             let has_target = self.target.is_some();
             self.ask_at =
                 cx.now + if has_target { ASK_AGAIN_INTERVAL } else { cx.setup.retry_after / 2 };
-            for replica in replicas.roster().in_use().collect::<Vec<_>>() {
+            for replica in replicas.directory().in_use().collect::<Vec<_>>() {
                 // Each reply repeats a request for the group that got lost.
                 let is_new = replicas.status(replica).is_none()
-                    || is_late && replicas.roster().is_outdated();
+                    || is_late && replicas.directory().is_outdated();
                 // The others are asked only if the preferred replica does not answer at once.
                 let is_passed_over = self.scope == Scope::Nearest
                     && cx.now == self.target_at
@@ -118,12 +118,13 @@ impl CatchUp {
     /// may serve the request.
     fn is_asked(&self, replicas: &Replicas, replica: Contact) -> bool {
         let is_near = || {
-            let all = replicas.roster().in_use();
+            let all = replicas.directory().in_use();
             replicas.late_after(replica).is_none() || replicas.fastest(all) == Some(replica)
         };
         // The reader in this process knows the group, also after all founding members have left.
-        let is_own = replicas.preferred() == Some(replica) && !replicas.roster().is_heard(replica);
-        replicas.roster().is_member(replica)
+        let is_own =
+            replicas.preferred() == Some(replica) && !replicas.directory().is_heard(replica);
+        replicas.directory().is_member(replica)
             || is_own
             || self.may_serve(replicas, replica)
                 && (replicas.route() != Route::Fastest || is_near())
@@ -132,7 +133,7 @@ impl CatchUp {
     fn may_serve(&self, replicas: &Replicas, replica: Contact) -> bool {
         match replicas.route() {
             Route::Only(_) => replicas.is_on_route(replica),
-            Route::Fastest => self.order.is_none() || replicas.roster().takes_updates(replica),
+            Route::Fastest => self.order.is_none() || replicas.directory().takes_updates(replica),
         }
     }
 
@@ -179,12 +180,12 @@ impl CatchUp {
 /// Returns whether a needed replica has not answered yet, and no other one reports that it has lost
 /// contact to it.
 fn is_awaited(replicas: &Replicas, replica: Contact) -> bool {
-    let roster = replicas.roster();
-    let id = roster.id_of(replica);
+    let directory = replicas.directory();
+    let id = directory.id_of(replica);
     let reports_lost = |status: &Status| status.lost.iter().any(|lost| Some(lost.peer) == id);
-    let is_needed = roster.is_member(replica) || replicas.only() == Some(replica);
+    let is_needed = directory.is_member(replica) || replicas.only() == Some(replica);
     is_needed
-        && (roster.address(replica).is_some() || roster.awaits_address(replica))
+        && (directory.address(replica).is_some() || directory.awaits_address(replica))
         && replicas.status(replica).is_none()
         && !replicas.statuses().any(|(_, status)| reports_lost(status))
 }
@@ -229,7 +230,7 @@ impl StatusRound {
         if is_late {
             cx.replicas.request_lookup();
         }
-        let version = cx.replicas.roster().version();
+        let version = cx.replicas.directory().version();
         if std::mem::replace(&mut self.version, version) != version
             || is_late
             || self.repeat_at.is_none()
@@ -248,23 +249,23 @@ impl StatusRound {
             replicas.request_lookup();
         }
         let has_begun = self.repeat_at.is_some();
-        let roster = replicas.roster();
+        let directory = replicas.directory();
         let status =
-            |id| if has_begun { replicas.status(roster.contact_of(id)?).cloned() } else { None };
-        (0..roster.number_count()).map(ReplicaId).map(status).collect()
+            |id| if has_begun { replicas.status(directory.contact_of(id)?).cloned() } else { None };
+        (0..directory.number_count()).map(ReplicaId).map(status).collect()
     }
 
     /// Returns the replicas to ask. These are all as long as the session may not know the wanted ones.
     fn silent(&self, replicas: &Replicas) -> Vec<Contact> {
-        let roster = replicas.roster();
+        let directory = replicas.directory();
         let is_missing =
-            |id: &ReplicaId| roster.contact_of(*id).is_none() && !replicas.is_unknown(*id);
-        if roster.is_outdated() || self.replicas.iter().flatten().any(is_missing) {
-            return roster.in_use().collect();
+            |id: &ReplicaId| directory.contact_of(*id).is_none() && !replicas.is_unknown(*id);
+        if directory.is_outdated() || self.replicas.iter().flatten().any(is_missing) {
+            return directory.in_use().collect();
         }
         let is_wanted = |id| self.replicas.as_ref().is_none_or(|ids| ids.contains(&id));
         let wanted =
-            roster.in_use().filter(|replica| roster.id_of(*replica).is_some_and(is_wanted));
+            directory.in_use().filter(|replica| directory.id_of(*replica).is_some_and(is_wanted));
         wanted.filter(|replica| replicas.status(*replica).is_none()).collect()
     }
 }

@@ -57,7 +57,7 @@ impl<S: Service> Dispatcher<S> {
     pub fn new(setup: &ClientSetup, seen: Timestamp) -> Self {
         let membership = setup.codec.membership;
         let mut front_end =
-            FrontEnd::new(setup.front_end, setup.incarnation.into(), membership, Routing::Any);
+            FrontEnd::new(setup.client, setup.incarnation.into(), membership, Routing::Any);
         front_end.copies = setup.sending.update_copies.clamp(1, COPIES_MAX);
         Self {
             state: front_end.start(seen),
@@ -88,7 +88,7 @@ impl<S: Service> Dispatcher<S> {
     /// Returns the identifier of the request with this number.
     pub fn id(&self, number: u64) -> RequestId {
         let serial = Serial { incarnation: self.front_end.incarnation, number };
-        RequestId { front_end: self.front_end.id, serial }
+        RequestId { client: self.front_end.id, serial }
     }
 
     /// Returns whether no request is queued or in flight.
@@ -141,7 +141,7 @@ impl<S: Service> Dispatcher<S> {
     /// Forgets all requests, and continues with this identifier and these dependencies.
     pub fn restart(&mut self, next: RequestId, seen: Timestamp) {
         assert!(!self.is_awaited(), "an operation would never end");
-        self.front_end.id = next.front_end;
+        self.front_end.id = next.client;
         self.front_end.incarnation = next.serial.incarnation;
         let period = self.state.period;
         self.state = self.front_end.resume(seen, next.serial.number);
@@ -220,7 +220,7 @@ impl<S: Service> Dispatcher<S> {
     pub(super) fn hopeless(&self, cx: &Context<'_>) -> impl Iterator<Item = OperationId> {
         let has_no_alternative = cx.replicas.route() != Route::Fastest;
         let has_timed_out = move |attempts: &Attempts| {
-            attempts.has_timed_out(cx.now, cx.replicas.roster())
+            attempts.has_timed_out(cx.now, cx.replicas.directory())
                 || has_no_alternative && attempts.refusals() > 0
         };
         let owners = self.owners.iter();
@@ -338,7 +338,7 @@ impl<S: Service> Dispatcher<S> {
             }
             _ => {}
         }
-        let sender = cx.replicas.roster().id_of(replica).unwrap_or(ReplicaId::READER);
+        let sender = cx.replicas.directory().id_of(replica).unwrap_or(ReplicaId::READER);
         self.step(cx, Input::Message(Sender::Replica(sender), message));
     }
 
@@ -369,7 +369,7 @@ impl<S: Service> Dispatcher<S> {
         let Some(attempts) = self.attempts_mut(id) else { return };
         attempts.on_refusal(replica, reason);
         let has_expired = attempts.has_expired();
-        let may_try_next = attempts.refusals() as usize <= cx.replicas.roster().in_use().count()
+        let may_try_next = attempts.refusals() as usize <= cx.replicas.directory().in_use().count()
             && cx.replicas.route() == Route::Fastest;
         self.front_end.on_refused(&mut self.state, id, reason, &mut Effects::default());
         let number = id.serial.number;
@@ -410,7 +410,7 @@ impl<S: Service> Dispatcher<S> {
         }
         // Trying the next replica at once is a busy loop if all replicas refuse. The timer repeats the
         // request instead.
-        if attempts.refusals() as usize > cx.replicas.roster().in_use().count()
+        if attempts.refusals() as usize > cx.replicas.directory().in_use().count()
             || cx.replicas.route() != Route::Fastest
         {
             return false;
@@ -451,7 +451,7 @@ impl<S: Service> Dispatcher<S> {
         if !cx.replicas.is_on_route(replica) {
             return;
         }
-        let is_member = cx.replicas.roster().is_member(replica);
+        let is_member = cx.replicas.directory().is_member(replica);
         for (number, attempts) in &mut self.attempts {
             if is_member || is_query(&self.state, *number) {
                 send_copy(cx, attempts, replica);
@@ -465,7 +465,7 @@ impl<S: Service> Dispatcher<S> {
             let is_query = self.is_query(number);
             let is_useful = |replica| {
                 cx.replicas.is_on_route(replica)
-                    && (is_query || cx.replicas.roster().is_member(replica))
+                    && (is_query || cx.replicas.directory().is_member(replica))
             };
             // The answer to such a query can have been ignored.
             let is_bound = is_query && cx.replicas.route() != Route::Fastest;
@@ -479,8 +479,8 @@ impl<S: Service> Dispatcher<S> {
     /// Sends or refuses the requests that have waited for a reply of any replica, which `fastest` has sent.
     pub fn release_held(&mut self, cx: &mut Context<'_>, fastest: Contact) {
         let may_switch = cx.replicas.may_choose();
-        let is_in_use = cx.replicas.roster().is_in_use(fastest);
-        let takes_updates = cx.replicas.roster().takes_updates(fastest);
+        let is_in_use = cx.replicas.directory().is_in_use(fastest);
+        let takes_updates = cx.replicas.directory().takes_updates(fastest);
         for (number, held) in self.attempts.iter_mut().filter(|(_, attempts)| attempts.is_unsent())
         {
             held.set_refutation(cx.trust.refutation());
@@ -668,7 +668,7 @@ fn send_copy(cx: &mut Context<'_>, attempts: &mut Attempts, replica: Contact) {
 
 fn transmit(cx: &mut Context<'_>, attempts: &mut Attempts, replica: Contact) {
     if let Some(to) = cx.replicas.address(replica) {
-        let bytes = attempts.send(cx.now, replica, to, cx.replicas.roster().is_reader(replica));
+        let bytes = attempts.send(cx.now, replica, to, cx.replicas.directory().is_reader(replica));
         cx.outbox.push_back(Transmit { to, bytes });
     }
 }
@@ -692,7 +692,7 @@ fn missing_dependencies(prev: &Timestamp, replicas: &Replicas) -> Option<Unavail
         (held < to).then_some(MissingUpdates { origin, from: held + 1, to })
     };
     let missing: Vec<_> = prev.entries().filter_map(missing_of).collect();
-    let ids = replicas.statuses().filter_map(|(replica, _)| replicas.roster().id_of(replica));
+    let ids = replicas.statuses().filter_map(|(replica, _)| replicas.directory().id_of(replica));
     let answered = ids.collect();
     (!missing.is_empty()).then_some(UnavailableDependencies { missing, answered })
 }

@@ -139,7 +139,7 @@ impl<S: Service> Requests<S> {
         CausalContext {
             seen: self.seen().clone(),
             replica: replicas.first_choice().and_then(|replica| replicas.address(replica)),
-            group: replicas.roster().known_group().cloned(),
+            group: replicas.directory().known_group().cloned(),
             issuer: trust.issuer(),
             period: self.dispatcher.state().period,
         }
@@ -189,7 +189,7 @@ impl<S: Service> Requests<S> {
         let id = self.dispatcher.id(COUNT_MAX);
         let message = Message::<S>::Query { id, prev: self.seen().clone(), query: query.clone() };
         let codec = cx.trust.request_codec(cx.setup.codec, self.seen());
-        let bytes = codec.encode(Sender::FrontEnd(id.front_end), &Packet::Message(message));
+        let bytes = codec.encode(Sender::FrontEnd(id.client), &Packet::Message(message));
         let length = bytes.map_err(ClientError::TooLarge)?.len();
         check_length(length, codec.request_bytes_max()).map_err(ClientError::TooLarge)
     }
@@ -236,7 +236,7 @@ impl<S: Service> Requests<S> {
         let own_id = self.next_id();
         let time_ms = key.time_ms.unwrap_or(self.token_time_ms);
         let of_key = key.identifier::<S>(self.seen(), self.token_period, time_ms);
-        self.dispatcher.restart(RequestId { front_end: client, ..of_key }, self.seen().clone());
+        self.dispatcher.restart(RequestId { client: client, ..of_key }, self.seen().clone());
         // The size of the update depends on its identifier.
         if let Err(error) = self.check_op(cx.setup.codec, &op) {
             self.dispatcher.restart(own_id, self.seen().clone());
@@ -521,14 +521,14 @@ impl<S: Service> Requests<S> {
         self.token_period = 0;
         self.token_time_ms = 0;
         let mut next = self.next_id();
-        next.front_end = client;
+        next.client = client;
         next.serial.incarnation += 1;
         #[cfg(feature = "mutants")]
         if crate::seeded::SeededBug::CountsLoans.is_active() {
             self.loans += 1;
             next.serial = chinwag_proto::Serial { incarnation: 0, number: self.loans };
         }
-        self.dispatcher.restart(next, cx.replicas.roster().membership().zero());
+        self.dispatcher.restart(next, cx.replicas.directory().membership().zero());
     }
 
     fn complete(&mut self, id: OperationId, result: Result<Output<S>, ClientError>) {
@@ -580,7 +580,7 @@ fn ordered_fence<S: Service>() -> Option<S::Op> {
 /// A service without a fence needs none if all members have just reported that no ordered update
 /// exists. Otherwise the error is [`ClientError::NoFence`].
 fn required_fence<S: Service>(replicas: &Replicas) -> Result<Option<S::Op>, ClientError> {
-    let mut voters = replicas.roster().members();
+    let mut voters = replicas.directory().members();
     let has_no_order =
         |replica| replicas.status(replica).is_some_and(|status| status.replica_ts.ordered() == 0);
     match ordered_fence::<S>() {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::wire::Description;
-use chinwag_proto::{Group, Member, MemberState, Standing};
+use chinwag_proto::{Group, Member, MemberEpoch, MemberState};
 use std::collections::BTreeMap;
 
 struct Cluster {
@@ -126,8 +126,8 @@ impl Cluster {
             }
             _ => return ("poll", None),
         };
-        let standing = Standing { epoch: self.group.epoch, generation: name.generation };
-        let codec = Codec { secret: Some(secret()), timeline, standing, ..codec };
+        let member_epoch = MemberEpoch { epoch: self.group.epoch, generation: name.generation };
+        let codec = Codec { secret: Some(secret()), timeline, member_epoch, ..codec };
         (kind, codec.encode(Sender::Replica(name.id), &packet).ok())
     }
 
@@ -352,5 +352,5 @@ fn addresses_of_former_members_are_forgotten() {
         cluster.run(&mut session, all_statuses()).unwrap().unwrap();
     }
 
-    assert_eq!(session.replicas.roster().len(), 3);
+    assert_eq!(session.replicas.directory().len(), 3);
 }

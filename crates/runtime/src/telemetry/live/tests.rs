@@ -33,7 +33,7 @@ fn snapshots_are_on_demand_and_rate_limited() {
 }
 
 fn id(number: u64) -> RequestId {
-    RequestId { front_end: ClientId(number), serial: Serial { incarnation: 0, number: 1 } }
+    RequestId { client: ClientId(number), serial: Serial { incarnation: 0, number: 1 } }
 }
 
 /// A replica with this number of updates from different clients. The last `waiting` ones depend on a
@@ -47,7 +47,7 @@ fn sent(updates: u64, waiting: u64) -> ManagerState<Counter> {
         prev.set(ReplicaId(1), u64::from(number > updates - waiting));
         let id = id(number);
         let update = Update { id, period: 0, acknowledged: id.serial, prev, op: 1, time_ms: 0 };
-        let input = Input::Message(Sender::FrontEnd(id.front_end), Message::Update(update));
+        let input = Input::Message(Sender::FrontEnd(id.client), Message::Update(update));
         manager.handle(&mut state, input, &mut Default::default());
     }
     state

@@ -195,7 +195,7 @@ pub(super) fn operation(serves: ServiceKind) -> Operations {
             Op { tag, payload: Payload::Register(op) }
         },
         ServiceKind::Board => |tag| {
-            let first = RequestId { front_end: ClientId(0), serial: Default::default() };
+            let first = RequestId { client: ClientId(0), serial: Default::default() };
             let post = Post::new(name(tag));
             let reply = Post::reply(first, name(tag));
             Op { tag, payload: Payload::Post(if tag % 2 == 0 { post } else { reply }) }

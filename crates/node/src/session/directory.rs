@@ -37,7 +37,7 @@ pub struct KnownReplica {
 
 /// The statements of a reply about its sender.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sighting {
+pub(super) struct SenderInfo {
     /// The name of the sender. Every reader has the number [`ReplicaId::READER`].
     pub name: MemberName,
     pub epoch: u64,
@@ -46,7 +46,7 @@ pub(super) struct Sighting {
     pub entries: Option<usize>,
 }
 
-pub(super) struct Roster {
+pub(super) struct ReplicaDirectory {
     /// The configured addresses in their order, and then those from groups. The latter are used again after
     /// their member has gone, so there are at most twice as many as a group can have members.
     entries: Vec<Entry>,
@@ -62,7 +62,7 @@ pub(super) struct Roster {
     /// The number of changes of the roles, and of first addresses of new members.
     version: u64,
     has_new_names: bool,
-    /// The contacts that have got another member's address since [`Roster::take_reused`].
+    /// The contacts that have got another member's address since [`ReplicaDirectory::take_reused`].
     reused: Vec<Contact>,
 }
 
@@ -116,7 +116,7 @@ impl KnownGroup {
     }
 }
 
-impl Roster {
+impl ReplicaDirectory {
     /// `addresses` has those of the `listed` members, and then those of the readers.
     pub fn new(listed: Membership, founders: u16, addresses: &[Option<SocketAddr>]) -> Self {
         let count = u16::try_from(addresses.len()).unwrap_or(u16::MAX).max(listed.replicas);
@@ -326,7 +326,7 @@ impl Roster {
         &mut self,
         now: Duration,
         from: Contact,
-        sighting: Sighting,
+        sighting: SenderInfo,
         patience: Duration,
     ) -> bool {
         let is_new = self.entries[from.index()].heard.replace(sighting.name) != Some(sighting.name);
@@ -376,8 +376,8 @@ impl Roster {
         }
     }
 
-    fn is_contradicted(&self, from: Contact, sighting: Sighting) -> bool {
-        let Sighting { name, epoch, issuer, entries } = sighting;
+    fn is_contradicted(&self, from: Contact, sighting: SenderInfo) -> bool {
+        let SenderInfo { name, epoch, issuer, entries } = sighting;
         let is_reader = name.id == ReplicaId::READER;
         let Some(known) = &self.known else {
             let is_expected =
@@ -496,16 +496,16 @@ mod tests {
 
     #[test]
     fn earlier_group_never_replaces_a_later_one() {
-        let mut roster = Roster::new(Membership::of(1), 1, &[]);
+        let mut directory = ReplicaDirectory::new(Membership::of(1), 1, &[]);
         let mut shared = None;
 
         for epoch in [1, 3, 2] {
             let group = Arc::new(Group { epoch, ..Group::founding(Membership::of(1), &[]) });
             let known = KnownGroup { issuer: None, group };
-            roster.adopt(&known);
+            directory.adopt(&known);
             known.share(&mut shared);
         }
 
-        assert_eq!([roster.known, shared].map(|known| known.unwrap().group.epoch), [3, 3]);
+        assert_eq!([directory.known, shared].map(|known| known.unwrap().group.epoch), [3, 3]);
     }
 }

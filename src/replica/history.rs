@@ -42,7 +42,7 @@ impl fmt::Debug for ClusterSecret {
 /// A replica contains its lineage, so that every checkpoint, copy, backup and migration keeps it. All
 /// lineages compare as equal, because they are no part of the protocol's state.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Lineage {
+pub struct ClusterHistory {
     /// `None` until the replicas of a new cluster have met.
     pub secret: Option<ClusterSecret>,
     /// The digest of all received records of each origin, with ordered updates first. Zero if it is missing.
@@ -51,14 +51,14 @@ pub struct Lineage {
     pub earlier_digests: Table<RecordKey, u64>,
 }
 
-impl PartialEq for Lineage {
+impl PartialEq for ClusterHistory {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Lineage {}
+impl Eq for ClusterHistory {}
 
-impl Hash for Lineage {
+impl Hash for ClusterHistory {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }

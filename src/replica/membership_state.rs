@@ -3,7 +3,7 @@
 
 use super::Replica;
 use crate::{
-    Gap, Group, GroupCommand, Period, ProcessedRecord, ReplicaId, Rules, Service, Standing,
+    Gap, Group, GroupCommand, MemberEpoch, Period, ProcessedRecord, ReplicaId, Rules, Service,
     Timestamp, View, Votes,
 };
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ pub const GAPS_MAX: usize = 256;
 
 /// The default is the state of a founding member before the first change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Belonging {
+pub(super) struct MembershipState {
     group: Option<Arc<Group>>,
     /// The gaps that the replica timestamp has passed, oldest first.
     gaps: Vec<Gap>,
@@ -28,7 +28,7 @@ pub(super) struct Belonging {
     first_period: Period,
 }
 
-impl Belonging {
+impl MembershipState {
     /// Returns the state of a founding member that remembers the gaps of this one, if `keeps_gaps`.
     pub fn restored(&self, keeps_gaps: bool) -> Self {
         let gaps = if keeps_gaps { self.gaps.clone() } else { Vec::new() };
@@ -55,7 +55,7 @@ impl Belonging {
 impl<S: Service> Replica<S> {
     /// Returns the newest group record, or `None` before the first change or renewal.
     pub fn group(&self) -> Option<&Arc<Group>> {
-        self.belonging.group.as_ref()
+        self.membership_state.group.as_ref()
     }
 
     /// Returns the epoch of the newest group record, or 0 without one.
@@ -65,7 +65,7 @@ impl<S: Service> Replica<S> {
 
     /// Returns the newest period that the replica knows.
     pub fn period(&self) -> Period {
-        self.belonging.period()
+        self.membership_state.period()
     }
 
     /// Returns the period around which the member with this entry records updates. For a reader, this is the
@@ -76,18 +76,18 @@ impl<S: Service> Replica<S> {
     }
 
     /// Returns the epoch, and the member that this replica is.
-    pub fn standing(&self) -> Standing {
-        Standing { epoch: self.epoch(), generation: self.belonging.generation }
+    pub fn member_epoch(&self) -> MemberEpoch {
+        MemberEpoch { epoch: self.epoch(), generation: self.membership_state.generation }
     }
 
     /// Returns the request of this member to leave, if it has taken effect or still can.
     pub fn leave(&self) -> Option<&GroupCommand> {
-        self.belonging.leave.as_deref()
+        self.membership_state.leave.as_deref()
     }
 
     /// Returns the gaps that the replica timestamp has passed, oldest first.
     pub fn gaps(&self) -> &[Gap] {
-        &self.belonging.gaps
+        &self.membership_state.gaps
     }
 
     /// Returns whether a timestamp counts an update that was lost with a member.
@@ -119,7 +119,7 @@ impl<S: Service> Replica<S> {
         processed: &mut Vec<ProcessedRecord<S>>,
     ) {
         self.replica_ts.set(gap.origin, gap.end);
-        self.belonging.gaps.push(gap);
+        self.membership_state.gaps.push(gap);
         self.merge_old_gaps();
         let before = self.value_ts.clone();
         self.value_ts.set(gap.origin, rules.value_after_gap(before.get(gap.origin), gap.end));
@@ -128,7 +128,7 @@ impl<S: Service> Replica<S> {
     }
 
     fn merge_old_gaps(&mut self) {
-        let gaps = &mut self.belonging.gaps;
+        let gaps = &mut self.membership_state.gaps;
         if gaps.len() <= GAPS_MAX {
             return;
         }
@@ -146,8 +146,8 @@ impl<S: Service> Replica<S> {
     /// Enters the epoch of a group. The barrier stays, because an immediate update can still get its
     /// position.
     pub(super) fn enter(&mut self, rules: &Rules, group: &Arc<Group>, is_member: bool) {
-        self.belonging.group = Some(Arc::clone(group));
-        self.belonging
+        self.membership_state.group = Some(Arc::clone(group));
+        self.membership_state
             .leave
             .take_if(|leave| is_member && rules.resumes_recording(leave.changes, group.changes));
         if rules.votes_anew() {
@@ -164,13 +164,13 @@ impl<S: Service> Replica<S> {
     }
 
     pub(super) fn begin_leave(&mut self, command: &Arc<GroupCommand>) {
-        self.belonging.leave = Some(Arc::clone(command));
+        self.membership_state.leave = Some(Arc::clone(command));
     }
 
     /// Drops the promises and the place of the member whose copy this is.
     pub(crate) fn forget_member(&mut self, keeps_votes: bool) {
-        self.belonging.generation = 0;
-        self.belonging.leave = None;
+        self.membership_state.generation = 0;
+        self.membership_state.leave = None;
         if !keeps_votes {
             self.votes = Votes { view: View::first_of(self.epoch()), ..Votes::default() };
         }
@@ -178,7 +178,7 @@ impl<S: Service> Replica<S> {
 
     /// Turns the state of a reader into that of a member.
     pub(crate) fn become_member(&mut self, rules: &Rules, generation: u32) {
-        self.belonging.generation = generation;
+        self.membership_state.generation = generation;
         self.votes.barrier = rules.first_barrier(self.replica_ts.ordered());
     }
 
