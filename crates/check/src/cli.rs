@@ -222,7 +222,7 @@ pub struct ScenarioArgs {
 /// Options of `check explore`.
 #[derive(Args, Debug)]
 pub struct ExploreArgs {
-    /// A model, a file of --trace-dir or a scenario (NAME.txt); otherwise the model `two-clients`
+    /// A model, a file of `--trace-dir` or a scenario (NAME.txt); otherwise the model `two-clients`
     #[arg(value_name = "MODEL | FILE")]
     pub what: Option<String>,
     /// Enable this seeded bug

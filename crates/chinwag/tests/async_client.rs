@@ -146,7 +146,8 @@ fn many_sessions_share_one_thread() {
 fn dropped_futures_leave_the_session_consistent() {
     run(async |site| {
         let client = site.client_of(0, 1).await;
-        client.connection().with_session(|session| session.build_on_latest(false)); // So the first update is sent at once.
+        // So the first update is sent at once.
+        client.connection().with_session(|session| session.build_on_latest(false));
         client.query(()).await.unwrap(); // Without a connection, a dropped update would never leave.
         let mut total = 0;
         for _ in 0..20 {
@@ -169,7 +170,8 @@ fn dropped_futures_leave_the_session_consistent() {
 fn update_of_a_dropped_future_is_applied_once() {
     run(async |site| {
         let client = site.client_of(0, 1).await;
-        client.connection().with_session(|session| session.build_on_latest(false)); // So the first update is sent at once.
+        // So the first update is sent at once.
+        client.connection().with_session(|session| session.build_on_latest(false));
         // An update that is dropped during the handshake is never sent.
         client.query(()).await.unwrap();
         for total in 1..=30 {
@@ -185,7 +187,8 @@ fn update_of_a_dropped_future_is_applied_once() {
 fn flush_waits_for_all_posted_updates() {
     run(async |site| {
         let client = site.client_of(0, 1).await;
-        client.connection().with_session(|session| session.build_on_latest(false)); // So the first update is sent at once.
+        // So the first update is sent at once.
+        client.connection().with_session(|session| session.build_on_latest(false));
         site.open[0].set(false);
         for _ in 0..100 {
             client.post(1).await.unwrap();

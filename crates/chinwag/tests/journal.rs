@@ -189,7 +189,7 @@ fn lost_identity_file_is_no_first_start() {
 
 /// After a change here, the directory needs a new version number.
 #[test]
-fn format_of_version_7_is_unchanged() {
+fn format_of_version_8_is_unchanged() {
     let mut disk = FaultyDisk::default();
     let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
     storage.load().unwrap();
@@ -198,8 +198,8 @@ fn format_of_version_7_is_unchanged() {
     let hex: String = journal[..FIRST + OVERHEAD + 5].iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(
         hex,
-        "43574a0a070001000700000000000000090000000000000000000000000000008cfc7353\
-         05000000010000000000000000000000c2aaf8d96261746368c67e8c87"
+        "43574a0a0800010007000000000000000900000000000000000000000000000037e7d55a\
+         05000000010000000000000000000000bdc610856261746368c60db46b"
     );
     assert!(journal[FIRST + OVERHEAD + 5..].iter().all(|byte| *byte == 0));
 }

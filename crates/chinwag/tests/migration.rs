@@ -1,7 +1,9 @@
 //! Types that change while their data is on disk. Each change works, or the program rejects it before it
 //! modifies any data.
 
-use chinwag::{AppliedUpdate, ClientError, Config, MigrateFrom, ReplicaId, RequestId, Service};
+use chinwag::{
+    AppliedUpdate, ClientError, Config, MigrateFrom, ReplicaId, RequestId, Service, migrations_from,
+};
 use chinwag_node::{
     config::ReplicaConfig,
     host::{Host, HostConfig, HostError, Input, replica_manager},
@@ -74,8 +76,8 @@ service!(field_in_an_operation 1 { Add(String, Option<u8>), Check(u8) } => Migra
 service!(field_in_the_value 1 { Add(String), Check(u8) } shown => Migrations::none());
 service!(variant_at_the_end 1 { Add(String), Check(u8), Remove(u8) } => Migrations::none());
 service!(without_migration 2 { Add(String), Check(u8) } => Migrations::none());
-service!(second 2 { Rename(u8), Check(u16), Add(String) } shown => chinwag::migrations_from::<first::List, _>());
-service!(third 3 { Put(String), Check(u16) } => chinwag::migrations_from::<second::List, _>());
+service!(second 2 { Rename(u8), Check(u16), Add(String) } shown => migrations_from::<first::List, _>());
+service!(third 3 { Put(String), Check(u16) } => migrations_from::<second::List, _>());
 
 impl MigrateFrom<first::List> for second::List {
     fn migrate_value(old: first::List) -> Self {

@@ -289,6 +289,7 @@ fn reader_takes_a_copy_of_a_cluster_that_was_created_again() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn idle_readers_cause_little_traffic() {
     const READERS: u16 = 100;
     let mut network = Network::new(RECENT_BYTES_MAX, 0);

@@ -1,8 +1,9 @@
 //! Renewals, trimming and copies at members, with the handlers of `replica_manager/absences.rs`.
 //!
-//! This module stands for the runtime (`crates/node/src/host/retention.rs`, `crates/node/src/host/installer/`). Unlike a host, a
-//! model trims whatever the length of its log, and asks for a copy without waiting for other peers. The copy
-//! is one message, which can be late. The tests of the runtime cover the transfer in pieces.
+//! This module stands for the runtime (`crates/node/src/host/retention.rs`,
+//! `crates/node/src/host/installer/`). Unlike a host, a model trims whatever the length of its log, and asks
+//! for a copy without waiting for other peers. The copy is one message, which can be late. The tests of the
+//! runtime cover the transfer in pieces.
 
 use super::{
     MembershipEvent, Outgoing, ReplicaNode, ReplicaNodeState, changes::state_mut,

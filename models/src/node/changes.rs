@@ -1,8 +1,9 @@
 //! A replica in a model with changes of the members. The handlers of the protocol make all decisions.
 //!
-//! This module stands for the runtime (`crates/node/src/host/changes.rs`, `crates/node/src/host/readers/joining.rs`): it submits
-//! commands, finds the node that has an entry, ends a removed replica, and restarts a reader as a member. The
-//! directory of a new replica is the number of its node. Unlike a host, a model also submits unwise commands.
+//! This module stands for the runtime (`crates/node/src/host/changes.rs`,
+//! `crates/node/src/host/readers/joining.rs`): it submits commands, finds the node that has an entry, ends a
+//! removed replica, and restarts a reader as a member. The directory of a new replica is the number of its
+//! node. Unlike a host, a model also submits unwise commands.
 
 use super::{MemberState, MembershipEvent, Outgoing, ReplicaNode, ReplicaNodeState, violation};
 use crate::{

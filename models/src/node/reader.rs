@@ -1,8 +1,8 @@
 //! A reader and the members that it polls, with the handlers of `src/readers.rs`.
 //!
-//! Four messages stand for the runtime's own (`crates/node/src/host/readers/`): the poll, the reply that the reader is
-//! too old, its request for a copy, and the whole copy. The reply with records is gossip. The tests of the
-//! runtime cover the choice of a member and the transfer in pieces.
+//! Four messages stand for the runtime's own (`crates/node/src/host/readers/`): the poll, the reply that the
+//! reader is too old, its request for a copy, and the whole copy. The reply with records is gossip. The tests
+//! of the runtime cover the choice of a member and the transfer in pieces.
 
 use super::{
     Goal, MemberState, MembershipEvent, Outgoing, ReplicaNode, ReplicaNodeState,

@@ -262,28 +262,28 @@ impl<S: Service> Cluster<S> {
 }
 
 impl<S: Service> ClusterClient<S> {
-    /// Changes the value: see [`Client::update`](chinwag_runtime::client::Client::update).
+    /// Changes the value: see [`Client::update`](crate::Client::update).
     pub fn update(&mut self, op: S::Op) -> Result<Acknowledged<S::Op>, ClientError> {
         self.0.update(op)
     }
 
-    /// Reads the value: see [`Client::query`](chinwag_runtime::client::Client::query).
+    /// Reads the value: see [`Client::query`](crate::Client::query).
     pub fn query(&mut self, query: S::Query) -> Result<S::Answer, ClientError> {
         self.0.query(query)
     }
 
-    /// Waits for the updates with an unknown outcome: see [`Client::flush`](chinwag_runtime::client::Client::flush).
+    /// Waits for the updates with an unknown outcome: see [`Client::flush`](crate::Client::flush).
     pub fn flush(&mut self) -> Result<(), ClientError> {
         self.0.flush()
     }
 
     /// Makes the session see the updates of all reachable replicas: see
-    /// [`Client::catch_up`](chinwag_runtime::client::Client::catch_up).
+    /// [`Client::catch_up`](crate::Client::catch_up).
     pub fn catch_up(&mut self) -> Result<(), ClientError> {
         self.0.catch_up()
     }
 
-    /// Makes the session see all ordered updates: see [`Client::synchronize`](chinwag_runtime::client::Client::synchronize).
+    /// Makes the session see all ordered updates: see [`Client::synchronize`](crate::Client::synchronize).
     pub fn synchronize(&mut self) -> Result<(), ClientError> {
         self.0.synchronize()
     }
@@ -293,12 +293,12 @@ impl<S: Service> ClusterClient<S> {
         self.0.token()
     }
 
-    /// Continues after another session: see [`Client::merge_token`](chinwag_runtime::client::Client::merge_token).
+    /// Continues after another session: see [`Client::merge_token`](crate::Client::merge_token).
     pub fn merge_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
         self.0.merge_token(token)
     }
 
-    /// Subscribes to the answer of a query: see [`Client::subscribe`](chinwag_runtime::client::Client::subscribe).
+    /// Subscribes to the answer of a query: see [`Client::subscribe`](crate::Client::subscribe).
     pub fn subscribe(&mut self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
         self.0.subscribe(query, since)
     }

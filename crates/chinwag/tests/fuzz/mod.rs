@@ -1,7 +1,7 @@
 //! One check for each decoder of untrusted or stored bytes.
 //!
-//! `crates/fuzz` passes the inputs of libFuzzer to these checks, and `crates/chinwag/tests/corpus.rs` passes their seeds, so
-//! that they stay up to date. A check returns whether the decoder has accepted the input.
+//! `crates/fuzz` passes the inputs of libFuzzer to these checks, and `crates/chinwag/tests/corpus.rs` passes
+//! their seeds, so that they stay up to date. A check returns whether the decoder has accepted the input.
 
 pub mod messages;
 mod network;
@@ -53,7 +53,7 @@ pub const TARGETS: &[Target] = &[
 /// The root of the repository. This module is compiled in two packages of different depths.
 static ROOT: LazyLock<&Path> = LazyLock::new(|| {
     let mut ancestors = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
-    ancestors.find(|path| path.join("tests/corpus").exists()).expect("the corpus exists")
+    ancestors.find(|path| path.join("models").exists()).expect("it is in the repository")
 });
 
 /// Bytes that a decoder may allocate for any input. Serde reserves up to 1 MiB for an announced length.

@@ -48,7 +48,7 @@ pub fn message_seeds() -> Vec<Vec<u8>> {
         .into_iter()
         .map(|(_, bytes)| bytes)
         .chain([long_update()])
-        .chain(files("tests/corpus/message"))
+        .chain(files("crates/chinwag/tests/corpus/message"))
         .collect()
 }
 

@@ -47,7 +47,8 @@ fn load_journal(bytes: &[u8]) -> bool {
     true
 }
 
-/// Corrects the checksums of the header and of each frame. `crates/node/src/storage/frames.rs` describes the layout.
+/// Corrects the checksums of the header and of each frame. `crates/node/src/storage/frames.rs` describes the
+/// layout.
 fn with_checksums(mut bytes: Vec<u8>) -> Vec<u8> {
     fn seal_all(bytes: &mut [u8]) -> Option<()> {
         let (seed, mut rest) = seal(0, 32, bytes)?;

@@ -97,8 +97,8 @@ impl<S: Service> AsyncClient<S> {
         self.noting_failure(self.connection.query(query).await)
     }
 
-    /// Changes the value without waiting for the acknowledgement, as [`Client::post`](crate::client::Client::post)
-    /// does. [`AsyncClient::flush`] waits for all.
+    /// Changes the value without waiting for the acknowledgement, as
+    /// [`Client::post`](crate::client::Client::post) does. [`AsyncClient::flush`] waits for all.
     ///
     /// After the last clone is dropped, the end of the runtime waits for the posted updates as `flush` does.
     /// Failures are logged.
@@ -158,8 +158,8 @@ impl<S: Service> AsyncClient<S> {
     ///
     /// Errors: the cluster has not issued the token. A session that has seen no updates may find this out
     /// only with the next reply. All requests of all clones then fail with
-    /// [`Refusal::UnknownSession`](chinwag_proto::Refusal::UnknownSession), so give the token of an untrusted user to
-    /// a client of its own.
+    /// [`Refusal::UnknownSession`](chinwag_proto::Refusal::UnknownSession), so give the token of an untrusted
+    /// user to a client of its own.
     pub fn merge_token(&self, token: &SessionToken) -> Result<(), SessionError> {
         self.connection.merge_token(token)
     }

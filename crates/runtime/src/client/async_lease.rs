@@ -17,7 +17,8 @@ use tokio::{
     time::{sleep, timeout, timeout_at},
 };
 
-/// A lock on a key of the [`Store`] for an [`AsyncClient`], with the guarantees of a [`Lease`](crate::client::Lease).
+/// A lock on a key of the [`Store`] for an [`AsyncClient`], with the guarantees of a
+/// [`Lease`](crate::client::Lease).
 ///
 /// A task renews the lease, so work that blocks the runtime can lose it. After a drop, the task frees the
 /// lock. If the runtime ends first, the lease ends after its time to live.
@@ -31,8 +32,8 @@ pub struct AsyncLease {
 }
 
 impl AsyncLease {
-    /// Takes the lock on a key, as [`Lease::acquire`](crate::client::Lease::acquire) does. If the future is dropped,
-    /// the key can stay taken for one time to live.
+    /// Takes the lock on a key, as [`Lease::acquire`](crate::client::Lease::acquire) does. If the future is
+    /// dropped, the key can stay taken for one time to live.
     pub async fn acquire(
         config: &Config,
         client: &AsyncClient<Store>,

@@ -91,7 +91,8 @@ pub(crate) fn live_view<S: Service>(
     let peers = peers.map(|(peer, lag)| {
         let GossipCounts { sent, received, heard_at } = gossip.get(&peer).copied().unwrap_or_default();
         let heard = heard_at.as_ref().map(ago);
-        json!({ "peer": format!("{peer:?}"), "lag": lag, "sent": sent, "received": received, "heard_ago_ms": heard })
+        let peer = format!("{peer:?}");
+        json!({ "peer": peer, "lag": lag, "sent": sent, "received": received, "heard_ago_ms": heard })
     });
     let mut shown = state_view(state, ROWS_MAX, |_| Value::Null);
     let rows = shown["queries"].as_array_mut().into_iter().flatten();

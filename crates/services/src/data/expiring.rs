@@ -126,13 +126,14 @@ impl<T: Datum, K: Key + Datum + Default> Expiring<T, K> {
         rows.filter_map(|(key, row)| Some((key.into_owned(), row.latest()?.value.clone())))
     }
 
-    /// Returns the content for [`Service::tick`](chinwag_proto::Service::tick), or `None` if no entry can expire.
+    /// Returns the content for [`Service::tick`](chinwag_proto::Service::tick), or `None` if no entry can
+    /// expire.
     pub fn tick(&self, elapsed_ms: u64) -> Option<Tick<K>> {
         self.deadlines.tick(elapsed_ms)
     }
 
-    /// Returns the result for [`Service::is_tick_urgent`](chinwag_proto::Service::is_tick_urgent). Without that
-    /// method, at most 200 entries expire in a second.
+    /// Returns the result for [`Service::is_tick_urgent`](chinwag_proto::Service::is_tick_urgent). Without
+    /// that method, at most 200 entries expire in a second.
     pub fn is_tick_urgent(&self) -> bool {
         self.deadlines.is_urgent()
     }

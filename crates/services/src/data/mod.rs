@@ -50,8 +50,8 @@
 //!
 //! # Data larger than memory
 //!
-//! A [`Map`] is always in memory. For more data, keep these types in the rows of a [`Table`](chinwag_proto::Table),
-//! and remove a row when it is empty:
+//! A [`Map`] is always in memory. For more data, keep these types in the rows of a
+//! [`Table`](chinwag_proto::Table), and remove a row when it is empty:
 //!
 //! ```
 //! # mod chinwag {
@@ -468,11 +468,12 @@ macro_rules! impl_data {
     };
 }
 
-/// Writes the methods of [`Service`](chinwag_proto::Service) that the types of this module need. List the fields of
-/// the value that have such a type, inside `impl Service`: `chinwag::data_fields!(items, owner);`.
+/// Writes the methods of [`Service`](chinwag_proto::Service) that the types of this module need. List the
+/// fields of the value that have such a type, inside `impl Service`: `chinwag::data_fields!(items, owner);`.
 ///
 /// After a repeated update, the replica visits all entries of these fields. For a large [`Map`], implement
-/// [`Service::merge_duplicate`](chinwag_proto::Service::merge_duplicate) with [`Map::merge_duplicate_at`] instead.
+/// [`Service::merge_duplicate`](chinwag_proto::Service::merge_duplicate) with [`Map::merge_duplicate_at`]
+/// instead.
 #[macro_export]
 macro_rules! data_fields {
     ($($field:tt),+ $(,)?) => {

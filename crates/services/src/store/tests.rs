@@ -1,4 +1,5 @@
-//! Tests of the store's rows, pages and limits. `crates/services/tests/laws.rs` checks that its updates commute.
+//! Tests of the store's rows, pages and limits. `crates/services/tests/laws.rs` checks that its updates
+//! commute.
 
 use super::*;
 use chinwag_proto::{ClientId, EncodedRows, Rows, Serial};
