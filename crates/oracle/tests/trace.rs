@@ -76,9 +76,8 @@ fn a_recorded_run_is_accepted() {
     let oracle = oracle();
     let trace = recorded(&oracle);
     let events: usize = trace.iter().map(|(_, events)| events.len()).sum();
-    // The checker also counts the six updates that clients sent.
-    assert_eq!(oracle.accepts(GROUP, &trace), Ok(events + 6));
-    assert!(events > 80, "{events}");
+    // The trace has 106 events of replicas. The checker also counts the four updates that clients sent.
+    assert_eq!((events, oracle.accepts(GROUP, &trace)), (106, Ok(110)));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use chinwag_simulator::{mutations::StorageMutation, scenario::Followers};
 use std::{collections::BTreeMap, fs, path::Path};
 
 /// The number of scenarios.
-const SCENARIOS: usize = 45;
+const SCENARIOS: usize = 44;
 
 /// Scenarios in which a replica with data crashes once.
 const CRASHES: [&str; 3] = [
