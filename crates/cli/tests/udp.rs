@@ -1,6 +1,6 @@
 //! Real processes on loopback: kill -9, restarts, sessions that move between processes, and exit codes.
 
-use crate::common::processes::{Cluster, TIMEOUT, chinwag, copy_directory, text, wait_until};
+use crate::common::processes::{Cluster, TIMEOUT, chinwag, copy_directory, wait_until};
 use chinwag_node::{
     session::{ClientError, Route},
     storage::DurabilityConfig,
@@ -11,7 +11,7 @@ use chinwag_runtime::{
     client::{Client, SessionFile, SessionFileError},
     net,
 };
-use chinwag_services::{Counter, OrSet, OrSetOp, Store};
+use chinwag_services::{Counter, OrSet, OrSetOp};
 use std::{
     fs,
     path::Path,
