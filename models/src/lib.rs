@@ -1,4 +1,4 @@
-//! Models, properties and seeded bugs of the protocol in `chinwag`, and the tools that check them.
+//! Models, properties and seeded bugs of the protocol in `chinwag-proto`, and the tools that check them.
 
 pub mod application;
 pub mod catalogue;

@@ -69,7 +69,7 @@ fn check_file(
     let format = args.format.or_else(|| Format::guess(&text)).ok_or_else(|| {
         let all = Format::ALL.map(|(name, _)| name).join(", ");
         complain(format!(
-            "its beginning fits none of the formats {all}; models/history/tests/histories/README.md \
+            "its beginning fits none of the formats {all}; crates/history/tests/histories/README.md \
              describes them"
         ))
     })?;
@@ -96,7 +96,7 @@ fn check_file(
 
 const HISTORY: InputKind = InputKind {
     what: "a history",
-    remedy: "models/history/tests/histories has some, and its README.md the formats",
+    remedy: "crates/history/tests/histories has some, and its README.md the formats",
     bytes_max: FILE_BYTES_MAX,
 };
 

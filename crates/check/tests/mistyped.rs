@@ -74,7 +74,7 @@ fn empty_or_missing_file_is_reported_with_advice() {
     for (args, words) in [
         (
             ["history", "none.jsonl"],
-            "there is no such file; models/history/tests/histories has some",
+            "there is no such file; crates/history/tests/histories has some",
         ),
         (
             ["scenario", "none.scenario.txt"],

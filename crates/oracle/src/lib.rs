@@ -1,5 +1,5 @@
 //! Runs the functions that Coq proved (`proofs/extracted/core.json`), and compares the replica of
-//! [`chinwag`] with them.
+//! [`chinwag_proto`] with them.
 //!
 //! One step at a time: `renaming(rust_step(state, input)) = proved_step(renaming(state), input)`, where
 //! `renaming` translates states and messages. The messages and journal entries of the step are compared as

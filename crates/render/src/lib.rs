@@ -1,6 +1,6 @@
-//! Shows one run of a model, or of a deployed cluster, to people and to other tools.
+//! Shows one run of a model, a scenario or a history to people and to other tools.
 //!
-//! This module knows lanes, steps and messages, but none of the protocol's types. A [`Run`] becomes a
+//! This crate knows lanes, steps and messages, but none of the protocol's types. A [`Run`] becomes a
 //! terminal diagram ([`text`]) or a picture ([`svg`]).
 
 mod canvas;

@@ -9,7 +9,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// An example of `tests/histories`.
+/// An example of `crates/history/tests/histories`.
 fn example(name: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../history/tests/histories").join(name);
     path.to_string_lossy().into_owned()

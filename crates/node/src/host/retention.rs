@@ -1,6 +1,6 @@
 //! Decides when a replica trims its log, and when a period ends, so that nothing grows with age.
-//! The protocol decides whether such a step is safe: see `protocol/replica_manager/absences.rs` and
-//! `protocol/replica/deduplication.rs`.
+//! The protocol decides whether such a step is safe: see `src/replica_manager/absences.rs` and
+//! `src/replica/deduplication.rs`.
 //!
 //! Both need a group record, and so a majority. A small or healthy cluster never asks for one.
 

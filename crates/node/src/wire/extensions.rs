@@ -30,7 +30,7 @@ pub(crate) struct HeaderExtensions {
     pub member_epoch: MemberEpoch,
     /// From a replica: the period around which it records updates.
     pub period: Period,
-    /// In gossip: digests of the sender's records. `storage/digests.rs` selects the records.
+    /// In gossip: digests of the sender's records. `src/digests.rs` selects the records.
     pub digests: Vec<u64>,
     /// Between replicas: the state of the flow of records.
     pub flow: Option<Flow>,

@@ -1,5 +1,5 @@
 //! The schema of a service, by which a changed type with an unchanged version is noticed.
-//! `encoding/tracer.rs` finds the structure of the types.
+//! `chinwag_reflect::tracer` finds the structure of the types.
 
 use chinwag_proto::{Encoding, Service, ServiceTypes};
 use chinwag_reflect::{

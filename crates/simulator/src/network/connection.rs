@@ -1,8 +1,9 @@
 //! One simulated connection: its handshake, its streams, its delay and its rate. `network.rs` decides when it
 //! is blocked, and when it breaks.
 //!
-//! As in `chinwag::net::quic`, short messages have priority, gossip arrives in order, and long messages share
-//! the rest of the rate with gossip. Unlike there, a connection has its full rate from the start.
+//! As in `chinwag_runtime::net::quic`, short messages have priority, gossip arrives in order, and long
+//! messages share the rest of the rate with gossip. Unlike there, a connection has its full rate from the
+//! start.
 
 use crate::random::Random;
 use chinwag_node::transport::{Link, SILENCE_MAX};

@@ -1,4 +1,4 @@
-//! The timing of the questions after a start, and refusals of the data directory. `protocol/handshake.rs`
+//! The timing of the questions after a start, and refusals of the data directory. `src/handshake.rs`
 //! decides what the replica may do meanwhile, and judges the answers.
 
 use chinwag_proto::{Handshake, ReplicaId, Rules};

@@ -1,5 +1,5 @@
 //! Collects the evidence in the packets of a peer that a replica has started from an old copy of its
-//! directory. `storage/digests.rs` compares records, and `protocol/handshake.rs` judges the evidence.
+//! directory. `src/digests.rs` compares records, and `src/handshake.rs` judges the evidence.
 //!
 //! Only the replica that has lost state stops. Other replicas cannot know which of two histories the operator
 //! wants to keep, so they refuse each other's messages and report the conflict.

@@ -1,4 +1,4 @@
-//! The two ends of the exchange with readers. `protocol/readers.rs` decides which records a reader gets.
+//! The two ends of the exchange with readers. `src/readers.rs` decides which records a reader gets.
 //!
 //! | Part | Runs at | Owns |
 //! |---|---|---|
