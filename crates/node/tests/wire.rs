@@ -388,5 +388,18 @@ fn derived_timestamps_are_bounded_and_trimmed() {
     assert_eq!(entries(&[1]), Ok(3));
     assert_eq!(entries(&[1, 0, 0, 1, 0, 0]), Ok(4));
     assert_eq!(entries(&[1; 17]), Err(DecodeError::Count));
+    assert_eq!(entries(&[0; 17]), Err(DecodeError::Count));
     assert_eq!(entries(&[COUNT_MAX + 1]), Err(DecodeError::Count));
+}
+
+#[test]
+fn long_derived_packet_of_a_client_is_not_decoded() {
+    let request = |at: Timestamp| {
+        let packet = Packet::<Store>::ValueRequest { round: u32::MAX, at: Some(at) };
+        let bytes = codec().encode(Sender::FrontEnd(ClientId(u64::MAX)), &packet).unwrap();
+        codec().decode::<Store>(&bytes).map(drop)
+    };
+
+    assert_eq!(request([COUNT_MAX; 16].into_iter().collect()), Ok(()));
+    assert_eq!(request([0; 1_000].into_iter().collect()), Err(DecodeError::TooLong));
 }

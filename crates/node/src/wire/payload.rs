@@ -36,6 +36,10 @@ const TO_PEER: u8 = 12;
 const HEARTBEAT_REPLY: u8 = 13;
 const BACKUP_CHUNK: u8 = 20;
 
+/// Maximum size of a client's packet with the derived encoding, in bytes. The longest one has one timestamp.
+/// Decoding comes before validation, and can allocate many times the size of its input.
+const CLIENT_PACKET_BYTES_MAX: usize = 256;
+
 /// Flags of gossip: it asks for an acknowledgement, and its sender has a group record.
 const ASKS: u8 = 1;
 const HAS_GROUP: u8 = 2;
@@ -288,6 +292,8 @@ fn read_from_replica<S: Service>(
 
 fn read_derived<S: Service>(reader: &mut Reader<'_>, kind: u8) -> Result<Packet<S>, DecodeError> {
     ensure(kind != DESCRIPTION_REQUEST && kind != DESCRIPTION, DecodeError::Sender)?;
+    let is_too_long = kind == TO_REPLICA && reader.remaining_bytes() > CLIENT_PACKET_BYTES_MAX;
+    ensure(!is_too_long, DecodeError::TooLong)?;
     let packet = reader.take()?;
     // The transport has admitted the message by its kind. Without this check, a client could send a packet
     // that only replicas may send.

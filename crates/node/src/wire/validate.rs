@@ -109,9 +109,9 @@ fn count(count: u64) -> Checked {
 /// Checks a timestamp, and removes its zeros beyond the known members. Otherwise one client could make all
 /// timestamps of the cluster longer.
 fn timestamp(ts: &mut Timestamp, members: Membership) -> Checked {
-    let entries = written_entries(ts);
-    ensure(entries <= ENTRIES_MAX, DecodeError::Count)?;
-    *ts = ts.widened(entries.max(members.replicas.into()));
+    // Zeros count too, because their memory stays allocated after they are removed.
+    ensure(ts.len() <= ENTRIES_MAX, DecodeError::Count)?;
+    *ts = ts.widened(written_entries(ts).max(members.replicas.into()));
     ts.entries().try_for_each(|(_, entry)| count(entry))
 }
 
