@@ -142,7 +142,7 @@ def presence(page, second, site, api, pictures):
         browser.fill("#name", name)
         browser.click("button")
 
-    with open(os.path.join(ROOT, "examples", "presence.html")) as file:
+    with open(os.path.join(ROOT, "crates", "chinwag", "examples", "presence.html")) as file:
         assert len(file.readlines()) < 100
     page.problems.clear()
     page.look(560, 340)
