@@ -137,7 +137,7 @@ def data_page_below_a_path(page, api, direct):
 
 def presence(page, second, site, api, pictures):
     def join(browser, name, options=""):
-        browser.open(f"{site}/examples/presence.html#api={api}&token={LIMITED_TOKEN}{options}")
+        browser.open(f"{site}/crates/chinwag/examples/presence.html#api={api}&token={LIMITED_TOKEN}{options}")
         browser.wait("/^\\d+$/.test(document.getElementById('count').textContent)")
         browser.fill("#name", name)
         browser.click("button")
