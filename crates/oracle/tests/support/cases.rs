@@ -240,9 +240,9 @@ pub fn asked_before() -> Case {
     (rm1, heard(0, rm0.tells(1)))
 }
 
-/// `taken_by_reader`: an update arrives at a replica without an entry.
+/// `taken_by_reader`: an update arrives at a reader.
 pub fn at_a_reader() -> Case {
-    (Rm::of(Membership::of(2), 2), update(CLIENT, 1, 0, [0; 2]))
+    (Rm::of(Membership::of(2), ReplicaId::READER.0), update(CLIENT, 1, 0, [0; 2]))
 }
 
 // ---- cases for the further controls ----
