@@ -13,6 +13,6 @@ fi
 # The pages have these commands too, but a page has little time.
 cargo build --locked --quiet
 cargo build --locked --quiet --package chinwag --examples
-cargo build --locked --quiet --release --package chinwag-simulator
+cargo build --locked --quiet --workspace --bin simulate
 python3 scripts/book/red.py
 python3 scripts/book/run.py "$@"

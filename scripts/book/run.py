@@ -158,7 +158,7 @@ def check_inline(texts, complain):
 
     def help_of(words):
         if words not in helps:
-            path = os.path.join(TARGET, "release" if words[0] == "simulate" else "debug", words[0])
+            path = os.path.join(PROGRAMS, words[0])
             helps[words] = subprocess.run([path, *words[1:], "--help"], capture_output=True, text=True)
         return helps[words]
 
