@@ -90,8 +90,9 @@ fn unreadable_history_exits_2_and_names_the_line() {
 fn oversized_history_exits_3_and_names_the_limit() {
     use chinwag_history::MEMORY_TRANSACTIONS_MAX;
     let dir = directory("history-large");
-    let large = dir.join("large.txt");
-    let line = |n: usize| format!("w(x,{n},a,{n})\n");
+    let large = dir.join("large.jsonl");
+    let line =
+        |n: usize| format!("{{\"session\":\"a\",\"op\":\"write\",\"key\":\"x\",\"value\":{n}}}\n");
     fs::write(&large, (1..=MEMORY_TRANSACTIONS_MAX + 1).map(line).collect::<String>())
         .expect("it can be written");
     let output = check(&["history", &large.to_string_lossy()]);
