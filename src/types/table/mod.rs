@@ -514,6 +514,7 @@ pub type EncodedChanges<'a> =
     Box<dyn Iterator<Item = (Vec<u8>, Option<Result<Vec<u8>, String>>)> + 'a>;
 
 /// The rows of a table of any type, to be written under a prefix.
+#[expect(clippy::len_without_is_empty, reason = "checkpoints store only the number")]
 pub trait DetachedTable: Any + Send + Sync {
     /// Returns the number of rows.
     fn len(&self) -> usize;

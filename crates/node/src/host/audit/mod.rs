@@ -144,8 +144,8 @@ impl<S: Service> Audits<S> {
         peers: &Peers,
     ) -> Result<(), HostError> {
         let now = cx.now;
-        self.for_clients.advance(now, &mut cx.machine)?;
-        self.for_members.advance(now, &mut cx.machine)?;
+        self.for_clients.advance(now, &cx.machine)?;
+        self.for_members.advance(now, &cx.machine)?;
         let awaits_data = lifecycle.awaits_data();
         for (to, round, at) in mem::take(&mut self.client_requests) {
             let report = self.for_clients.answer(now, at.as_ref(), &mut cx.machine, awaits_data)?;
@@ -226,7 +226,7 @@ impl<S: Service> Audits<S> {
                     }
                 }
                 (_, AuditMessage::Outcome(digests)) => {
-                    self.on_outcome(now, digests, &mut cx.machine, &mut cx.observer)
+                    self.on_outcome(now, digests, &cx.machine, &mut cx.observer)
                 }
             }
         }

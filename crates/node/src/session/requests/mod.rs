@@ -236,7 +236,7 @@ impl<S: Service> Requests<S> {
         let own_id = self.next_id();
         let time_ms = key.time_ms.unwrap_or(self.token_time_ms);
         let of_key = key.identifier::<S>(self.seen(), self.token_period, time_ms);
-        self.dispatcher.restart(RequestId { client: client, ..of_key }, self.seen().clone());
+        self.dispatcher.restart(RequestId { client, ..of_key }, self.seen().clone());
         // The size of the update depends on its identifier.
         if let Err(error) = self.check_op(cx.setup.codec, &op) {
             self.dispatcher.restart(own_id, self.seen().clone());
