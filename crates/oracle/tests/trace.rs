@@ -64,7 +64,7 @@ fn journalling(trace: &Trace) -> Vec<(usize, usize)> {
         let found = early.filter(|(_, event)| !event.effects.journal.is_empty());
         found.map(|(n, _)| (m, n)).collect::<Vec<_>>()
     };
-    trace.iter().enumerate().flat_map(of).step_by(6).collect()
+    trace.iter().enumerate().flat_map(of).step_by(4).collect()
 }
 
 fn is_stuck(oracle: &Oracle, trace: &Trace) -> bool {
