@@ -11,8 +11,8 @@
 //! #     pub use chinwag_services::{self as services, *};
 //! #     pub mod testing { pub use chinwag_proto::*; }
 //! # }
-//! use chinwag::testing::{Request, actor::{GossipModel, Actors, equal_timestamps_equal_answers}};
-//! use chinwag::{protocol::Membership, services::Counter};
+//! use chinwag::testing::{Request, actor::{Actors, GossipModel, equal_timestamps_equal_answers}};
+//! use chinwag::{services::Counter, testing::Membership};
 //! use stateright::{Checker, Expectation, Model, actor::{ActorModel, Network}};
 //!
 //! // Two replicas, and a client that adds 2 and asks.

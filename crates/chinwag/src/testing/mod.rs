@@ -10,9 +10,9 @@
 #[cfg(feature = "testing")]
 mod cluster;
 
-#[cfg(feature = "checker")]
-pub use chinwag_proto::actor;
 pub use chinwag_proto::{Completed, Model, Request, Samples, model};
+#[cfg(feature = "checker")]
+pub use chinwag_proto::{Membership, actor};
 #[cfg(feature = "testing")]
 pub use chinwag_search::{Check, Coverage, Searched};
 #[cfg(feature = "testing")]
