@@ -12,4 +12,4 @@ if ! command -v cargo-deny >/dev/null; then
   { command -v micromamba >/dev/null && micromamba create -qy -p "$tools" -c conda-forge "cargo-deny=$version"; } ||
     command cargo install cargo-deny --version "$version" --locked --quiet --debug --root "$tools"
 fi
-cargo-deny --locked check --hide-inclusion-graph licenses bans sources
+cargo-deny --locked --workspace check --hide-inclusion-graph licenses bans sources
