@@ -1,5 +1,5 @@
 //! Session guarantees and causal consistency for services whose answers list their updates in the order of
-//! application, such as [`Transcript`](chinwag::services::Transcript). This information makes the check
+//! application, such as [`Transcript`](chinwag_services::Transcript). This information makes the check
 //! polynomial.
 //!
 //! The four guarantees are those of Terry et al., "Session guarantees for weakly consistent replicated data"

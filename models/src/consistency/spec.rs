@@ -8,7 +8,7 @@ use stateright::semantics::SequentialSpec;
 ///
 /// Each update has all earlier ones in its past. That is the right specification for a service whose answers
 /// are those of *some* sequence: a transcript, a counter, a board. For a service that shows concurrency
-/// ([`OrSet`](chinwag::services::OrSet), [`Store`](chinwag::services::Store)) it is too strict: it rejects a
+/// ([`OrSet`](chinwag_services::OrSet), [`Store`](chinwag_services::Store)) it is too strict: it rejects a
 /// history with concurrent values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct ServiceSpec<S> {

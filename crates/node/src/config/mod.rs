@@ -120,7 +120,7 @@ pub struct ReplicaConfig {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listen: Option<String>,
     /// The gossip interval for each peer: milliseconds, 1 to
-    /// [`INTERVAL_MS_MAX`](crate::config::INTERVAL_MS_MAX).
+    /// [`INTERVAL_MS_MAX`].
     #[serde(default = "gossip_interval_ms")]
     pub gossip_interval_ms: u64,
     /// Also send gossip after this number of updates. 0 turns this off.
